@@ -1,9 +1,9 @@
-//! How it ended: done, not done, or **unknown**, and what to do about it.
+//! The outcome of an operation (done, not done or **unknown**), and advice on retrying it.
 //!
-//! A timeout after a request left this node proves nothing about whether it ran. Folding that case
-//! into "failed" is how payments run twice, so every Purlin error answers two questions:
-//! [`Outcome`] (was anything done?) and [`Advice`] (what may I do now?). Each operation family has
-//! its own error enum with `outcome()` and `advice()`.
+//! A timeout after a request left this node does not show whether the request ran. Treating that
+//! case as "failed" can make a payment run twice. Every Purlin error therefore has an [`Outcome`]
+//! (whether anything may have been done) and an [`Advice`] (what the caller may do next). Each
+//! operation family has its own error enum with `outcome()` and `advice()`.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use crate::NodeName;
 pub enum Outcome {
     /// Nothing was changed anywhere, and nothing will be.
     NotDone,
-    /// It may have run, may be running, or may never run: this node cannot tell.
+    /// This node cannot determine whether the operation has run, is running or will ever run.
     Unknown,
 }
 
@@ -44,11 +44,11 @@ impl fmt::Display for Outcome {
 pub enum Advice {
     /// The same request may be sent again, after a pause.
     Retry,
-    /// The same request may be sent again, to another node; to this one if a name is given.
+    /// The same request may be sent to another node: to the named node, if there is one.
     RetryElsewhere(Option<NodeName>),
-    /// Send it again only if the receiver can tell that it is the same request: it may have run.
+    /// The request may have run. Retry only if the receiver can recognise it as a duplicate.
     SameRequestIdOnly,
-    /// Repeating it cannot help: change the request, the configuration or the code.
+    /// Retrying cannot help: change the request, the configuration or the code.
     GiveUp,
 }
 

@@ -1,14 +1,14 @@
-//! Hybrid logical clocks: timestamps close to wall time that respect cause and effect.
+//! Hybrid logical clocks: timestamps that stay close to wall time and respect causality.
 //!
-//! Wall clocks of different nodes disagree and jump, so "the later write wins" decided by them
-//! loses writes. A hybrid logical clock keeps 48 bits of wall milliseconds and a 16-bit counter:
-//! it never goes back, always moves past what it has heard, and stays within a bounded distance
-//! of real time. The node's tag makes every timestamp unique and the order total.
+//! Wall clocks of different nodes disagree and jump, so last-writer-wins by wall clock loses
+//! writes. A hybrid logical clock keeps 48 bits of wall milliseconds and a 16-bit counter. It never
+//! goes back, always advances past the timestamps it has observed, and stays within a bounded
+//! distance of real time. The node's tag makes every timestamp unique and the order total.
 //!
 //! # Source
-//! Kulkarni, Demirbas et al. 2014, "Logical Physical Clocks". We differ where the paper is silent:
-//! a counter that overflows carries into the next millisecond instead of failing, and a remote
-//! time too far in the future is refused instead of believed.
+//! Kulkarni, Demirbas et al. 2014, "Logical Physical Clocks". We decide two cases that the paper
+//! leaves open: a counter that overflows carries into the next millisecond instead of failing, and
+//! a remote timestamp too far in the future is rejected.
 
 use std::{
     fmt,
@@ -24,15 +24,17 @@ use crate::{NodeId, WallTime};
 const COUNTER_BITS: u32 = 16;
 const MILLIS_MAX: u64 = (1 << 48) - 1;
 
-/// The future drift accepted by default: what unsynchronised virtual machines show after a
-/// resume, and far above any NTP error. A guess, to be tuned per cluster.
+/// The default limit on how far a remote timestamp may be ahead of the local wall clock.
+///
+/// It covers the drift of an unsynchronised virtual machine after a resume, and is far above any
+/// NTP error. The value is an estimate: tune it per cluster.
 pub const DRIFT_MAX_DEFAULT: Duration = Duration::from_secs(10);
 
-/// A compact, stable tag of one life of a node: breaks ties between equal times.
+/// A compact, stable tag for one incarnation of a node. It breaks ties between equal times.
 ///
-/// 64 bits of FNV-1a over `name@incarnation`, the same on every release. Among 10,000 lives two
-/// share a tag with a probability of about 3 in a trillion; equal tags would make two timestamps
-/// equal, not wrong.
+/// The tag is the 64-bit FNV-1a hash of `name@incarnation`, the same on every release. Among 10,000
+/// incarnations, the probability of a collision is about 3 in a trillion. A collision can make two
+/// timestamps equal, but cannot misorder them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeTag(pub u64);
@@ -54,7 +56,7 @@ impl fmt::Debug for NodeTag {
     }
 }
 
-/// One moment of hybrid logical time: totally ordered, unique per issuing node.
+/// A hybrid logical timestamp: totally ordered, and unique per issuing node.
 ///
 /// Text form: `<milliseconds>.<counter>.<tag in hex>`. Bytes: [`HlcTimestamp::to_bytes`], which
 /// sort like the timestamps.
@@ -65,7 +67,7 @@ pub struct HlcTimestamp {
 }
 
 impl HlcTimestamp {
-    /// The wall milliseconds in it; may run ahead of every wall clock, never by more than the
+    /// Returns the wall-time part. It may be ahead of every wall clock, but not by more than the
     /// accepted drift.
     #[must_use]
     pub fn millis(self) -> WallTime {
@@ -78,19 +80,19 @@ impl HlcTimestamp {
         u16::try_from(self.time & u64::from(u16::MAX)).expect("masked to 16 bits")
     }
 
-    /// Which life of which node issued it.
+    /// Returns the tag of the node incarnation that issued this timestamp.
     #[must_use]
     pub fn node(self) -> NodeTag {
         self.node
     }
 
-    /// 16 bytes, big endian, that sort like the timestamps.
+    /// Encodes the timestamp as 16 big-endian bytes. Byte order matches timestamp order.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.time) << 64 | u128::from(self.node.0)).to_be_bytes()
     }
 
-    /// The timestamp that [`HlcTimestamp::to_bytes`] wrote. Every 16 bytes are a timestamp.
+    /// Decodes the output of [`HlcTimestamp::to_bytes`]. Any 16 bytes are a valid timestamp.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         let [time, node] = [0, 8].map(|at| {
@@ -112,7 +114,7 @@ impl fmt::Debug for HlcTimestamp {
     }
 }
 
-/// Why a text is not a timestamp.
+/// The text is not a valid timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a timestamp: expected `<milliseconds>.<counter up to 65535>.<16 hex digits>`")]
 pub struct HlcTextError;
@@ -134,17 +136,17 @@ impl FromStr for HlcTimestamp {
     }
 }
 
-/// Why the clock issued nothing.
+/// The reason why the clock could not issue a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HlcError {
     /// A remote timestamp lies further in the future than the accepted drift.
     ///
-    /// Caused by a wrong clock, there or here; believing it would drag every clock of the
-    /// cluster along. Compare the clocks of both nodes.
+    /// The remote or the local wall clock is wrong. Accepting the timestamp would push every clock
+    /// in the cluster forward. Compare the clocks of both nodes.
     #[error("timestamp is {ahead:?} ahead of this node's clock, more than the accepted {bound:?}")]
     FutureDrift {
-        /// How far ahead of this node's wall clock it lies.
+        /// How far the timestamp is ahead of this node's wall clock.
         ahead: Duration,
         /// The accepted drift.
         bound: Duration,
@@ -153,20 +155,21 @@ pub enum HlcError {
     /// it a second time. Persist a higher mark and call [`Hlc::raise_ceiling`].
     #[error("the durable high-water mark {ceiling:?} is used up; persist a higher one")]
     CeilingReached {
-        /// The mark.
+        /// The current high-water mark.
         ceiling: WallTime,
     },
 }
 
 /// A hybrid logical clock: lock-free, shared by reference between threads.
 ///
-/// Owned by a node, which feeds it wall readings. Not a source of unguessable numbers.
+/// A node owns the clock and passes wall-clock readings to it. Timestamps are predictable: do not
+/// use them as secrets.
 ///
 /// # Guarantees
-/// Within one life, every timestamp issued is greater than all issued or observed before. Across
-/// restarts the same holds when the caller persists the high-water mark: issue timestamps only
-/// below a mark that is already on disk ([`Hlc::raise_ceiling`] after the fsync), and start the
-/// next life from that mark ([`Hlc::resume`]).
+/// Within one incarnation, every timestamp issued is greater than all issued or observed before.
+/// The same holds across restarts when the caller persists the high-water mark. Issue timestamps
+/// only below a mark that is already on disk (call [`Hlc::raise_ceiling`] after the fsync), and
+/// start the next incarnation from that mark ([`Hlc::resume`]).
 ///
 /// ```
 /// use purlin_core::{Hlc, Incarnation, NodeId, NodeName, WallTime};
@@ -182,7 +185,7 @@ pub struct Hlc {
     last: Last,
     /// No time at or above this is issued.
     ceiling: AtomicU64,
-    /// Set by whoever met the ceiling, so that others do not count on in vain.
+    /// Set when a thread reaches the ceiling, so that further calls stop incrementing `last`.
     met_ceiling: AtomicBool,
     node: NodeTag,
     drift_max: Duration,
@@ -190,18 +193,18 @@ pub struct Hlc {
 
 /// The last time issued or observed: 48 bits of milliseconds, 16 bits of counter.
 ///
-/// Apart from what is only read: threads that share the clock pass this cache line on, and the
-/// one beside it, which processors fetch along with it.
+/// Aligned to 128 bytes to avoid false sharing with the read-mostly fields. Threads contend for
+/// this cache line, and processors prefetch the adjacent line with it.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Last(AtomicU64);
 
-/// Where a clock without a mark ends, in the year 10889. What is left above it is room for the
-/// threads that step over the end at once, so that the number never starts anew.
+/// The ceiling of a clock without a durable mark, in the year 10889. The margin above it keeps the
+/// value from wrapping when several threads increment past the ceiling at once.
 const NO_CEILING: u64 = u64::MAX - (1 << 20);
 
 impl Hlc {
-    /// A clock without a durable high-water mark: for nodes that keep nothing on disk.
+    /// Creates a clock without a durable high-water mark, for nodes that keep nothing on disk.
     #[must_use]
     pub fn new(node: &NodeId) -> Self {
         Self {
@@ -213,8 +216,8 @@ impl Hlc {
         }
     }
 
-    /// A clock that continues after `high_water`, the mark its last life persisted, and issues
-    /// nothing until [`Hlc::raise_ceiling`] is called with a higher mark.
+    /// Creates a clock that continues after `high_water`, the mark that the previous incarnation
+    /// persisted. It issues nothing until [`Hlc::raise_ceiling`] is called with a higher mark.
     #[must_use]
     pub fn resume(node: &NodeId, high_water: WallTime) -> Self {
         let mark = pack(high_water).min(NO_CEILING);
@@ -222,26 +225,26 @@ impl Hlc {
         Self { last, ceiling: AtomicU64::new(mark), ..Self::new(node) }
     }
 
-    /// The same clock with another accepted future drift.
+    /// Sets how far a remote timestamp may be ahead of the local wall clock.
     #[must_use]
     pub fn with_drift_max(self, drift_max: Duration) -> Self {
         Self { drift_max, ..self }
     }
 
-    /// Allows timestamps up to `mark`, which the caller has made durable. A lower mark than the
-    /// present one changes nothing.
+    /// Allows timestamps below `mark`, which the caller must have persisted. The ceiling is never
+    /// lowered.
     pub fn raise_ceiling(&self, mark: WallTime) {
         self.ceiling.fetch_max(pack(mark).min(NO_CEILING), Ordering::AcqRel);
         self.met_ceiling.store(false, Ordering::Release);
     }
 
-    /// The durable mark: nothing at or above it is issued.
+    /// Returns the durable high-water mark. No timestamp at or above it is issued.
     #[must_use]
     pub fn ceiling(&self) -> WallTime {
         WallTime::from_millis(self.ceiling.load(Ordering::Acquire) >> COUNTER_BITS)
     }
 
-    /// The last time issued or observed, as wall milliseconds rounded up: a mark that covers it.
+    /// Returns the lowest mark, in whole milliseconds, above the last time issued or observed.
     #[must_use]
     pub fn high_water(&self) -> WallTime {
         WallTime::from_millis((self.last.0.load(Ordering::Acquire) >> COUNTER_BITS) + 1)
@@ -250,28 +253,31 @@ impl Hlc {
     /// Issues the next timestamp, given the wall clock's reading.
     ///
     /// # Errors
-    /// [`HlcError::CeilingReached`] on a clock with a durable mark, when it is used up.
+    /// [`HlcError::CeilingReached`] when the clock has a durable mark and has reached it.
     #[inline]
     pub fn now(&self, wall: WallTime) -> Result<HlcTimestamp, HlcError> {
         self.advance(pack(wall), 0)
     }
 
-    /// Takes note of `remote` and issues a timestamp after it and after all before.
+    /// Observes `remote` and issues a timestamp greater than it and than all earlier timestamps.
     ///
     /// # Errors
-    /// [`HlcError::FutureDrift`] when `remote` is too far ahead of `wall`: it is not believed.
-    /// [`HlcError::CeilingReached`] as for [`Hlc::now`]; `remote` is noted all the same, and nothing
-    /// is issued until the mark is above it.
+    /// - [`HlcError::FutureDrift`] when `remote` is too far ahead of `wall`. The clock is
+    ///   unchanged.
+    /// - [`HlcError::CeilingReached`] as for [`Hlc::now`]. The clock still records `remote`, and
+    ///   issues nothing until the mark is above it.
     pub fn observe(&self, remote: HlcTimestamp, wall: WallTime) -> Result<HlcTimestamp, HlcError> {
         within_drift(remote, wall, self.drift_max)?;
-        // Also above the mark: rather no timestamp for a while than one below what was read.
+        // Record `remote` even if it is above the mark. Failing until the mark is raised is better
+        // than issuing a timestamp below an observed one.
         self.last.0.fetch_max(remote.time.min(NO_CEILING), Ordering::AcqRel);
         self.advance(pack(wall), remote.time.saturating_add(1))
     }
 
-    /// Nearly always the clock stands in the wall's millisecond or ahead of it, and the next
-    /// timestamp is one more: a single addition, which is never tried again however many threads
-    /// share the clock.
+    /// Issues a timestamp that is not below `wall` or `at_least`.
+    ///
+    /// The clock is nearly always at or ahead of the current wall millisecond. The next timestamp
+    /// then takes one atomic increment, with no retry under contention.
     #[inline]
     fn advance(&self, wall: u64, at_least: u64) -> Result<HlcTimestamp, HlcError> {
         let floor = wall.max(at_least);
@@ -310,7 +316,7 @@ impl Hlc {
     }
 }
 
-/// The time after `last`, not before `floor`; `None` when that is not below `ceiling`.
+/// Returns the first time after `last` that is at least `floor`, or `None` if it reaches `ceiling`.
 #[inline]
 fn after(last: u64, floor: u64, ceiling: u64) -> Option<u64> {
     let next = floor.max(last.saturating_add(1));
@@ -323,10 +329,10 @@ fn within_drift(remote: HlcTimestamp, wall: WallTime, bound: Duration) -> Result
     if ahead > bound { Err(HlcError::FutureDrift { ahead, bound }) } else { Ok(()) }
 }
 
-/// A hybrid logical clock with one owner, who does not share it: several times faster than [`Hlc`].
+/// A hybrid logical clock for a single owner: several times faster than the shared [`Hlc`].
 ///
-/// For state machines that stamp what they do. It keeps no mark, so its owner must have an
-/// incarnation of its own in every life. Otherwise as [`Hlc`].
+/// Use it in state machines that timestamp their operations. It has no durable high-water mark, so
+/// its owner must use a new incarnation after every restart. Otherwise it behaves like [`Hlc`].
 ///
 /// ```
 /// use purlin_core::{Incarnation, LocalHlc, NodeId, NodeName, WallTime};
@@ -344,13 +350,13 @@ pub struct LocalHlc {
 }
 
 impl LocalHlc {
-    /// The clock of `node`, at its beginning.
+    /// Creates a clock for `node` that starts at zero.
     #[must_use]
     pub fn new(node: &NodeId) -> Self {
         Self { last: 0, node: NodeTag::of(node), drift_max: DRIFT_MAX_DEFAULT }
     }
 
-    /// The same clock with another accepted future drift.
+    /// Sets how far a remote timestamp may be ahead of the local wall clock.
     #[must_use]
     pub fn with_drift_max(self, drift_max: Duration) -> Self {
         Self { drift_max, ..self }
@@ -365,7 +371,7 @@ impl LocalHlc {
         self.advance(pack(wall))
     }
 
-    /// Takes note of `remote` and issues a timestamp after it and after all before.
+    /// Observes `remote` and issues a timestamp greater than it and than all earlier timestamps.
     ///
     /// # Errors
     /// As [`Hlc::observe`].
@@ -467,7 +473,7 @@ mod tests {
         while let Ok(next) = first.now(wall(4_999)) {
             issued = next;
         }
-        // The crash: all that is left is the mark. The clock was even set back.
+        // Simulate a crash: only the mark survives, and the wall clock is set back.
         let second = Hlc::resume(&node("n1"), wall(5_000));
         second.raise_ceiling(wall(10_000));
         assert!(second.now(wall(1)).unwrap() > issued);

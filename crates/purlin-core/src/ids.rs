@@ -1,19 +1,20 @@
-//! Who: node names, incarnations and epochs.
+//! Identifiers: node names, incarnations and epochs.
 //!
-//! A name alone is not an identity: after a crash the same name comes back with an empty memory,
-//! and a message meant for the old life must not reach the new one. So everything that can outlive
-//! a crash carries a [`NodeId`]: the name and the [`Incarnation`] of one process start.
+//! A name alone is not an identity. After a crash, a node restarts under the same name without its
+//! in-memory state, and a message for the old incarnation must not reach the new one. So everything
+//! that can outlive a crash carries a [`NodeId`]: the name and the [`Incarnation`] of one process
+//! start.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// The most bytes a [`NodeName`] or [`ClusterName`] may have.
+/// The maximum length of a [`NodeName`] or [`ClusterName`], in bytes.
 ///
 /// 63 is the longest DNS label; names double as the DNS name in a node's certificate.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// Why a text is not a node or cluster name. Nothing was changed; choose another name.
+/// The reason why a node or cluster name is invalid. Nothing was changed; choose another name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
@@ -28,10 +29,10 @@ pub enum NameError {
     TooLong {
         /// The kind of name: `node name` or `cluster name`.
         what: &'static str,
-        /// How many bytes it has.
+        /// The length of the name in bytes.
         len: usize,
     },
-    /// The name holds a character that certificates, files and URLs would not carry unharmed.
+    /// The name contains a character that is not safe in certificates, file names and URLs.
     #[error(
         "{what} {name:?} has {found:?} at byte {at}; allowed are ASCII letters, digits and `-`, and not at either end `-`"
     )]
@@ -45,8 +46,8 @@ pub enum NameError {
         /// Its byte offset.
         at: usize,
     },
-    /// The name has only digits. A node's certificate carries its name as a DNS name, and a DNS name may not
-    /// end in a label of digits (it would look like a part of an address).
+    /// The name has only digits. A node's certificate carries its name as a DNS name, and a DNS
+    /// name may not end in a label of digits (it would look like a part of an address).
     #[error(
         "{what} {name:?} has only digits, which no certificate can carry as a DNS name: add a letter, as in \"n{name}\""
     )]
@@ -83,12 +84,12 @@ macro_rules! name {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// Checks `text` and makes it a name.
+            /// Validates `text` and returns it as a name.
             ///
             /// # Errors
             /// [`NameError`] when `text` is empty, longer than [`NAME_BYTES_MAX`] bytes, or holds
-            /// anything but ASCII letters, digits and inner hyphens; for nodes also when it has only
-            /// digits.
+            /// anything but ASCII letters, digits and inner hyphens; for nodes also when it has
+            /// only digits.
             pub fn parse(text: &str) -> Result<Self, NameError> {
                 let name = Self::recorded(text)?;
                 if !$may_be_digits && name.is_digits() {
@@ -97,17 +98,17 @@ macro_rules! name {
                 Ok(name)
             }
 
-            /// Reads a name that was recorded, on a disk or by another node. Earlier releases recorded
-            /// names of digits, in lists of voters for instance, so those are accepted here.
+            /// Parses a name that was stored on disk or sent by another node. All-digit names are
+            /// accepted here, because earlier releases stored them, for example in voter lists.
             ///
             /// # Errors
-            /// [`NameError`], as [`Self::parse`], but not for digits.
+            /// [`NameError`] as for [`Self::parse`], except that all-digit names are accepted.
             pub fn recorded(text: &str) -> Result<Self, NameError> {
                 check_name($what, text)?;
                 Ok(Self(text.into()))
             }
 
-            /// Whether it has only digits, so that no certificate can carry it.
+            /// Whether the name has only digits, and so cannot be a certificate's DNS name.
             #[must_use]
             pub fn is_digits(&self) -> bool {
                 self.0.bytes().all(|byte| byte.is_ascii_digit())
@@ -161,7 +162,8 @@ macro_rules! name {
 }
 
 name! {
-    /// What an operator calls a node, such as `n1`: a DNS label of 1 to 63 bytes with a letter in it.
+    /// The name that an operator gives a node, such as `n1`: a DNS label of 1 to 63 bytes that is
+    /// not all digits.
     ///
     /// Stable across restarts; unique in a cluster. It is the name in the node's certificate.
     /// Cheap to clone.
@@ -169,15 +171,15 @@ name! {
 }
 
 name! {
-    /// What a cluster is called; nodes of differently named clusters refuse each other.
+    /// The name of a cluster. Nodes with different cluster names reject each other.
     ClusterName, "cluster name", true
 }
 
-/// One life of a node: unique per process start, and growing from one start to the next.
+/// Identifies one start of a node. It increases with every restart.
 ///
-/// A node takes the larger of its wall clock in milliseconds and its last recorded incarnation
-/// plus one, so a lost disk or a clock set back does not by itself reuse a number. Not to be
-/// confused with SWIM's incarnation number, which Purlin calls a *refutation*.
+/// A node takes the larger of its wall clock in milliseconds and its last recorded incarnation plus
+/// one. Neither a lost disk alone nor a clock set back alone causes a number to be reused. Not to
+/// be confused with SWIM's incarnation number, which Purlin calls a *refutation*.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -185,7 +187,8 @@ name! {
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// The incarnation of a node that starts at `wall` and last ran as `recorded`, if ever.
+    /// Returns the incarnation for a node that starts at `wall`. `recorded` is its previous
+    /// incarnation, if any.
     #[must_use]
     pub fn at_start(wall: crate::WallTime, recorded: Option<Self>) -> Self {
         let after_last = recorded.map_or(1, |Self(last)| last.saturating_add(1));
@@ -199,23 +202,23 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One life of one node: `name@incarnation`.
+/// Identifies one incarnation of one node: `name@incarnation`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId {
-    /// What the node is called.
+    /// The node's name.
     pub name: NodeName,
-    /// Which of its lives is meant.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
 impl NodeId {
-    /// The life `incarnation` of the node called `name`.
+    /// Creates the id from a node's name and incarnation.
     #[must_use]
     pub fn new(name: NodeName, incarnation: Incarnation) -> Self {
         Self { name, incarnation }
     }
 
-    /// Whether `self` is a later life of the same node as `other`.
+    /// Whether `self` is a later incarnation of the same node as `other`.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
         self.name == other.name && self.incarnation > other.incarnation
@@ -234,7 +237,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// Why a text is not a [`NodeId`].
+/// The reason why a text is not a valid [`NodeId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeIdError {
@@ -262,7 +265,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// How many times a view has changed; grows by one with every change, on one node.
+/// The version of one node's view. It increases by one with every change.
 ///
 /// Epochs of different nodes are not comparable: each node counts its own view.
 #[derive(

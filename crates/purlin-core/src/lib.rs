@@ -1,20 +1,21 @@
-//! The words every floor of Purlin speaks: who, when, in what order, and how it ended.
+//! The basic types that every layer of Purlin uses: identities, time, causal order and outcomes.
 //!
-//! Nothing here opens a socket, spawns a task or reads a clock behind the caller's back. Time and
-//! randomness are inputs ([`Clock`], [`Rng`]), so that the same protocol code runs under tokio, in
-//! a unit test and in a seeded simulation.
+//! Nothing here opens a socket, spawns a task or reads a clock implicitly. Time and randomness are
+//! inputs ([`Clock`], [`Rng`]), so that the same protocol code runs under tokio, in a unit test and
+//! in a seeded simulation.
 //!
 //! In reading order:
 //! - [`ids`]: [`NodeName`], [`Incarnation`], [`NodeId`], [`ClusterName`], [`Epoch`]
 //! - [`time`]: [`Instant`], [`WallTime`], [`Clock`], [`Deadline`]
-//! - [`rng`]: [`Rng`], the one source of randomness
+//! - [`rng`]: [`Rng`], the only source of randomness
 //! - [`hlc`]: hybrid logical clocks, [`Hlc`] and [`HlcTimestamp`]
 //! - [`version`]: [`Dot`]s and [`VersionVector`]s
 //! - [`error`]: [`Outcome`] and [`Advice`]: done, not done, **unknown**
-//! - [`watch`]: a value that others wait for, in order
-//! - [`story`]: what happened, numbered, for whoever follows it
-//! - [`text`]: text files as people save them
-//! - [`trace`]: [`TraceContext`], the W3C `traceparent` that travels with every call, and [`TraceState`]
+//! - [`watch`]: a watch channel that wakes its waiters in FIFO order
+//! - [`story`]: a bounded in-memory log of numbered events
+//! - [`text`]: decoding of text files written by operators
+//! - [`trace`]: [`TraceContext`], the W3C `traceparent` propagated with every call, and
+//!   [`TraceState`]
 
 pub mod error;
 pub mod hlc;

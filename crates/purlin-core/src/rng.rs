@@ -1,27 +1,29 @@
-//! The one source of randomness: seeded, so that a run can be repeated.
+//! The only source of randomness. It is seeded, so that a run can be reproduced.
 
 use std::convert::Infallible;
 
 use rand::{Rng as _, SeedableRng, TryRng, rngs::StdRng};
 
-/// A seeded random generator; the same seed gives the same draws on the same release of Purlin.
+/// A seeded random generator. The same seed gives the same sequence on the same release of Purlin.
 ///
-/// Fit for jitter, sampling and shuffling. Not for keys or tokens: those come from the TLS
-/// library's own generator.
+/// Use it for jitter, sampling and shuffling. Do not use it for keys or tokens: those come from the
+/// TLS library's own generator.
 #[derive(Debug)]
 pub struct Rng(StdRng);
 
 impl Rng {
-    /// A generator that repeats itself for the same `seed`.
+    /// Creates a generator whose sequence is determined by `seed`.
     #[must_use]
     pub fn from_seed(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// A generator seeded by the operating system. For shells; cores are handed theirs.
+    /// Creates a generator seeded by the operating system. Use it in I/O shells only: a protocol
+    /// core receives its generator as an input.
     ///
     /// # Panics
-    /// When the operating system has no randomness to give, which Linux only does before boot.
+    /// When the operating system cannot provide randomness. On Linux this happens only before boot
+    /// completes.
     #[must_use]
     pub fn from_os() -> Self {
         let mut seed = [0_u8; 8];
@@ -31,7 +33,8 @@ impl Rng {
         Self::from_seed(u64::from_le_bytes(seed))
     }
 
-    /// A new generator drawn from this one, for a part that must not disturb this one's sequence.
+    /// Creates a child generator seeded from this one. Drawing from the child does not affect this
+    /// generator's sequence.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::from_seed(self.next_u64())
@@ -42,7 +45,7 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// A number in `0..bound`.
+    /// Returns a random number in `0..bound`.
     ///
     /// # Panics
     /// When `bound` is 0.
@@ -56,7 +59,7 @@ impl Rng {
         rand::RngExt::random_bool(&mut self.0, p.clamp(0.0, 1.0))
     }
 
-    /// A duration drawn evenly from `0..=max`: full jitter.
+    /// Returns a duration drawn uniformly from `0..=max` (full jitter).
     pub fn jitter(&mut self, max: std::time::Duration) -> std::time::Duration {
         let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
         std::time::Duration::from_nanos(rand::RngExt::random_range(&mut self.0, 0..=nanos))

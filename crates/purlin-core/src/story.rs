@@ -1,5 +1,4 @@
-//! What happened: numbered, remembered for a while, and followed from any number that is still
-//! remembered.
+//! A bounded in-memory log of numbered events. A reader can start at any retained event.
 
 use std::{
     collections::VecDeque,
@@ -8,20 +7,20 @@ use std::{
 
 use crate::watch;
 
-/// The reader was too slow or came too late: these events are no longer remembered.
+/// The reader fell behind or started too late, and these events are no longer retained.
 ///
-/// Nothing is lost but the story: what there is now can be read and is complete. The next call
-/// continues with the oldest event that is remembered.
+/// Only the events are lost: the current state is complete and can be read again. The next call
+/// continues with the oldest retained event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("events {first} to {last} are no longer remembered, read anew what you care for")]
 pub struct Missed {
-    /// The first that is gone.
+    /// The number of the first missed event.
     pub first: u64,
-    /// The last that is gone.
+    /// The number of the last missed event.
     pub last: u64,
 }
 
-/// The latest events of one kind, numbered from 1 without gaps. Cheap to share.
+/// A log of the latest events of one kind, numbered from 1 without gaps. Cheap to clone.
 #[derive(Debug)]
 pub struct Story<T>(Arc<Shared<T>>);
 
@@ -34,7 +33,7 @@ struct Shared<T> {
 
 #[derive(Debug)]
 struct Events<T> {
-    /// The number of the first that is remembered, or of the next one if none is.
+    /// The number of the oldest retained event, or of the next event if the log is empty.
     first: u64,
     remembered: VecDeque<Arc<T>>,
 }
@@ -47,14 +46,14 @@ impl<T> Clone for Story<T> {
 
 impl<T> Shared<T> {
     fn events(&self) -> MutexGuard<'_, Events<T>> {
-        // Nothing of the caller's runs under it but the making of an event, before anything is
-        // changed.
+        // Poisoning is harmless: the caller's closures run under this lock only while the log is
+        // consistent.
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<T> Story<T> {
-    /// Nothing has happened yet. Remembers the latest `events_max`, at least one.
+    /// Creates an empty log that retains the latest `events_max` events, and at least one.
     #[must_use]
     pub fn new(events_max: usize) -> Self {
         let events = Mutex::new(Events { first: 1, remembered: VecDeque::new() });
@@ -65,7 +64,7 @@ impl<T> Story<T> {
         }))
     }
 
-    /// Adds what `tell` makes of its number.
+    /// Appends the event that `tell` builds from the next event number.
     pub fn push(&self, tell: impl FnOnce(u64) -> T) {
         let mut events = self.0.events();
         let number = events.first + events.remembered.len() as u64;
@@ -76,7 +75,8 @@ impl<T> Story<T> {
             events.first += 1;
             events.remembered.pop_front()
         });
-        // Whoever is woken looks later: numbers are told in their order.
+        // Publish under the lock, so that numbers are published in order. A woken reader reads the
+        // event after the lock is released.
         self.0.last.send_replace(number);
         drop(events);
         drop(old);
@@ -88,17 +88,17 @@ impl<T> Story<T> {
         *self.0.last.borrow()
     }
 
-    /// Follows the story from behind the event `after`: from 0 on, all that is remembered.
+    /// Returns a reader that starts after event number `after`. Pass 0 to read all retained events.
     #[must_use]
     pub fn follow(&self, after: u64) -> Reader<T> {
         Reader { after, last: self.0.last.subscribe(), story: self.clone() }
     }
 }
 
-/// Follows a [`Story`].
+/// Reads the events of a [`Story`] in order.
 ///
-/// To miss nothing, take the number first, read second, and follow from that number: what is then
-/// told twice says the same twice.
+/// To miss no change, take the latest event number, then read the current state, then follow from
+/// that number. An event may then repeat a change that the state already showed.
 #[derive(Debug)]
 pub struct Reader<T> {
     after: u64,
@@ -113,10 +113,10 @@ impl<T> Clone for Reader<T> {
 }
 
 impl<T> Reader<T> {
-    /// Waits for the next event; for ever when nobody is left to add one.
+    /// Waits for the next event. Never completes if no further event is pushed.
     ///
     /// # Errors
-    /// [`Missed`] once, when events between the last one read and the next are gone.
+    /// [`Missed`], once per gap, when unread events are no longer retained.
     ///
     /// # Cancel safety
     /// Safe: no event is skipped.
@@ -124,7 +124,7 @@ impl<T> Reader<T> {
         self.next_where(|_| true).await
     }
 
-    /// The next event, if it has happened already.
+    /// Returns the next event without waiting, or `None` if there is none yet.
     ///
     /// # Errors
     /// As [`Reader::next`].
@@ -132,7 +132,7 @@ impl<T> Reader<T> {
         self.try_next_where(|_| true)
     }
 
-    /// Waits for the next event that is `wanted`; the others are passed over.
+    /// Waits for the next event that matches `wanted`, and skips the others.
     ///
     /// # Errors
     /// As [`Reader::next`].
@@ -150,7 +150,8 @@ impl<T> Reader<T> {
         }
     }
 
-    /// The next event that is `wanted`, if it has happened already.
+    /// Returns the next event that matches `wanted` without waiting, or `None` if there is none
+    /// yet.
     ///
     /// # Errors
     /// As [`Reader::next`].
@@ -176,7 +177,8 @@ impl<T> Reader<T> {
         }
     }
 
-    /// The number of the last event this looked at; one that follows from here misses nothing.
+    /// Returns the number of the last event read or skipped. Following from it resumes where this
+    /// reader is.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.after
@@ -214,7 +216,7 @@ mod tests {
         assert_eq!(reader.revision(), 4);
         story.push(|number| number);
         assert_eq!(read(&mut reader), [Ok(5)]);
-        // A number that was never given: of another life. There is nothing after it, ever.
+        // A number beyond the latest event, for example from another incarnation, yields nothing.
         assert_eq!(read(&mut story.follow(99)), []);
         assert_eq!(read(&mut story.follow(u64::MAX)), []);
     }

@@ -1,21 +1,22 @@
-//! Text files as people save them.
+//! Decoding of text files written by operators.
 //!
-//! Editors put a byte-order mark in front of a text, end its lines with CR LF, leave blank lines at its
-//! end, or save it as UTF-16. Every text file that an operator writes is read through [`decode`], so that
-//! certificates, keys, tokens, seeds, JSON and `purlin.toml` accept the same files and refuse the others
-//! with the same words.
+//! Editors may add a byte-order mark, end lines with CR LF, leave trailing blank lines, or save as
+//! UTF-16. Every text file that an operator writes is read through [`decode`]. Certificates, keys,
+//! tokens, seeds, JSON and `purlin.toml` therefore accept the same encodings and report the same
+//! errors.
 
 /// The UTF-8 byte-order mark.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why the bytes of a file are not text. The content is never repeated: it may be a secret.
+/// The reason why a file is not valid text. It never quotes the content, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TextError {
-    /// It begins with the byte-order mark of UTF-16 or UTF-32, or with the zero bytes that these have.
+    /// The file starts with a UTF-16 or UTF-32 byte-order mark, or with the zero bytes typical of
+    /// those encodings.
     #[error("the file is UTF-16 or UTF-32 text; save it as UTF-8")]
     Wide,
-    /// It holds a byte that is no part of a UTF-8 character.
+    /// The file contains a byte that is not valid UTF-8.
     #[error("the file is no UTF-8 text: see byte {at}")]
     NotUtf8 {
         /// The offset of that byte in the file.
@@ -23,9 +24,10 @@ pub enum TextError {
     },
 }
 
-/// Decodes a text file: without byte-order mark and trailing blank lines, each line ended by one LF.
+/// Decodes a text file. Strips the byte-order mark and trailing whitespace, and ends each line with
+/// one LF.
 ///
-/// Line numbers stay as they are in the file.
+/// Line numbers are preserved.
 ///
 /// ```
 /// use purlin_core::text::{TextError, decode};
@@ -54,7 +56,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     Ok(lines)
 }
 
-/// Whether characters take two bytes or more: by the mark, or because every other byte is zero at first.
+/// Detects UTF-16 and UTF-32 by a byte-order mark, or by a zero in every other one of the first 16
+/// bytes.
 fn is_wide(bytes: &[u8]) -> bool {
     let head = &bytes[..bytes.len().min(16)];
     let zeros =
@@ -101,7 +104,7 @@ mod tests {
         #[test]
         fn decoding_twice_changes_nothing_more(text in "(a|b|\u{feff}| |\n|\r\n){0,30}") {
             let once = decode(text.as_bytes()).unwrap();
-            // A second mark is a character of the text.
+            // A second byte-order mark counts as content, so the first decoding keeps it.
             prop_assume!(!once.starts_with('\u{feff}'));
             prop_assert_eq!(decode(once.as_bytes()).unwrap(), once);
         }

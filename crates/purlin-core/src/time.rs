@@ -1,13 +1,13 @@
-//! When: monotonic instants for intervals, wall time for people, deadlines for calls.
+//! Monotonic instants for intervals, wall time for display, and deadlines for calls.
 //!
-//! Intervals use [`Instant`], which never goes back. [`WallTime`] can jump and so decides nothing
-//! alone; ordering between nodes is the business of [`crate::hlc`]. Cores take `now` as an
-//! argument; only a [`Clock`], owned by a shell, reads the real one.
+//! Intervals use [`Instant`], which never goes back. [`WallTime`] can jump, so no decision relies
+//! on it alone. Use [`crate::hlc`] to order events across nodes. Protocol cores take `now` as an
+//! argument. Only a [`Clock`], owned by an I/O shell, reads the real time.
 //!
 //! # Leases
-//! The monotonic clock of most systems, and with it every timer of a runtime, stands still while the
-//! machine is suspended. The other nodes' clocks go on, so a lease ends in that time. Whoever holds a lease
-//! therefore reads [`Clock::continuous`], and waits for its end with [`reached`].
+//! On most systems the monotonic clock, and with it every runtime timer, stops while the machine is
+//! suspended. The other nodes' clocks keep running, so a lease can expire during the suspension. A
+//! lease holder must therefore read [`Clock::continuous`], and wait for expiry with [`reached`].
 
 use std::{
     fmt,
@@ -37,13 +37,13 @@ impl Instant {
         Self::ZERO + since_start
     }
 
-    /// How long after the clock's start this is.
+    /// Returns the time since the clock's start.
     #[must_use]
     pub fn since_start(self) -> Duration {
         Duration::from_nanos(self.0)
     }
 
-    /// How long after `earlier` this is; zero when it is not after it.
+    /// Returns the time since `earlier`, or zero if `earlier` is later than this instant.
     #[must_use]
     pub fn saturating_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -92,29 +92,29 @@ impl WallTime {
     }
 }
 
-/// Where a shell gets its time from: the system in production, virtual time in a simulation.
+/// The time source of an I/O shell: the system clock in production, virtual time in a simulation.
 pub trait Clock: Send + Sync + fmt::Debug {
     /// The monotonic clock; never goes back.
     fn now(&self) -> Instant;
     /// The wall clock; may jump.
     fn wall(&self) -> WallTime;
-    /// A monotonic clock that also counts the time during which the machine was suspended: leases run on
-    /// it. Comparable only with other readings of this method. The default is [`Clock::now`], for clocks
-    /// that never stand still.
+    /// Reads a monotonic clock that also counts the time during which the machine was suspended.
+    /// Leases use this clock. Its readings are comparable only with each other. The default is
+    /// [`Clock::now`], which suits clocks that never stop.
     fn continuous(&self) -> Instant {
         self.now()
     }
 }
 
-/// A timer that was set before the machine was suspended fires late by the time it was suspended for. So
-/// whoever waits in [`reached`] reads the clock at least this often.
+/// The longest interval between clock readings in [`reached`]. One long timer is not enough,
+/// because a suspension delays a timer by the time spent suspended.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Completes when the [continuous](Clock::continuous) time of `clock` is `at`. `sleep` waits on the
-/// caller's runtime.
+/// Completes when the [continuous](Clock::continuous) time of `clock` reaches `at`. `sleep` creates
+/// a timer on the caller's runtime.
 ///
-/// The clock is read at every poll. So whatever is polled after this one takes no step once the moment has
-/// passed, even if the machine was suspended and no timer has fired yet.
+/// The clock is read at every poll. If a `select` polls this future first, the other branches make
+/// no progress after `at`, even if the machine was suspended and no timer has fired yet.
 ///
 /// # Cancel safety
 /// Safe: it only waits.
@@ -139,7 +139,7 @@ pub fn reached<'a, S: Future<Output = ()> + Send + 'a>(
 #[derive(Debug, Clone, Copy)]
 pub struct SystemClock {
     start: std::time::Instant,
-    /// Where the continuous clock stood then, if the system has one.
+    /// The reading of the continuous clock at `start`, if the system has such a clock.
     continuous_start: Option<Duration>,
 }
 
@@ -149,7 +149,7 @@ fn read_continuous() -> Option<Duration> {
     use nix::time::{ClockId, clock_gettime};
     #[cfg(any(target_os = "linux", target_os = "android"))]
     const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
-    // On macOS it counts suspended time, unlike the one that `std::time::Instant` reads there.
+    // On macOS this clock counts suspended time, unlike the clock behind `std::time::Instant`.
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
     const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
     clock_gettime(CLOCK).ok().map(Duration::from)
@@ -190,37 +190,38 @@ impl Clock for SystemClock {
 
     #[expect(clippy::disallowed_methods, reason = "the one place where wall time enters")]
     fn wall(&self) -> WallTime {
-        // A clock before 1970 reads as 0: the incarnation and HLC rules still move forward then.
+        // A time before 1970 reads as 0. Incarnations and HLC timestamps still increase in that
+        // case.
         let since =
             std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         WallTime(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
-/// The moment after which a caller no longer wants the answer, on this node's monotonic clock.
+/// The instant after which a caller no longer wants the reply, on this node's monotonic clock.
 ///
-/// Between nodes the *remaining* time travels, never the moment: clocks differ, and the time on
-/// the wire counts against nobody's guess of the other's clock.
+/// Nodes send each other the *remaining* time, never the instant, because their clocks differ. No
+/// node has to estimate another's clock, and time in transit is not deducted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline {
-    /// When it passes.
+    /// The instant at which the deadline passes.
     pub at: Instant,
 }
 
 impl Deadline {
-    /// The deadline `within` from `now`.
+    /// Creates the deadline at `now + within`.
     #[must_use]
     pub fn after(now: Instant, within: Duration) -> Self {
         Self { at: now + within }
     }
 
-    /// What is left of it at `now`; `None` once it has passed.
+    /// Returns the time left at `now`, or `None` once the deadline has passed.
     #[must_use]
     pub fn remaining(self, now: Instant) -> Option<Duration> {
         (self.at > now).then(|| self.at - now)
     }
 
-    /// Whether it has passed at `now`.
+    /// Whether the deadline has passed at `now`.
     #[must_use]
     pub fn is_past(self, now: Instant) -> bool {
         self.at <= now
@@ -256,7 +257,7 @@ mod tests {
         assert!(clock.wall() > WallTime::from_millis(1_700_000_000_000));
         let first = clock.continuous();
         assert!(clock.continuous() >= first);
-        // A machine that runs these tests may have been suspended in between, but not for less than no time.
+        // A suspension can put the continuous clock ahead of the monotonic clock, never behind it.
         let (now, continuous) = (clock.now(), clock.continuous());
         assert!(continuous + Duration::from_millis(1) >= now, "{continuous:?} is behind {now:?}");
     }

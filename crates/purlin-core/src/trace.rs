@@ -1,15 +1,17 @@
-//! The trace context that travels with every call (W3C Trace Context, level 1).
+//! The trace context that is propagated with every call (W3C Trace Context, level 1).
 
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// The flag that level 1 knows: the caller records this trace. Others must not be passed on.
+/// The only flag that level 1 defines: the caller records this trace. Other flags must not be
+/// propagated.
 const SAMPLED: u8 = 1;
 
 /// A W3C `traceparent`: which trace a call belongs to and which span caused it.
 ///
-/// Purlin carries it unchanged from caller to callee; making spans is the tracing library's work.
+/// Purlin propagates it unchanged from caller to callee. Creating spans is left to the tracing
+/// library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceContext {
     /// The trace: 16 bytes, not all zero.
@@ -20,7 +22,7 @@ pub struct TraceContext {
     pub flags: u8,
 }
 
-/// Why a text is not a `traceparent`. The call goes on without a trace.
+/// The text is not a valid `traceparent` header. The call proceeds without a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a traceparent: expected `00-<32 hex>-<16 hex>-<2 hex>` with ids that are not all zero"
@@ -78,8 +80,8 @@ impl FromStr for TraceContext {
     }
 }
 
-/// A W3C `tracestate`: what tracing systems tell each other beside the `traceparent`. It is passed on as
-/// it is, and never without the [`TraceContext`] that it came with.
+/// A W3C `tracestate`: vendor-specific data that accompanies the `traceparent`. It is propagated
+/// unchanged, and only together with the [`TraceContext`] that it arrived with.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TraceState(String);
 
@@ -89,8 +91,8 @@ pub struct TraceState(String);
 pub struct TraceStateError;
 
 impl TraceState {
-    /// The most bytes that are kept. Of a longer text entries above 128 bytes are left out first, and
-    /// then the last ones, as the specification says.
+    /// The maximum length in bytes. A longer header is truncated as the specification says: entries
+    /// above 128 bytes are dropped first, then entries from the end.
     pub const BYTES_MAX: usize = 512;
     const ENTRIES_MAX: usize = 32;
     const LONG_ENTRY_BYTES: usize = 128;

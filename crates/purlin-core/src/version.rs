@@ -1,7 +1,7 @@
-//! In what causal order: dots and version vectors.
+//! Dots and version vectors, for tracking causal order.
 //!
-//! A dot names one event of one node's life; a version vector says how many events of each life
-//! somebody has seen. Together they tell "I have not seen it" from "I have seen it and it was
+//! A dot identifies one event of one node incarnation. A version vector counts the events that a
+//! replica has seen from each incarnation. Together they distinguish "not seen yet" from "seen and
 //! deleted", which timestamps alone cannot.
 //!
 //! # Source
@@ -13,22 +13,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// One event: the `counter`-th of one life of a node, counted from 1.
+/// Identifies one event by its node incarnation and sequence number.
 ///
-/// `N` names the life: a [`NodeId`], or something smaller that stands for one where millions of
-/// dots are kept.
+/// `N` identifies the incarnation: a [`NodeId`], or a more compact identifier where millions of
+/// dots are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Dot<N = NodeId> {
-    /// Whose event it is.
+    /// The incarnation that created the event.
     pub node: N,
-    /// Which of its events, from 1.
+    /// The event's sequence number within that incarnation, starting at 1.
     pub counter: u64,
 }
 
-/// How many events of each node's life have been seen, without gaps.
+/// Counts the events seen from each node incarnation, without gaps.
 ///
-/// Grows by one entry per life that ever wrote; [`VersionVector::retain`] prunes lives that the
-/// membership has retired. Ordered, so that iteration is the same everywhere.
+/// It has one entry per incarnation that ever wrote. [`VersionVector::retain`] prunes incarnations
+/// that the membership has retired. Entries are sorted, so iteration order is the same on every
+/// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VersionVector<N: Ord = NodeId>(BTreeMap<N, u64>);
@@ -40,7 +41,7 @@ impl<N: Ord> Default for VersionVector<N> {
 }
 
 impl<N: Ord + Clone> VersionVector<N> {
-    /// A vector that has seen nothing.
+    /// Creates an empty vector.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -65,8 +66,8 @@ impl<N: Ord + Clone> VersionVector<N> {
         self.get(&dot.node) >= dot.counter
     }
 
-    /// Notes that `dot` was seen. Returns false, and changes nothing, when an earlier event of the
-    /// same node is missing: a vector has no gaps. Seeing a dot twice is harmless.
+    /// Records `dot` as seen. Returns false, and changes nothing, when an earlier event of the same
+    /// node is missing, because a vector cannot have gaps. Recording a dot twice is harmless.
     #[must_use = "false means the dot was not noted"]
     pub fn advance(&mut self, dot: &Dot<N>) -> bool {
         let seen = self.get(&dot.node);
@@ -76,7 +77,7 @@ impl<N: Ord + Clone> VersionVector<N> {
         dot.counter <= seen + 1
     }
 
-    /// Takes note of everything `other` has seen: the least upper bound of both.
+    /// Merges `other` into this vector. The result is the least upper bound of both.
     pub fn join(&mut self, other: &Self) {
         for (node, &counter) in &other.0 {
             let seen = self.0.entry(node.clone()).or_insert(0);
@@ -84,23 +85,24 @@ impl<N: Ord + Clone> VersionVector<N> {
         }
     }
 
-    /// Keeps only the lives for which `keep` says so: how a membership epoch retires the dead.
+    /// Keeps only the incarnations for which `keep` returns true. Use it to prune the incarnations
+    /// that a membership epoch has retired.
     pub fn retain(&mut self, mut keep: impl FnMut(&N) -> bool) {
         self.0.retain(|node, _| keep(node));
     }
 
-    /// Each life that wrote, with how many of its events were seen, in order.
+    /// Iterates in order over the incarnations that wrote, each with its count of seen events.
     pub fn iter(&self) -> impl Iterator<Item = (&N, u64)> {
         self.0.iter().map(|(node, &counter)| (node, counter))
     }
 
-    /// How many lives it knows.
+    /// Returns the number of incarnations in the vector.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it has seen nothing.
+    /// Whether the vector has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -1,8 +1,8 @@
-//! A value that one side changes and others wait for, in the order in which they began to.
+//! A watch channel that wakes its waiters in the order in which they began to wait.
 //!
-//! The same idea as `tokio::sync::watch`, whose waiters are woken in a random order, so that what
-//! two of them then do differs from run to run. Here they form a queue: a simulation with the same
-//! seed repeats itself. Only the latest value is kept; who is slow skips what was in between.
+//! It works like `tokio::sync::watch`, except that tokio wakes waiters in a random order, which
+//! makes runs differ. Here waiters form a queue, so a simulation with the same seed is
+//! reproducible. Only the latest value is kept: a slow receiver skips intermediate values.
 
 use std::{
     collections::VecDeque,
@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// The sending side is gone, so the value changes no more.
+/// The sender was dropped, so the value will not change again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("nobody is left to change the value")]
 pub struct Closed;
@@ -30,12 +30,12 @@ struct Queue {
     version: u64,
     is_closed: bool,
     next_ticket: u64,
-    /// In the order of their tickets.
+    /// The waiters, sorted by ticket.
     waiting: VecDeque<(u64, Waker)>,
 }
 
 impl Queue {
-    /// Where `ticket` waits, or would.
+    /// Returns the index of `ticket` in the queue, or the index at which to insert it.
     fn place_of(&self, ticket: u64) -> Result<usize, usize> {
         self.waiting.binary_search_by_key(&ticket, |(other, _)| *other)
     }
@@ -43,7 +43,7 @@ impl Queue {
 
 impl<T> Shared<T> {
     fn borrow(&self) -> Ref<'_, T> {
-        // A panic while the value was changed leaves it as it is; nothing here depends on it.
+        // Ignore poisoning: no invariant of the channel depends on a half-changed value.
         Ref(self.value.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -62,8 +62,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// The value, locked against change for as long as this lives: keep it short, never across an
-/// await.
+/// A read guard for the value. It blocks the sender, so hold it briefly and never across an await.
 pub struct Ref<'a, T>(RwLockReadGuard<'a, T>);
 
 impl<T> Deref for Ref<'_, T> {
@@ -80,16 +79,17 @@ impl<T: fmt::Debug> fmt::Debug for Ref<'_, T> {
     }
 }
 
-/// Changes the value. Dropping it tells all receivers that it changes no more.
+/// The sending half, which changes the value. Dropping it closes the channel for all receivers.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Reads the value and waits for its changes. A clone has seen what its original had.
+/// The receiving half, which reads the value and waits for changes. A clone inherits the last seen
+/// version.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
 }
 
-/// A sender of `value` and a receiver that has seen it.
+/// Creates a channel with the initial `value`, which the receiver treats as seen.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(value);
     let receiver = sender.subscribe();
@@ -97,33 +97,33 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
-    /// Begins with `value`.
+    /// Creates a sender with the initial `value`.
     #[must_use]
     pub fn new(value: T) -> Self {
         Self(Arc::new(Shared { value: RwLock::new(value), queue: Mutex::default() }))
     }
 
-    /// A receiver that has seen the present value.
+    /// Creates a receiver that treats the current value as seen.
     #[must_use]
     pub fn subscribe(&self) -> Receiver<T> {
         let seen = self.0.queue().version;
         Receiver { shared: Arc::clone(&self.0), seen }
     }
 
-    /// The value now.
+    /// Borrows the current value.
     #[must_use]
     pub fn borrow(&self) -> Ref<'_, T> {
         self.0.borrow()
     }
 
-    /// Replaces the value and wakes who waits. Returns the old one.
+    /// Replaces the value and wakes all waiters. Returns the old value.
     pub fn send_replace(&self, value: T) -> T {
         let mut old = value;
         self.send_modify(|now| std::mem::swap(now, &mut old));
         old
     }
 
-    /// Changes the value in place and wakes who waits.
+    /// Changes the value in place and wakes all waiters.
     pub fn send_modify(&self, change: impl FnOnce(&mut T)) {
         self.send_if_modified(|value| {
             change(value);
@@ -131,12 +131,13 @@ impl<T> Sender<T> {
         });
     }
 
-    /// Lets `change` change the value; wakes who waits if it says that it did. Returns that.
+    /// Runs `change` on the value and wakes all waiters if it returns true. Returns the result of
+    /// `change`.
     pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let is_changed = change(&mut value);
         if is_changed {
-            // Under the value's lock, so that versions and values have one order.
+            // Increment under the value's lock, so that the version always matches the value.
             self.0.queue().version += 1;
         }
         drop(value);
@@ -154,20 +155,20 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The value now. It stays unseen.
+    /// Borrows the current value without marking it as seen.
     #[must_use]
     pub fn borrow(&self) -> Ref<'_, T> {
         self.shared.borrow()
     }
 
-    /// The value now, as seen.
+    /// Borrows the current value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
         let value = self.shared.borrow();
         self.seen = self.shared.queue().version;
         value
     }
 
-    /// Takes the present value for seen.
+    /// Marks the current value as seen.
     pub fn mark_unchanged(&mut self) {
         self.seen = self.shared.queue().version;
     }
@@ -175,10 +176,10 @@ impl<T> Receiver<T> {
     /// Waits until the value has changed since it was last seen.
     ///
     /// # Errors
-    /// [`Closed`] when it has not and nobody is left to change it.
+    /// [`Closed`] when the sender was dropped and there is no unseen change.
     ///
     /// # Cancel safety
-    /// Safe: a change seen by nobody ends the next wait at once.
+    /// Safe: an unseen change completes the next call immediately.
     pub async fn changed(&mut self) -> Result<(), Closed> {
         let mut place = Place { shared: &self.shared, ticket: None };
         let seen = self.seen;
@@ -186,13 +187,14 @@ impl<T> Receiver<T> {
         Ok(())
     }
 
-    /// Waits until `is_wanted` holds for the value, now or later; the value is then seen.
+    /// Waits until the current or a later value satisfies `is_wanted`, and marks that value as
+    /// seen.
     ///
     /// # Errors
-    /// [`Closed`] when it does not and nobody is left to change it.
+    /// [`Closed`] when the sender was dropped and the last value does not satisfy `is_wanted`.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: the next call checks the current value again.
     pub async fn wait_for(
         &mut self,
         mut is_wanted: impl FnMut(&T) -> bool,
@@ -212,14 +214,14 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-/// A place in the queue, left when it is dropped.
+/// A waiter's entry in the queue. Dropping it removes the entry.
 struct Place<'a, T> {
     shared: &'a Shared<T>,
     ticket: Option<u64>,
 }
 
 impl<T> Place<'_, T> {
-    /// The version, once it is another than `seen`.
+    /// Polls until the version differs from `seen`, and returns the new version.
     fn poll_past(
         mut self: Pin<&mut Self>,
         seen: u64,
@@ -298,7 +300,7 @@ mod tests {
         for (wait, waker) in waits.iter_mut().zip(&wakers) {
             assert!(poll(wait.as_mut(), waker).is_pending());
         }
-        // Asking again loses nobody their place, going away frees it.
+        // Polling again keeps a waiter's position. Dropping the future removes the waiter.
         assert!(poll(waits[3].as_mut(), &wakers[3]).is_pending());
         drop(waits.remove(7));
         assert_eq!(sender.send_replace(1), 0);
