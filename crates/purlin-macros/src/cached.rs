@@ -1,7 +1,7 @@
 //! `#[cached]`, `#[cache_put]` and `#[cache_evict]`: a cache around a function.
 //!
-//! A load serves everybody who waits for it, so it must not end with the first who asked: the
-//! function's work moves to a method of its own, which gets what it needs by value.
+//! All concurrent callers share one load, so cancelling the first caller must not cancel the load.
+//! `#[cached]` therefore moves the body into a separate function, and the load owns its arguments.
 
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
@@ -11,7 +11,7 @@ use syn::{
     parse::{Parse, ParseStream},
 };
 
-/// What a decorator does around the function.
+/// The cache attribute that is being expanded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decorator {
     Cached,
@@ -29,7 +29,7 @@ impl Decorator {
     }
 }
 
-/// The options in the parentheses.
+/// The attribute's options.
 pub(crate) struct Options {
     krate: Path,
     cache: Option<Expr>,
@@ -79,7 +79,7 @@ impl Parse for Options {
     }
 }
 
-/// Writes the function with the decorator around it.
+/// Validates the options and generates the wrapped function.
 pub(crate) fn expand(
     decorator: Decorator,
     options: &Options,
@@ -113,7 +113,7 @@ pub(crate) fn expand(
     }
 }
 
-/// Looks first, and runs the function in a task of its own if there is nothing.
+/// Generates `#[cached]`: reads the cache, and on a miss runs the function in a separate task.
 fn cached(
     options: &Options,
     cache: &Expr,
@@ -159,7 +159,8 @@ fn cached(
     let inner = format_ident!("__uncached_{}", sig.ident);
     let inner_sig = syn::Signature { ident: inner.clone(), ..sig.clone() };
     let args = quote!(#(#args),*);
-    // Here and now, without the cache; and later, with what the load owns.
+    // `now` is the call that bypasses the cache. `own` makes an owned receiver, and `later` is the
+    // call inside the load.
     let (now, own, later) = match receiver {
         None => (quote!(#inner(#args)), quote!(), quote!(#inner(#args))),
         Some(this) => {
@@ -194,7 +195,8 @@ fn cached(
     })
 }
 
-/// Runs the function, and tells the cache once it was done.
+/// Generates `#[cache_put]` or `#[cache_evict]`: runs the function, and on success updates the
+/// cache.
 fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemFn) -> TokenStream {
     let ItemFn { attrs, vis, sig, block } = function;
     let krate = &options.krate;
@@ -213,7 +215,7 @@ fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemF
     quote! {
         #(#attrs)*
         #vis #sig {
-            // Before the work: it may take what they are made of.
+            // Evaluate the cache and the key first: the body may move the arguments they use.
             let __told = if #when {
                 ::core::option::Option::Some((::core::clone::Clone::clone(&#cache), #key))
             } else {
@@ -230,7 +232,7 @@ fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemF
     }
 }
 
-/// Whether the function says that it returns `Result<Option<..>, ..>`.
+/// Whether the return type is written in the form `Result<Option<..>, ..>`.
 fn returns_option(output: &ReturnType) -> bool {
     let ReturnType::Type(_, ty) = output else { return false };
     let first = |ty: &Type| -> Option<(String, Option<Type>)> {

@@ -1,4 +1,4 @@
-//! What is written for a block that was understood.
+//! Generates the code for a `#[server]` block.
 
 use proc_macro2::{Ident, Literal, TokenStream};
 use quote::{format_ident, quote};
@@ -24,7 +24,7 @@ pub(crate) fn expand(server: &Server) -> TokenStream {
     }
 }
 
-/// The error, and enough of a server that its own types do not lead to more of them.
+/// Emits the error and, where possible, a stub `Server` impl that prevents follow-up errors.
 pub(crate) fn refused(krate: &Path, refused: &Refused) -> TokenStream {
     let (error, block) = (refused.error.to_compile_error(), &refused.block);
     if !refused.could_be_server {
@@ -51,7 +51,7 @@ fn message_name(server: &Server, method: &Method) -> Ident {
     format_ident!("{}{}", server.name, method.camel(), span = method.name.span())
 }
 
-/// The call of the user's own method, awaited if it is async.
+/// Generates the call to the user's method, awaited if it is async.
 fn invoke(server: &Server, method: &Method, subject: &TokenStream) -> TokenStream {
     let (ty, name) = (&server.ty, &method.name);
     let receiver = (!matches!(method.role, Role::Init)).then(|| quote!(self,));

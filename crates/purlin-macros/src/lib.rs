@@ -1,16 +1,16 @@
-//! `#[server]`: the face of Purlin's processes.
+//! Attribute macros: `#[server]` defines a Purlin process, and `#[cached]` caches a function.
 //!
-//! A user writes a plain `impl` block; methods marked as calls or casts become messages, and a
-//! handle with the same method names sends them. What the attribute writes is the trait form of
-//! `purlin-process`, nothing else: there is no hidden runtime behind it.
+//! A user writes a plain `impl` block. Methods marked as calls or casts become messages, and a
+//! handle with the same method names sends them. The generated code only uses the traits of
+//! `purlin-process`: there is no hidden runtime.
 //!
-//! Everything that cannot work is refused here, with the method's name and the reason, instead of
-//! as an error somewhere in generated code.
+//! The macro rejects invalid input with the method's name and the reason, so that errors do not
+//! surface in generated code.
 //!
-//! `#[cached]` and its siblings put a cache around a function (`cached`).
+//! `#[cached]`, `#[cache_put]` and `#[cache_evict]` wrap a function with a cache (module `cached`).
 //!
-//! In reading order: `server` (what the block says), `method` (what one method says), `expand`
-//! (what is written for it).
+//! In reading order: `server` (parses the block), `method` (parses one method), `expand` (generates
+//! the code).
 
 mod cached;
 mod expand;
@@ -19,7 +19,7 @@ mod server;
 
 use proc_macro::TokenStream;
 
-/// Turns an `impl` block into a server, and writes the handle that talks to it.
+/// Turns an `impl` block into a server, and generates a handle that sends messages to it.
 ///
 /// ```text
 /// #[purlin::server]
@@ -42,29 +42,30 @@ use proc_macro::TokenStream;
 /// - `#[init]`, exactly one: arguments by value, optionally `&mut Context<Self>`; returns `Self`,
 ///   or a `Result<Self, E>` whose error can be displayed.
 /// - `#[call]`: the caller waits for the value it returns.
-/// - `#[cast]`: nobody waits; it returns nothing.
+/// - `#[cast]`: the caller does not wait for it to run; it returns nothing.
 /// - `#[timer]`: runs when the timer with the method's name fires; `#[timer(every = "30s")]`
 ///   also starts it with the process. Units: `ms`, `s`, `m`, `h`.
 /// - `#[info]`: gets every other `Info`; takes it by value.
-/// - `#[terminate]`: the last callback; takes `&ExitReason` if it wants it.
-/// - `#[summary]`: `&self -> String`, the state in a line for people.
-/// - unmarked methods stay what they are.
+/// - `#[terminate]`: the last callback; may take `&ExitReason`.
+/// - `#[summary]`: `&self -> String`, a one-line, human-readable description of the state.
+/// - Unmarked methods are left unchanged.
 ///
 /// All but `#[init]` take `&mut self` or `&self`; all but `#[summary]` may be `async` and may take
 /// `&mut Context<Self>` anywhere in their arguments. Arguments of calls and casts are owned: the
 /// message outlives the caller.
 ///
-/// # What is written
+/// # Generated code
 /// For `Cart` with a method `add_item`: the message `CartAddItem`, its `Message` and `Handle`,
 /// `impl Server for Cart`, `impl RemoteServer for Cart`, and `CartHandle`, whose methods return
 /// `Result<_, CallError>` or `Result<(), CastError>`. A message is called `Cart.add_item` on the
 /// wire: renaming type or method changes the protocol between nodes.
 ///
 /// # Options
-/// - `#[server(local)]`: reachable on its own node only; arguments and replies need no serde.
+/// - `#[server(local)]`: reachable on its own node only; arguments and replies need not be
+///   serialisable.
 /// - `#[server(kind = "Cart")]`: its name on the wire and in introspection.
 /// - `#[server(handle = "CartHandle")]`: the handle's name.
-/// - `#[server(crate = "::purlin_process")]`: where `purlin-process` is, for crates that do not
+/// - `#[server(crate = "::purlin_process")]`: the path of `purlin-process`, for crates that do not
 ///   depend on `purlin` (default `::purlin::process`).
 #[proc_macro_attribute]
 pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
@@ -77,7 +78,7 @@ pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
     }
 }
 
-/// Answers from a cache, and runs the function only if the cache knows nothing.
+/// Returns the cached value, and runs the function only when the value has to be loaded.
 ///
 /// ```text
 /// #[purlin::cached(cache = self.carts, key = format!("cart/{id}"))]
@@ -86,34 +87,35 @@ pub fn server(options: TokenStream, block: TokenStream) -> TokenStream {
 /// }
 /// ```
 ///
-/// Of all who ask for one key on this node at the same time, one runs the function, in a task of
-/// its own; the others get the same end. A stale value is returned at once while it is loaded
-/// anew. All this is `Cache::get_or_load`; this writes the call.
+/// Concurrent calls for one key on this node run the function once, in a separate task, and share
+/// its result. A stale value is returned immediately while it is reloaded. The macro generates a
+/// call to `Cache::get_or_load`, which provides this behaviour.
 ///
 /// # The function
-/// `async`, with arguments by value (a load may outlive the caller), and `Result<Option<V>, E>` with
-/// `E: From<LoadError>`. `&self` is cloned for the load.
+/// It must be `async`, take its arguments by value (a load may outlive the caller), and return
+/// `Result<Option<V>, E>` with `E: From<LoadError>`. `&self` is cloned for the load.
 ///
 /// # Options
 /// - `cache = EXPR`: a `Cache<V>`; cloned.
 /// - `key = EXPR`: may use the arguments.
-/// - `when = EXPR`: if this is false, the cache is neither asked nor told.
-/// - `crate = "::purlin_cache"`: where `purlin-cache` is, for crates that do not depend on `purlin`.
+/// - `when = EXPR`: if this is false, the cache is neither read nor written.
+/// - `crate = "::purlin_cache"`: the path of `purlin-cache`, for crates that do not depend on
+///   `purlin`.
 #[proc_macro_attribute]
 pub fn cached(options: TokenStream, function: TokenStream) -> TokenStream {
     decorate(cached::Decorator::Cached, options, function)
 }
 
-/// Runs the function; if it succeeds, what it returns is the value under the key from then on.
+/// Runs the function and, if it succeeds, caches the returned value under the key.
 ///
 /// ```text
 /// #[purlin::cache_put(cache = self.carts, key = format!("cart/{}", cart.id))]
 /// async fn save(&self, cart: Cart) -> Result<Cart, sqlx::Error> { .. }
 /// ```
 ///
-/// The work is done whatever the cache says: a value that cannot be put is removed, so that the
-/// old one is not served, and if that fails too, it is logged and the old one lives until its TTL
-/// ends.
+/// A cache error does not affect the function's result. If the put fails, the key is evicted so
+/// that the old value is not served. If that fails too, the error is logged and the old value
+/// remains until its TTL expires.
 ///
 /// Options are those of [`macro@cached`]; the function returns `Result<V, E>`.
 #[proc_macro_attribute]
@@ -121,14 +123,15 @@ pub fn cache_put(options: TokenStream, function: TokenStream) -> TokenStream {
     decorate(cached::Decorator::Put, options, function)
 }
 
-/// Runs the function; if it succeeds, what the cache has under the key is gone.
+/// Runs the function and, if it succeeds, evicts the key from the cache.
 ///
 /// ```text
 /// #[purlin::cache_evict(cache = self.carts, key = format!("cart/{id}"))]
 /// async fn delete(&self, id: u64) -> Result<(), sqlx::Error> { .. }
 /// ```
 ///
-/// As [`macro@cache_put`], and `all` instead of `key` removes everything.
+/// Options and error handling are those of [`macro@cache_put`]. Pass `all` instead of `key` to
+/// evict every entry.
 #[proc_macro_attribute]
 pub fn cache_evict(options: TokenStream, function: TokenStream) -> TokenStream {
     decorate(cached::Decorator::Evict, options, function)
@@ -144,7 +147,7 @@ fn decorate(
     match cached::expand(decorator, &options, &function) {
         Ok(written) => written.into(),
         Err(error) => {
-            // The function stays: the only error is ours.
+            // Still emit the function, so that the compiler reports no follow-up errors.
             let error = error.to_compile_error();
             quote::quote!(#error #function).into()
         }

@@ -1,4 +1,4 @@
-//! What one method says: its role, its arguments, its reply; and every way it can be wrong.
+//! Parses and validates one method of a server: its role, arguments and return type.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use syn::{
     visit_mut::{self, VisitMut},
 };
 
-/// What a method is for.
+/// The role that a method's attribute assigns to it.
 #[derive(Clone, Debug)]
 pub(crate) enum Role {
     Init,
@@ -23,7 +23,7 @@ pub(crate) enum Role {
 
 const WORDS: [&str; 7] = ["init", "call", "cast", "timer", "info", "terminate", "summary"];
 
-/// Words of similar libraries that a newcomer may try, and ours for them.
+/// Names from similar libraries that a newcomer may try, each with the attribute to suggest.
 const OTHERS: [(&str, &str); 10] = [
     ("handle", "call"),
     ("handler", "call"),
@@ -65,7 +65,7 @@ pub(crate) enum Arg {
     Value { name: Ident, ty: Box<Type> },
     /// The process's context.
     Context,
-    /// What the callback is about: the info, or the exit reason.
+    /// The callback's input: the `Info` or the exit reason.
     Subject,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Method {
     pub(crate) visibility: Visibility,
     pub(crate) is_async: bool,
     pub(crate) args: Vec<Arg>,
-    /// What it returns, with `Self` spelled out; `None` for nothing.
+    /// The return type as written, which may mention `Self`. `None` for `()`.
     pub(crate) output: Option<Type>,
     pub(crate) docs: Vec<Attribute>,
     pub(crate) cfgs: Vec<Attribute>,
@@ -127,7 +127,7 @@ impl Method {
         }))
     }
 
-    /// The method's name as the last part of a type's name.
+    /// Returns the method's name in upper camel case, the suffix of its message type's name.
     pub(crate) fn camel(&self) -> String {
         let mut camel = String::new();
         let name = self.name.to_string();
@@ -139,7 +139,7 @@ impl Method {
         camel
     }
 
-    /// The arguments that travel in the message.
+    /// Returns the arguments that become fields of the message.
     pub(crate) fn values(&self) -> impl Iterator<Item = (&Ident, &Type)> {
         self.args.iter().filter_map(|arg| match arg {
             Arg::Value { name, ty } => Some((name, &**ty)),
@@ -157,7 +157,8 @@ fn take_role(method: &mut ImplItemFn) -> syn::Result<Option<Role>> {
         let word = attr.path().get_ident().map(Ident::to_string).unwrap_or_default();
         let Some(&ours) = WORDS.iter().find(|&&ours| ours == word) else {
             match meant(&word) {
-                // Ours to refuse, and to remove: the compiler would only say that it knows none.
+                // Report and remove a likely typo. The compiler would only say that the attribute
+                // is unknown.
                 Some(meant) => {
                     wrong.get_or_insert_with(|| Error::new(
                         attr.span(),
@@ -254,9 +255,9 @@ fn parse_duration(text: &str) -> Option<Duration> {
     (!every.is_zero()).then_some(every)
 }
 
-/// The word of ours that a wrong one stands for, if it looks like one.
+/// Suggests the attribute that `word` is probably a typo or synonym of.
 fn meant(word: &str) -> Option<&'static str> {
-    // Attributes of the language that happen to be near.
+    // Built-in attributes are never typos, even if they resemble ours.
     if word.is_empty() || ["cold", "test", "cfg", "doc", "inline"].contains(&word) {
         return None;
     }
@@ -266,7 +267,7 @@ fn meant(word: &str) -> Option<&'static str> {
     WORDS.into_iter().find(|ours| distance(word, ours) <= 1 + ours.len() / 6)
 }
 
-/// How many letters differ (Levenshtein).
+/// Returns the Levenshtein distance between `a` and `b`.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -453,7 +454,8 @@ fn is_context(ty: &Type) -> bool {
     })
 }
 
-/// Refuses what cannot be kept or sent: borrowed data, `impl Trait`, inferred types.
+/// Rejects types that cannot be stored or sent: borrowed data, raw pointers, `impl Trait` and
+/// inferred types.
 fn check_owned(ty: &Type, travels: bool, why: impl Fn(&str) -> String) -> syn::Result<()> {
     let mut finder = Borrowed { travels, found: None };
     finder.visit_type_mut(&mut ty.clone());
@@ -503,7 +505,7 @@ impl VisitMut for Borrowed {
     }
 }
 
-/// Spells `Self` out, for types that are used outside the block.
+/// Replaces `Self` with the server's type, for types that are used outside the block.
 pub(crate) fn without_self(ty: &Type, server: &Type) -> Type {
     struct Spell<'a>(&'a Type);
     impl VisitMut for Spell<'_> {

@@ -1,4 +1,4 @@
-//! What a whole block says.
+//! Parses and validates a `#[server]` block.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ impl Parse for Options {
     }
 }
 
-/// A block that was understood.
+/// A parsed and validated `#[server]` block.
 pub(crate) struct Server {
     pub(crate) options: Options,
     /// The block without our attributes.
@@ -67,20 +67,20 @@ pub(crate) struct Server {
     pub(crate) ty: Type,
     pub(crate) name: Ident,
     pub(crate) methods: Vec<Method>,
-    /// How visible handle and messages are: as its most visible call or cast.
+    /// The visibility of the handle and the messages: that of the most visible call or cast.
     pub(crate) visibility: Visibility,
 }
 
-/// A block that was not understood.
+/// A block that failed validation, with its errors.
 pub(crate) struct Refused {
     pub(crate) error: Error,
     pub(crate) block: ItemImpl,
-    /// Whether at least its type could be a server's: then it is emitted all the same, so that
-    /// the only errors are ours.
+    /// Whether the block's type is valid for a server. If so, the block is still emitted, so that
+    /// the compiler reports no follow-up errors.
     pub(crate) could_be_server: bool,
 }
 
-/// Names the handle uses itself.
+/// Method names reserved by the generated handle.
 const HANDLE_METHODS: [&str; 6] = ["spawn", "spawn_with", "within", "address", "pid", "clone"];
 
 impl Server {
@@ -119,7 +119,7 @@ impl Server {
     }
 }
 
-/// All errors of a block, told at once.
+/// Collects all errors of a block, so that they are reported together.
 struct Errors(Option<Error>);
 
 impl Errors {
@@ -203,7 +203,8 @@ fn check_together(block: &ItemImpl, methods: &[Method], tries_init: bool) -> syn
     errors.0.map_or(Ok(()), Err)
 }
 
-/// Whether an `#[init]` is there at all, if only a wrong one: then its own error is enough.
+/// Whether any method is marked `#[init]`, valid or not. An invalid one must not also be reported
+/// as missing.
 fn tries_init(block: &ItemImpl) -> bool {
     block.items.iter().any(|item| match item {
         ImplItem::Fn(method) => method.attrs.iter().any(|attr| attr.path().is_ident("init")),
@@ -226,7 +227,7 @@ fn most_visible(methods: &[Method]) -> Visibility {
         .unwrap_or(Visibility::Inherited)
 }
 
-/// The span of a block's own words, for what is said about the whole.
+/// The span of the macro invocation, for generated names that belong to the whole block.
 pub(crate) fn call_site() -> Span {
     Span::call_site()
 }
