@@ -1,4 +1,4 @@
-//! The one stable hash of keys.
+//! The stable hash function for keys.
 
 /// A position on the ring: 64 uniformly spread bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -6,9 +6,9 @@ pub struct KeyHash(pub u64);
 
 /// Hashes `key`, the same on every node and release.
 ///
-/// FNV-1a over the bytes, then the finalizer of MurmurHash3 so that near keys land far apart. Fast
-/// for short keys; not for secrets, nor against somebody who chooses keys to collide: a tenant who
-/// can choose keys can load one node.
+/// Applies FNV-1a, then the finalizer of MurmurHash3, so that similar keys get distant hashes. It
+/// is fast for short keys. It is not cryptographic and does not resist chosen collisions: a tenant
+/// that chooses its keys can overload one node.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> KeyHash {
     let fnv = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
@@ -17,7 +17,7 @@ pub fn key_hash(key: &[u8]) -> KeyHash {
     KeyHash(mix(fnv))
 }
 
-/// The 64-bit finalizer of MurmurHash3 (Appleby, public domain): every input bit moves every
+/// The 64-bit finalizer of MurmurHash3 (Appleby, public domain): every input bit affects every
 /// output bit.
 #[must_use]
 pub fn mix(mut bits: u64) -> u64 {

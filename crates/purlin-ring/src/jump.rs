@@ -1,7 +1,7 @@
 //! Jump consistent hashing: numbered buckets, no memory, perfect balance.
 //!
-//! For shards that are counted rather than named. A bucket may only be added or removed at the
-//! end: taking one out of the middle renumbers the others.
+//! For shards that are numbered rather than named. A bucket may only be added or removed at the
+//! end: removing one from the middle renumbers the others.
 //!
 //! # Source
 //! Lamping and Veach 2014, "A Fast, Minimal Memory, Consistent Hash Algorithm", figure 1.
@@ -21,8 +21,8 @@ pub fn jump(key: KeyHash, buckets: NonZeroU32) -> u32 {
     while next < buckets {
         bucket = next;
         state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
-        // In the paper's own floating point: every step is exactly rounded by IEEE 754, so all
-        // machines agree, and agree with the other implementations.
+        // Use the paper's floating-point arithmetic. IEEE 754 rounds every step exactly, so the
+        // result is the same on every platform and matches other implementations.
         next = scaled(bucket + 1, f64::from(1_u32 << 31) / f64::from(top_bits(state) + 1));
     }
     u32::try_from(bucket).expect("below the number of buckets, a u32")

@@ -1,17 +1,18 @@
 //! The ring of libketama, for sharing keys with memcached clients in other languages.
 //!
-//! The others use [`Ring::new`]: MD5 buys nothing here but the same answer as theirs.
+//! Use [`Ring::new`] unless you need that compatibility: MD5 has no other advantage here.
 //!
-//! # What is reproduced
+//! # Reproduced test vectors
 //! - libketama's own test: the digest it publishes over the hashes, points and servers of a
 //!   million keys on its weighted example servers.
 //! - libmemcached's table for the same servers under its `KETAMA_WEIGHTED` behaviour.
 //! - spymemcached's `KetamaNodeLocator` tests for four and five servers.
 //!
-//! The clients differ in the text they hash for a server, so name the nodes as the client does:
-//! `10.0.1.1:11211` for libketama and spymemcached, without the port for libmemcached on port
-//! 11211. libketama computes a server's share in single precision and may give it one digest less
-//! where the share is a whole number; here as in libmemcached and spymemcached it is exact.
+//! The clients hash different strings for a server, so name the nodes as the client does:
+//! `10.0.1.1:11211` for libketama and spymemcached, and without the port for libmemcached when the
+//! port is the default, 11211. libketama computes a server's share in single precision, and may
+//! assign one digest fewer when the share is a whole number. Here the share is exact, as in
+//! libmemcached and spymemcached.
 //!
 //! # Source
 //! Jones 2007, libketama.
@@ -23,17 +24,18 @@ use crate::{
     ring::{Bucket, bounded, sort},
 };
 
-/// Digests of a server of average weight; each gives four points.
+/// The number of MD5 digests for a server of average weight. Each digest gives four points.
 const DIGESTS: u64 = 40;
 
-/// The hash of `key` for a ring of [`ring`]: to be used with no other.
+/// Hashes `key` for a ring built by [`ring`]. Do not use the result with any other ring.
 #[must_use]
 pub fn hash(key: &[u8]) -> KeyHash {
     let [first, ..] = points(key);
     KeyHash(first)
 }
 
-/// The ring that libketama makes of these servers: 160 points each, by weight.
+/// Builds the same ring as libketama: 160 points per server, scaled by its weight relative to the
+/// average.
 ///
 /// # Errors
 /// As [`Ring::new`].
@@ -65,7 +67,8 @@ pub fn ring<N: AsRef<str>>(mut nodes: Vec<Bucket<N>>) -> Result<Ring<N>, RingErr
     Ok(Ring::of_places(nodes, places))
 }
 
-/// Four 32-bit points, in the upper halves: the order is the same and the ring's index works.
+/// Splits the MD5 digest of `text` into four 32-bit points. Each goes in the upper half of a `u64`,
+/// which preserves their order and suits the ring's index of top bits.
 fn points(text: &[u8]) -> [u64; 4] {
     let digest: [u8; 16] = Md5::digest(text).into();
     [0, 4, 8, 12].map(|at| {

@@ -1,26 +1,28 @@
-//! Which node owns a key, so that everybody who knows the members gives the same answer.
+//! Maps keys to nodes, so that all nodes with the same member list compute the same owner.
 //!
-//! "Hash modulo the number of nodes" moves nearly every key when one node comes or goes. The
-//! functions here move about one key in N, never between two nodes that both stayed, and give the
-//! same answer on every node, every architecture and every release (golden vectors hold that).
+//! "Hash modulo the number of nodes" moves nearly every key when one node joins or leaves. The
+//! functions here move about one key in N, and never between two nodes that both remain. They give
+//! the same result on every node, architecture and release, which golden test vectors enforce.
 //!
 //! In reading order:
-//! - [`hash`]: [`key_hash`], the one stable hash of keys
+//! - [`hash`]: [`key_hash`], the stable hash function for keys
 //! - [`ring`]: [`Ring`], consistent hashing with virtual nodes, weights, zones and bounded loads
-//! - [`jump`](mod@jump): [`jump()`], for numbered buckets that only come and go at the end
-//! - [`rendezvous`]: [`rank`], highest random weight, for small sets; [`spread`], replicas over zones
-//! - [`plan`]: [`MovePlan`], exactly what moves between two memberships
-//! - [`shards`]: [`ShardMap`], a counted number of shards on nodes, by epoch
-//! - [`shared`]: [`SharedRing`], the present ring for many readers
-//! - [`ketama`]: the ring that memcached clients in other languages have
+//! - [`jump`](mod@jump): [`jump()`], for numbered buckets that are added and removed only at the
+//!   end
+//! - [`rendezvous`]: [`rank`], highest random weight, for small sets; [`spread`], replicas over
+//!   zones
+//! - [`plan`]: [`MovePlan`], the keys that move between two memberships
+//! - [`shards`]: [`ShardMap`], a versioned table that assigns numbered shards to nodes
+//! - [`shared`]: [`SharedRing`], the current ring, shared by many readers
+//! - [`ketama`]: a ring compatible with memcached clients in other languages
 //!
-//! Everything is pure and immutable: a new membership is a new [`Ring`], to be swapped in by
-//! whoever owns it; look-ups take no lock.
+//! Everything is pure and immutable. After a membership change, the owner builds a new [`Ring`] and
+//! swaps it in. Look-ups take no lock.
 //!
-//! # Which published vectors hold
-//! [`jump()`]: those of Guava and of the paper's Go port. [`ketama`]: libketama's digest over a million
-//! keys, libmemcached's and spymemcached's tables. All others are our own, fixed at the first
-//! release.
+//! # Test vectors
+//! [`jump()`] matches the vectors of Guava and of the paper's Go port. [`ketama`] matches
+//! libketama's digest over a million keys and the tables of libmemcached and spymemcached. All
+//! other vectors are our own, fixed at the first release.
 //!
 //! # Source
 //! Karger et al. 1997 (consistent hashing); Lamping and Veach 2014 (jump); Thaler and Ravishankar

@@ -1,10 +1,10 @@
-//! What moves when the members change: exactly, before anything moves.
+//! Computes in advance exactly which keys a membership change moves.
 
 use std::num::NonZeroUsize;
 
 use crate::{KeyHash, Ring};
 
-/// One key that changes hands.
+/// A key whose owners change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move<K, N> {
     /// The key.
@@ -18,14 +18,15 @@ pub struct Move<K, N> {
 /// The exact moves between two memberships, for keys that exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovePlan<K, N> {
-    /// Keys that change hands, in the order given.
+    /// The keys whose owners change, in input order.
     pub moves: Vec<Move<K, N>>,
     /// How many keys stay where they are.
     pub staying: usize,
 }
 
 impl<K, N: AsRef<str> + Clone + PartialEq> MovePlan<K, N> {
-    /// Compares who holds each of `keys` on `before` and on `after`, with `replicas` holders each.
+    /// Compares the owners of each of `keys` on `before` and `after`, with `replicas` owners per
+    /// key.
     pub fn between(
         before: &Ring<N>,
         after: &Ring<N>,
@@ -42,7 +43,7 @@ impl<K, N: AsRef<str> + Clone + PartialEq> MovePlan<K, N> {
 }
 
 impl<K, N: Clone + PartialEq> MovePlan<K, N> {
-    /// The plan for keys with those who held them and those who will.
+    /// Builds the plan from `(key, old owners, new owners)` triples.
     pub(crate) fn of(keys: impl Iterator<Item = (K, Vec<N>, Vec<N>)>) -> Self {
         let mut plan = Self { moves: Vec::new(), staying: 0 };
         for (key, old, new) in keys {

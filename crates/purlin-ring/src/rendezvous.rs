@@ -12,23 +12,26 @@ use crate::{
     ring::Bucket,
 };
 
-/// The `replicas` best nodes for `key`, best first, as evenly over zones as there are nodes in them.
+/// Returns the `replicas` best nodes for `key`, best first, spread over zones as evenly as
+/// possible.
 ///
-/// A node whose zone is used less goes first; within that the key's own order decides. Fewer are
-/// returned when there are fewer nodes. A weight of 0 never owns anything.
+/// Nodes from zones with fewer chosen replicas come first, and the score for `key` decides among
+/// them. Returns fewer if there are fewer nodes. A node of weight 0 is never chosen.
 #[must_use]
 pub fn rank<N: AsRef<str>>(key: KeyHash, nodes: &[Bucket<N>], replicas: usize) -> Vec<&Bucket<N>> {
     let mut scored: Vec<_> =
         nodes.iter().filter(|node| node.weight > 0).map(|node| (score(key, node), node)).collect();
-    // Names break ties, so that all nodes agree even then.
+    // Break ties by name, so that all nodes compute the same order.
     scored.sort_by(|(a, one), (b, two)| {
         b.total_cmp(a).then_with(|| one.node.as_ref().cmp(two.node.as_ref()))
     });
     spread(scored.into_iter().map(|(_, node)| node), replicas)
 }
 
-/// Takes `replicas` of `ordered`: the first of each zone, then the second of each, and so on, so that as few as
-/// can be share a zone. Nodes without one share it with nobody.
+/// Picks `replicas` nodes from `ordered`, so that as few as possible share a zone.
+///
+/// It takes the first node of each zone, then the second of each, and so on. A node without a zone
+/// counts as its own zone.
 pub fn spread<'a, N>(
     ordered: impl IntoIterator<Item = &'a Bucket<N>>,
     replicas: usize,
@@ -60,9 +63,9 @@ fn score<N: AsRef<str>>(key: KeyHash, node: &Bucket<N>) -> f64 {
 
 /// The natural logarithm of a positive, normal `x`, to about the last bit.
 ///
-/// Not `f64::ln`, which is whatever the machine's C library computes: two libraries may differ in
-/// the last bit and then two nodes in who owns a key. Here are additions, multiplications and
-/// divisions only, which IEEE 754 rounds in one way.
+/// `f64::ln` depends on the platform's C library. Two libraries may differ in the last bit, and two
+/// nodes would then disagree on a key's owner. This function uses only addition, multiplication and
+/// division, which IEEE 754 rounds identically everywhere.
 fn ln(x: f64) -> f64 {
     const EXPONENT_OF_ONE: u64 = 1_023;
     let bits = x.to_bits();
@@ -73,7 +76,8 @@ fn ln(x: f64) -> f64 {
         mantissa *= 0.5;
         exponent += 1.0;
     }
-    // ln m = 2 artanh((m - 1) / (m + 1)), a series in the square of at most 0.0295.
+    // ln m = 2 artanh((m - 1) / (m + 1)), computed as a series in `square`, which is at most
+    // 0.0295.
     let ratio = (mantissa - 1.0) / (mantissa + 1.0);
     let square = ratio * ratio;
     let series = (0..=10_u32).rev().fold(0.0, |sum, n| sum * square + 1.0 / f64::from(2 * n + 1));

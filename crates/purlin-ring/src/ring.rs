@@ -8,50 +8,51 @@ use crate::{
     rendezvous::spread,
 };
 
-/// Virtual nodes per unit of weight, unless chosen otherwise: the load of the fullest of 10 nodes
-/// stays within about 20 % of the mean (measured by the tests).
+/// The default number of virtual nodes per unit of weight. With 10 nodes, the highest load is
+/// within about 20 % of the mean (the tests enforce 25 %).
 pub const VIRTUAL_NODES_DEFAULT: u32 = 128;
 
-/// The most points a ring may have: 4 Mi points are 48 MiB, 256 nodes of weight 128.
+/// The maximum number of points on a ring: enough for 256 nodes of weight 128. These 4 Mi points
+/// take 48 MiB, plus 32 MiB for the index.
 pub const POINTS_MAX: usize = 4 << 20;
 
 /// A node on a ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bucket<N> {
-    /// Who it is; its text decides its places on the ring.
+    /// The node. Its name determines its points on the ring.
     pub node: N,
-    /// How much it takes, relative to the others. 0 takes nothing: a node that drains.
+    /// The node's share of the keys, relative to the other nodes. Use 0 to drain a node.
     pub weight: u32,
-    /// Where it fails together with others; replicas avoid sharing one.
+    /// The node's failure domain. Replicas are placed in different zones where possible.
     pub zone: Option<String>,
 }
 
 impl<N> Bucket<N> {
-    /// `node` with weight 1 and no zone.
+    /// Creates a bucket for `node` with weight 1 and no zone.
     pub fn new(node: N) -> Self {
         Self { node, weight: 1, zone: None }
     }
 }
 
-/// Why a ring was not built. Nothing was changed.
+/// The reason why a ring could not be built. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RingError {
-    /// Two buckets have the same name: they would take turns owning the same keys.
+    /// Two buckets have the same name, so they would compete for the same keys.
     #[error("node {0:?} is listed twice")]
     Twice(String),
-    /// The weights ask for more points than [`POINTS_MAX`].
+    /// The weights require more points than [`POINTS_MAX`].
     #[error("{points} points exceed limit {POINTS_MAX}: lower the weights or the virtual nodes")]
     TooManyPoints {
-        /// How many they ask for.
+        /// The number of points required.
         points: usize,
     },
 }
 
 /// A consistent-hash ring over nodes named by `N`: immutable, cheap to share, lock-free to read.
 ///
-/// Not for finding *live* nodes: build it from the members you want to own keys, and build a new
-/// one when they change.
+/// The ring does not track which nodes are alive. Build it from the members that should own keys,
+/// and build a new one when they change.
 ///
 /// ```
 /// use purlin_ring::{Bucket, Ring, key_hash};
@@ -63,26 +64,27 @@ pub enum RingError {
 #[derive(Debug, Clone)]
 pub struct Ring<N> {
     nodes: Vec<Bucket<N>>,
-    /// Positions in order, apart from their owners so that a search stays within few cache lines.
+    /// The sorted positions. They are stored apart from `owners`, so that a search touches few
+    /// cache lines.
     points: Vec<u64>,
     owners: Vec<u32>,
-    /// For each value of the top bits of a hash, the first point not below it: a search starts
-    /// where it nearly ends.
+    /// Maps the top bits of a hash to the first point not below that prefix, so that a search
+    /// starts close to its result.
     index: Vec<u32>,
     index_shift: u32,
 }
 
 impl<N: AsRef<str>> Ring<N> {
-    /// A ring with [`VIRTUAL_NODES_DEFAULT`] points per unit of weight.
+    /// Builds a ring with [`VIRTUAL_NODES_DEFAULT`] points per unit of weight.
     ///
     /// # Errors
-    /// [`RingError`] when a node is listed twice or the weights ask for too many points.
+    /// [`RingError`] when a node is listed twice or the weights require too many points.
     pub fn new(nodes: Vec<Bucket<N>>) -> Result<Self, RingError> {
         Self::with_virtual_nodes(nodes, VIRTUAL_NODES_DEFAULT)
     }
 
-    /// A ring with `per_weight` points per unit of weight: more spread the load better and cost 12
-    /// bytes each.
+    /// Builds a ring with `per_weight` points per unit of weight. More points spread the load
+    /// better. Each costs 12 bytes, plus 8 to 16 bytes in the index.
     ///
     /// # Errors
     /// As for [`Ring::new`].
@@ -101,9 +103,9 @@ impl<N: AsRef<str>> Ring<N> {
         Ok(Self::of_places(nodes, places))
     }
 
-    /// The ring of `nodes`, sorted by name, with these places, each with the index of its owner.
+    /// Builds a ring from `nodes`, sorted by name, and pairs of a point and its owner's index.
     pub(crate) fn of_places(nodes: Vec<Bucket<N>>, mut places: Vec<(u64, u32)>) -> Self {
-        // Two nodes on one place: the sort lets the lesser name have it, on every node alike.
+        // If two nodes hash to the same point, the sort gives it to the smaller name on every node.
         places.sort_unstable();
         places.dedup_by_key(|&mut (point, _)| point);
         let (points, owners): (Vec<u64>, Vec<u32>) = places.into_iter().unzip();
@@ -111,37 +113,38 @@ impl<N: AsRef<str>> Ring<N> {
         Self { nodes, points, owners, index, index_shift }
     }
 
-    /// The nodes, by name.
+    /// Returns the nodes, sorted by name.
     #[must_use]
     pub fn nodes(&self) -> &[Bucket<N>] {
         &self.nodes
     }
 
-    /// Who owns `key`; `None` on a ring without weight.
+    /// Returns the owner of `key`, or `None` if the ring has no points.
     #[must_use]
     pub fn owner(&self, key: KeyHash) -> Option<&Bucket<N>> {
         let owner = *self.owners.get(self.place(key))?;
         Some(&self.nodes[usize::try_from(owner).expect("fewer nodes than points")])
     }
 
-    /// The point that `key` falls to, and who owns it.
+    /// Returns the point that `key` maps to, and its owner.
     #[cfg(test)]
     pub(crate) fn owning_point(&self, key: KeyHash) -> Option<(u64, &Bucket<N>)> {
         Some((*self.points.get(self.place(key))?, self.owner(key)?))
     }
 
-    /// The first `replicas` different nodes from `key` on, the owner first, as evenly over zones as
-    /// there are nodes in them. Fewer when there are fewer nodes.
+    /// Returns `replicas` distinct nodes for `key`, the owner first. They are chosen in ring order
+    /// and spread over zones as evenly as possible. Returns fewer if the ring has fewer nodes.
     #[must_use]
     pub fn owners(&self, key: KeyHash, replicas: NonZeroUsize) -> Vec<&Bucket<N>> {
         spread(self.walk(key), replicas.get())
     }
 
-    /// Who owns `key` when no node may hold more than its share times `1 + epsilon_percent / 100`.
+    /// Returns the owner of `key` when no node may hold more than its share times
+    /// `1 + epsilon_percent / 100`.
     ///
-    /// `load` tells how many keys a node holds now and `total` how many there are, this one not
-    /// counted. The first node from `key` on with room takes it, so an overloaded node spills to
-    /// its successors only.
+    /// `load` returns the number of keys that a node holds, and `total` is the number of all keys,
+    /// excluding `key`. The owner is the first node in ring order that is below its bound, so a
+    /// full node spills only to its successors.
     #[must_use]
     pub fn owner_bounded(
         &self,
@@ -159,8 +162,8 @@ impl<N: AsRef<str>> Ring<N> {
         })
     }
 
-    /// Every node with weight once, in the order in which `key` meets them: the owner, then who
-    /// takes the key in its place. For callers that skip nodes for reasons of their own.
+    /// Iterates over the nodes of non-zero weight in ring order from `key`, each once: the owner,
+    /// then its fallbacks. Use it to skip nodes by your own criteria.
     pub fn walk(&self, key: KeyHash) -> impl Iterator<Item = &Bucket<N>> {
         let mut met = vec![false; self.nodes.len()];
         let start = self.place(key);
@@ -173,7 +176,7 @@ impl<N: AsRef<str>> Ring<N> {
             })
     }
 
-    /// The position of the first point not below `key`, around the end to the first.
+    /// Returns the index of the first point not below `key`, wrapping around to 0.
     fn place(&self, key: KeyHash) -> usize {
         if self.points.is_empty() {
             return 0;
@@ -181,7 +184,7 @@ impl<N: AsRef<str>> Ring<N> {
         let slot = usize::try_from(key.0.checked_shr(self.index_shift).unwrap_or(0))
             .expect("as many bits as the index has");
         let mut at = usize::try_from(self.index[slot]).expect("fewer points than 2^32");
-        // Half a point per slot on average: the next one or two are in the same cache line.
+        // A slot averages at most half a point, so this scan usually stays in one cache line.
         while self.points.get(at).is_some_and(|&point| point < key.0) {
             at += 1;
         }
@@ -189,7 +192,7 @@ impl<N: AsRef<str>> Ring<N> {
     }
 }
 
-/// Sorts by name, so that the order in which members were learned changes nothing.
+/// Sorts by name, so that the ring does not depend on the input order. Rejects duplicate names.
 pub(crate) fn sort<N: AsRef<str>>(nodes: &mut [Bucket<N>]) -> Result<(), RingError> {
     nodes.sort_by(|a, b| a.node.as_ref().cmp(b.node.as_ref()));
     match nodes.windows(2).find(|two| two[0].node.as_ref() == two[1].node.as_ref()) {
@@ -198,13 +201,14 @@ pub(crate) fn sort<N: AsRef<str>>(nodes: &mut [Bucket<N>]) -> Result<(), RingErr
     }
 }
 
-/// The sum of `points`, unless a ring may not have so many.
+/// Sums `points`, and fails if the sum exceeds `POINTS_MAX`.
 pub(crate) fn bounded(points: impl Iterator<Item = u64>) -> Result<usize, RingError> {
     let points = usize::try_from(points.fold(0, u64::saturating_add)).unwrap_or(usize::MAX);
     if points > POINTS_MAX { Err(RingError::TooManyPoints { points }) } else { Ok(points) }
 }
 
-/// For about two slots per point, the first point not below each slot's start.
+/// Builds the search index and its shift. There are two to four slots per point, and each refers to
+/// the first point not below the slot's start.
 fn index(points: &[u64]) -> (Vec<u32>, u32) {
     let slots = (points.len().max(1) * 2).next_power_of_two();
     let shift = 64 - slots.trailing_zeros();

@@ -1,22 +1,23 @@
-//! Shards: a counted number of pieces, each on a node, in a table with an epoch.
+//! A table that assigns numbered shards to nodes, versioned by an epoch.
 //!
-//! "Hash modulo the number of workers" gives every node an answer of its own while some count four
-//! workers and others five. Here the table is data: whoever changes it makes the next epoch, and
-//! who is asked under an older one can say so. Nodes come and go with the fewest moves that keep
-//! the table even; the number of shards changes while it is in use, and a key then moves only to a
-//! shard that is new, or from one that ends.
+//! With "hash modulo the number of workers", nodes disagree while some count four workers and
+//! others five. Here the table is explicit data. Every change increments the epoch, so a node can
+//! detect a request made under a stale table. Adding or removing nodes moves the fewest shards that
+//! keep the table balanced. The number of shards can change while the table is in use. A key then
+//! moves only to an added shard or from a removed one.
 //!
 //! # Source
-//! The key's shard: Lamping and Veach 2014. The table: Orleans and Cassandra among others keep one.
+//! Lamping and Veach 2014 (mapping keys to shards). Orleans and Cassandra, among others, keep such
+//! a table.
 
 use std::{collections::BTreeMap, num::NonZeroU32};
 
 use crate::{KeyHash, MovePlan, RingError, jump};
 
-/// The most shards of a table: a million, 4 MB.
+/// The maximum number of shards in a table: about a million, which take 8 MiB.
 pub const SHARDS_MAX: u32 = 1 << 20;
 
-/// Which node has which shard, as of an epoch. Immutable: a change makes the next one.
+/// The assignment of shards to nodes at one epoch. Immutable: a change returns a new table.
 ///
 /// ```
 /// use std::num::NonZeroU32;
@@ -32,14 +33,14 @@ pub const SHARDS_MAX: u32 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardMap<N> {
     epoch: u64,
-    /// By name.
+    /// Sorted by name.
     nodes: Vec<N>,
-    /// For each shard the place of its node; all `None` without nodes.
+    /// For each shard, its owner's index in `nodes`. All `None` if there are no nodes.
     owners: Vec<Option<u32>>,
 }
 
 impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
-    /// The first table: `shards` shards, evenly on `nodes`.
+    /// Creates the table of epoch 1, with `shards` shards spread evenly over `nodes`.
     ///
     /// # Errors
     /// [`RingError::Twice`], and [`RingError::TooManyPoints`] beyond [`SHARDS_MAX`].
@@ -48,8 +49,8 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
         nobody.next(shards, nodes)
     }
 
-    /// The next table, on `nodes`: nobody has more than one shard above another, and no table like
-    /// that has fewer moves.
+    /// Returns the next table, rebalanced over `nodes` with the fewest possible moves. The shard
+    /// counts of any two nodes differ by at most one.
     ///
     /// # Errors
     /// [`RingError::Twice`].
@@ -57,8 +58,9 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
         self.next(self.shards(), nodes)
     }
 
-    /// The next table, of `shards` shards: those that stay stay where they are, as far as the
-    /// table remains even. Of the keys a share of (larger - smaller) / larger changes its shard.
+    /// Returns the next table, with `shards` shards. Remaining shards keep their owners as far as
+    /// balance allows. The fraction `(larger - smaller) / larger` of the keys changes shard, in
+    /// terms of the old and new shard counts.
     ///
     /// # Errors
     /// [`RingError::TooManyPoints`] beyond [`SHARDS_MAX`].
@@ -98,7 +100,7 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
         Ok(Self { epoch, nodes, owners })
     }
 
-    /// Counts the tables; a later one is right.
+    /// Returns the table's epoch. A table with a higher epoch supersedes this one.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
@@ -119,15 +121,15 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
         jump(key, self.shards())
     }
 
-    /// Who has `shard`; `None` beyond the last and on a table without nodes.
+    /// Returns the owner of `shard`, or `None` if it is out of range or the table has no nodes.
     #[must_use]
     pub fn owner(&self, shard: u32) -> Option<&N> {
         let owner = (*self.owners.get(index(shard))?)?;
         self.nodes.get(index(owner))
     }
 
-    /// Which shards change hands from here to `later`; those that begin come from nobody, those
-    /// that end go to nobody.
+    /// Returns the shards whose owner differs in `later`. An added shard has an empty `from`, and a
+    /// removed shard has an empty `to`.
     #[must_use]
     pub fn moves_to(&self, later: &Self) -> MovePlan<u32, N> {
         let holder = |map: &Self, shard| map.owner(shard).cloned().into_iter().collect::<Vec<N>>();
@@ -140,8 +142,8 @@ fn index(n: u32) -> usize {
     usize::try_from(n).expect("32 bits fit a usize")
 }
 
-/// How many shards each of `nodes` should have: as even as can be, the odd ones where most are
-/// already.
+/// Returns the number of shards that each node should own. Shards are divided evenly, and the
+/// remainder goes to the nodes that already own the most.
 fn quotas(owners: &[Option<u32>], nodes: usize) -> Vec<usize> {
     let mut held = vec![0_usize; nodes];
     for owner in owners.iter().flatten() {
@@ -189,7 +191,7 @@ mod tests {
         most - least <= 1
     }
 
-    /// The fewest moves any even table has: each node keeps what it has up to its quota.
+    /// The minimum number of moves to a balanced table: each node keeps its shards up to its quota.
     fn fewest(map: &ShardMap<String>, later: &ShardMap<String>) -> usize {
         let (had, has) = (held(map), held(later));
         let kept = |(node, has): (&String, &usize)| (*has).min(had.get(node).copied().unwrap_or(0));

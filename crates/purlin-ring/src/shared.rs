@@ -1,4 +1,4 @@
-//! The present ring, for many readers and whoever replaces it.
+//! Shares the current ring between many readers and one writer.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use arc_swap::{ArcSwap, Guard};
 
 use crate::Ring;
 
-/// A ring and how many were before it.
+/// A ring with its epoch.
 #[derive(Debug)]
 pub struct Snapshot<N> {
     /// 1 for the first ring; one more with each replacement.
@@ -15,10 +15,10 @@ pub struct Snapshot<N> {
     pub ring: Arc<Ring<N>>,
 }
 
-/// The ring of a membership that changes: readers take no lock and wait for nobody.
+/// The current ring of a changing membership. Readers take no lock and never wait.
 ///
-/// A reader that must not see a change in the middle of its work keeps the snapshot it loaded.
-/// Replacing is for one owner, who follows the members.
+/// A reader that needs a consistent view keeps the snapshot it loaded. A single owner, which tracks
+/// the membership, should replace the ring.
 ///
 /// ```
 /// use purlin_ring::{Bucket, Ring, SharedRing, key_hash};
@@ -35,20 +35,20 @@ pub struct SharedRing<N> {
 }
 
 impl<N> SharedRing<N> {
-    /// Begins with `ring`.
+    /// Creates a shared ring with `ring` at epoch 1.
     #[must_use]
     pub fn new(ring: Ring<N>) -> Self {
         Self { present: ArcSwap::from_pointee(Snapshot { epoch: 1, ring: Arc::new(ring) }) }
     }
 
-    /// The present ring. Lock-free.
+    /// Returns the current snapshot. Lock-free.
     #[must_use]
     pub fn load(&self) -> Guard<Arc<Snapshot<N>>> {
         self.present.load()
     }
 
-    /// Puts `ring` in the place of the present one, which is returned: the two of them are what
-    /// [`MovePlan::between`](crate::MovePlan::between) compares.
+    /// Replaces the current ring with `ring` and returns the previous snapshot. Pass both rings to
+    /// [`MovePlan::between`](crate::MovePlan::between) to find the keys that move.
     pub fn replace(&self, ring: Ring<N>) -> Arc<Snapshot<N>> {
         let ring = Arc::new(ring);
         let next = |now: &Arc<Snapshot<N>>| {

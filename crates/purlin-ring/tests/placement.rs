@@ -1,4 +1,4 @@
-//! What placement promises, over random memberships and keys.
+//! Tests the placement guarantees with random memberships and keys.
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
 use std::{collections::BTreeMap, num::NonZeroUsize};
@@ -126,7 +126,7 @@ proptest! {
                 let zone = Some(format!("z{n}"));
                 chosen.iter().filter(|one| one.zone == zone).count()
             };
-            // Each zone has as many nodes as any other, or one less.
+            // The node counts of any two zones differ by at most one.
             let (least, most) = (chosen.len() / zones, chosen.len().div_ceil(zones));
             prop_assert!((0..zones).all(|n| (least..=most).contains(&in_zone(n))), "zones");
         }
@@ -135,7 +135,8 @@ proptest! {
 
     #[test]
     fn the_owner_is_the_first_point_not_below_the_key(count in 1..20_usize, key: u64) {
-        // Against the definition: the index must not change what a plain search finds.
+        // The owner must not depend on the order of members, and the index must find an owner for
+        // boundary hashes.
         let ring = Ring::with_virtual_nodes(names(count), 16).unwrap();
         let same = Ring::with_virtual_nodes(names(count).into_iter().rev().collect(), 16).unwrap();
         prop_assert_eq!(ring.owner(KeyHash(key)), same.owner(KeyHash(key)), "order of members");
