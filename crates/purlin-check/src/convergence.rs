@@ -1,4 +1,4 @@
-//! After healing, all replicas are equal.
+//! Checks that all replicas are equal after a partition heals.
 //!
 //! # Source
 //! Shapiro et al. 2011: strong eventual consistency, "correct replicas that have delivered the same
@@ -10,15 +10,15 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{one} and {other} differ: {differences}")]
 pub struct Diverged<N: fmt::Debug + fmt::Display> {
-    /// A replica.
+    /// The first replica.
     pub one: N,
-    /// One that differs from it.
+    /// The replica that differs from `one`.
     pub other: N,
     /// The first entries in which they differ.
     pub differences: String,
 }
 
-/// How many differing entries an error names.
+/// The maximum number of differing entries that an error lists per replica.
 const NAMED_MAX: usize = 5;
 
 /// Checks that all `replicas`, each a list of entries in the same order, are equal.

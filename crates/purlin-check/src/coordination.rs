@@ -1,13 +1,14 @@
-//! Keys, locks and numbers that many share: what their users heard, and whether it can all be true.
+//! Checks that what clients observed of shared keys, locks and sequences is consistent.
 //!
-//! Each property has a checker of its own; a service that has all of them also has to keep them together.
-//! Whoever was told a revision must not be shown an earlier one afterwards, whichever key he asks for, and
-//! whoever holds a lock must have a greater token than everybody before him. So users write all of it into
-//! one [`History`].
+//! Each property has its own checker, but a service that offers all of them must also keep them
+//! together. After a client has received a revision, it must not receive an earlier one for any
+//! key. A lock holder must have a greater fencing token than all earlier holders. Clients therefore
+//! record everything in one [`History`].
 //!
 //! # Source
-//! As [`linearizability`], [`ownership`] and [`fencing`]; revisions over all keys: Herlihy and Wing 1990,
-//! §3.3 (locality): the store is one object, and its revision can be read with every operation.
+//! See [`linearizability`], [`ownership`] and [`fencing`]. For revisions across keys, see Herlihy
+//! and Wing 1990, §3.3 (locality): the store is one object, and every operation can read its
+//! revision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,36 +24,37 @@ use crate::{
     ownership::{self, Held},
 };
 
-/// What somebody asked of a key, and what he heard.
+/// A client's operation on a key, with its outcome.
 #[derive(Debug, Clone)]
 pub struct Asked<K, V> {
-    /// Which key.
+    /// The key operated on.
     pub key: K,
-    /// What was asked; its result is of no meaning.
+    /// The requested operation. The result inside it is ignored.
     pub act: Act<V>,
-    /// When, counted from the start of the history by one observer's clock, as all times here.
+    /// The invocation time. All times in this module are measured from the start of the history on
+    /// one observer's clock.
     pub invoked: Duration,
-    /// How it ended; `None` if that was never heard, which is as unknown.
+    /// The completion, or `None` if none was recorded. `None` counts as an unknown outcome.
     pub ended: Option<Ended<V>>,
 }
 
-/// How it ended, and when.
+/// The completion of an operation.
 #[derive(Debug, Clone)]
 pub struct Ended<V> {
-    /// When.
+    /// The time at which the operation returned.
     pub at: Duration,
-    /// How.
+    /// The outcome.
     pub how: How<V>,
 }
 
-/// How it ended.
+/// The outcome of an operation.
 #[derive(Debug, Clone)]
 pub enum How<V> {
-    /// Done, with this result, as of this revision of the store if that was told.
+    /// The operation was done. Holds its result, and the store's revision if the reply had one.
     Done(Act<V>, Option<u64>),
     /// Nothing was done, and never will be.
     NotDone,
-    /// It may have been done, or still be.
+    /// The operation may have taken effect, or may still take effect.
     Unknown,
 }
 
@@ -65,49 +67,49 @@ impl<V> From<Outcome> for How<V> {
     }
 }
 
-/// A lock that somebody held: the last moment at which it said that it is held is his.
+/// A period during which a client held a lock. The period includes its last instant.
 #[derive(Debug, Clone)]
 pub struct Grant {
-    /// Which lock.
+    /// The lock's name.
     pub lock: String,
-    /// Who held it.
+    /// The holder.
     pub host: String,
     /// The fencing token.
     pub token: u64,
-    /// When it was asked for.
+    /// The time at which the lock was requested.
     pub asked: Duration,
-    /// When it was granted, as far as its holder knows.
+    /// The time at which the holder learned of the grant.
     pub from: Duration,
-    /// The last moment at which it was held.
+    /// The last instant at which the holder saw the lock as held.
     pub last: Duration,
 }
 
 /// A write that was accepted because its lock was held.
 #[derive(Debug, Clone)]
 pub struct Accepted {
-    /// Which lock.
+    /// The lock's name.
     pub lock: String,
-    /// The token it was made with.
+    /// The fencing token that the write carried.
     pub token: u64,
-    /// The revision of the store that it made.
+    /// The store revision that the write created.
     pub revision: u64,
 }
 
-/// A number that somebody took from a sequence, between these moments.
+/// A number that a client took from a sequence.
 #[derive(Debug, Clone, Copy)]
 pub struct Taken {
     /// The number.
     pub number: u64,
-    /// When it was asked for.
+    /// The time at which the number was requested.
     pub asked: Duration,
-    /// When it was heard.
+    /// The time at which the number was received.
     pub heard: Duration,
 }
 
-/// Everything that was heard.
+/// Everything that clients observed during a run.
 #[derive(Debug, Clone)]
 pub struct History<K, V> {
-    /// What was asked of keys.
+    /// Operations on keys.
     pub asked: Vec<Asked<K, V>>,
     /// Locks that were held.
     pub grants: Vec<Grant>,
@@ -129,18 +131,18 @@ where
     K: Ord + Clone + Debug,
     V: Ord + Clone + Debug,
 {
-    /// Notes a question; [`History::end`] takes the number it is given.
+    /// Records the invocation of an operation. Returns its index, to be passed to [`History::end`].
     pub fn ask(&mut self, key: K, act: Act<V>, invoked: Duration) -> usize {
         self.asked.push(Asked { key, act, invoked, ended: None });
         self.asked.len() - 1
     }
 
-    /// Notes how question `number` ended.
+    /// Records the outcome of the operation with index `number`.
     pub fn end(&mut self, number: usize, at: Duration, how: How<V>) {
         self.asked[number].ended = Some(Ended { at, how });
     }
 
-    /// How many questions ended so: done, not done, unknown.
+    /// Counts the operations by outcome: `(done, not done, unknown)`.
     #[must_use]
     pub fn ends(&self) -> (u64, u64, u64) {
         let mut ends = (0, 0, 0);
@@ -154,10 +156,11 @@ where
         ends
     }
 
-    /// Whether one order explains everything. What could not be decided is a sentence.
+    /// Checks revisions, sequence numbers, locks and linearizability. Returns `Some` with an
+    /// explanation if linearizability could not be decided.
     ///
     /// # Errors
-    /// What cannot be true, in a sentence.
+    /// A description of the first violation found.
     pub fn check(&self) -> Result<Option<String>, String> {
         self.check_revisions()?;
         self.check_numbers()?;
@@ -182,7 +185,8 @@ where
         self.asked.iter().filter_map(operation).collect()
     }
 
-    /// Over all keys: who asked after a write was answered is not told a revision from before it.
+    /// Checks, across all keys, that no operation returns a revision below one returned before its
+    /// invocation.
     fn check_revisions(&self) -> Result<(), String> {
         let mut told = Vec::new();
         for asked in &self.asked {
@@ -201,7 +205,7 @@ where
         })
     }
 
-    /// Numbers never come twice, and grow.
+    /// Checks that sequence numbers are unique and increase in real-time order.
     fn check_numbers(&self) -> Result<(), String> {
         let known = Known::of(self.taken.iter().map(|taken| (taken.heard, taken.number)));
         let mut seen = BTreeSet::new();
@@ -218,7 +222,8 @@ where
         })
     }
 
-    /// No two hold a lock at an instant; tokens grow, and none of the past is accepted.
+    /// Checks that a lock has one holder at a time, that tokens increase, and that no stale token
+    /// is accepted.
     fn check_locks(&self) -> Result<(), String> {
         let held: Vec<Held<&str, (&str, u64)>> = self
             .grants
@@ -227,7 +232,7 @@ where
                 resource: grant.lock.as_str(),
                 owner: (grant.host.as_str(), grant.token),
                 from: grant.from,
-                // The instant of its last word is its own.
+                // `last` is inclusive and `until` is exclusive.
                 until: Some(grant.last + Duration::from_nanos(1)),
             })
             .collect();
@@ -249,8 +254,9 @@ where
         fencing::check(&self.story()).map_err(|violation| violation.to_string())
     }
 
-    /// Grants and what was accepted, in the order in which the service must have seen them. That of grants
-    /// is that of their tokens; a token of which nobody heard was granted all the same.
+    /// Builds the history for the fencing checker: the recorded grants in token order, then the
+    /// accepted writes in revision order. The service must have processed each kind in that order.
+    /// Tokens may have gaps, because a grant may never have reached its client.
     fn story(&self) -> Vec<fencing::Event<&str>> {
         let mut tokens: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         let heard = self.grants.iter().map(|grant| (grant.lock.as_str(), grant.token));
@@ -274,7 +280,7 @@ where
     }
 }
 
-/// Numbers that were heard, by the moment of that, each with the greatest up to there.
+/// The running maximum of the numbers received, sorted by time of receipt.
 struct Known(Vec<(Duration, u64)>);
 
 impl Known {
@@ -289,7 +295,7 @@ impl Known {
         Self(heard)
     }
 
-    /// The greatest that was heard before this moment.
+    /// Returns the greatest number received strictly before `moment`.
     fn before(&self, moment: Duration) -> Option<u64> {
         let many = self.0.partition_point(|(at, _)| *at < moment);
         Some(self.0[many.checked_sub(1)?].1)

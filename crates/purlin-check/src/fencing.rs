@@ -1,63 +1,64 @@
-//! Fencing tokens only grow, and nothing older is accepted after something newer.
+//! Checks that fencing tokens increase, and that no older token is accepted after a newer one.
 //!
 //! # Source
-//! Lamport 1998 and Burrows 2006 (Chubby's sequencers): a lease alone cannot stop a holder that
-//! was paused past its end; the resource must refuse its token.
+//! Lamport 1998 and Burrows 2006 (Chubby's sequencers). A lease alone cannot stop a holder that was
+//! paused beyond its expiry, so the resource must reject the holder's token.
 
 use std::collections::BTreeMap;
 
-/// Something that happened to a token, in the order in which the resource's owner saw it.
+/// A grant or use of a token. A history lists events in the order in which the resource's owner saw
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<R> {
-    /// A token was given out.
+    /// A token was granted.
     Granted {
-        /// For what.
+        /// The resource that the token protects.
         resource: R,
         /// The token.
         token: u64,
     },
     /// A write that carried the token was accepted.
     Accepted {
-        /// By what.
+        /// The resource that accepted the write.
         resource: R,
         /// The token.
         token: u64,
     },
 }
 
-/// A violation, at a place of the history.
+/// A violation of the fencing rules, with its position in the history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation<R: std::fmt::Debug> {
-    /// A token was given out that is not above all before.
+    /// A granted token is not greater than all earlier tokens.
     #[error("event {at}: token {token} of {resource:?} was granted after {before}")]
     NotAbove {
-        /// Where in the history.
+        /// The event's index in the history.
         at: usize,
-        /// For what.
+        /// The resource that the token protects.
         resource: R,
         /// The token.
         token: u64,
-        /// The highest before.
+        /// The highest token granted earlier.
         before: u64,
     },
-    /// A write of an older holder was accepted after one of a newer.
+    /// A write with an older token was accepted after a write with a newer token.
     #[error("event {at}: {resource:?} accepted token {token} after {newer}")]
     Stale {
-        /// Where in the history.
+        /// The event's index in the history.
         at: usize,
-        /// By what.
+        /// The resource that accepted the write.
         resource: R,
         /// The token.
         token: u64,
-        /// The newer one accepted before.
+        /// The newer token that was accepted earlier.
         newer: u64,
     },
-    /// A token was accepted that nobody was given.
+    /// A write was accepted with a token that had not been granted.
     #[error("event {at}: {resource:?} accepted token {token}, which was never granted")]
     Forged {
-        /// Where in the history.
+        /// The event's index in the history.
         at: usize,
-        /// By what.
+        /// The resource that accepted the write.
         resource: R,
         /// The token.
         token: u64,

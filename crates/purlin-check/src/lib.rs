@@ -1,17 +1,18 @@
-//! What must never have happened, as functions over a history.
+//! Checkers for safety properties over recorded histories.
 //!
-//! A test that looks at the end state alone misses the lock that two holders had for a moment. So
-//! tests write down what happened, and a checker reads it afterwards: pure, with a name and a
-//! source, and with tests of its own in which a forged history must be caught. Simulations, process
-//! tests and namespace tests share them, `purlin chaos` holds what clients saw against them, and so may
-//! your tests.
+//! A test that inspects only the final state misses transient violations, such as a lock that
+//! briefly had two holders. So tests record a history, and a checker reads it afterwards. Each
+//! checker is a pure function for one named property, cites its source, and is tested with forged
+//! histories that it must reject. Simulations, process tests and namespace tests share the
+//! checkers, and `purlin chaos` runs them on what its clients observed. Your tests can use them
+//! too.
 //!
 //! - [`convergence`]: after healing, all replicas are equal
-//! - [`updates`]: no write is lost, none comes back after it was removed
+//! - [`updates`]: no write is lost, and no removed write reappears
 //! - [`linearizability`]: every operation takes effect at one moment between invocation and return
 //! - [`ownership`]: at most one owner at any time
-//! - [`fencing`]: tokens only grow, and nothing older is accepted after something newer
-//! - [`coordination`]: all of it for one service with keys, locks and sequences
+//! - [`fencing`]: tokens increase, and no older token is accepted after a newer one
+//! - [`coordination`]: the combined checks for a service with keys, locks and sequences
 
 pub mod convergence;
 pub mod coordination;

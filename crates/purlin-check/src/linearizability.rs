@@ -1,22 +1,22 @@
-//! Every operation takes effect at one moment between its invocation and its return.
+//! Checks that every operation takes effect at one instant between its invocation and its return.
 //!
-//! A history of reads, writes and compare-and-sets on keys is linearizable if its operations can be
-//! put in one order that respects real time (what returned before another was invoked comes
-//! first) and in which each returned what a single copy would have. Keys are independent of each
-//! other, so each is checked by itself.
+//! A history of reads, writes and compare-and-sets is linearizable if its operations have a total
+//! order with two properties. It respects real time: an operation that returned before another was
+//! invoked comes first. And each operation returns what a single copy would have returned. Keys are
+//! independent, so each is checked separately.
 //!
-//! An operation whose outcome is *unknown* may have taken effect at any moment after its invocation,
-//! or never; folding it into "failed" would let a lost write pass, and into "done" would blame
-//! systems that did no wrong.
+//! An operation whose outcome is *unknown* may take effect at any time after its invocation, or
+//! never. Treating it as "not done" could hide a lost write, and treating it as "done" would reject
+//! correct systems.
 //!
-//! The search is exponential in the worst case. It remembers every pair of (operations placed,
-//! value) it has seen and gives up with an answer of its own after a bound: "undecided" is neither
-//! "holds" nor "violated".
+//! The search is exponential in the worst case. It memoises every visited state, a pair of
+//! (linearized operations, value). At a bound on those states it stops and reports "undecided",
+//! which means neither "holds" nor "violated".
 //!
 //! # Source
 //! Herlihy and Wing 1990 (linearizability, locality); Wing and Gong 1993 and Lowe 2017 (the search
-//! and its memory). Ours rather than a kept crate, because those at hand know no unknown outcomes
-//! or no bound.
+//! and its memoisation). We implement it here because the available crates lack either unknown
+//! outcomes or a bound.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,24 +24,24 @@ use std::{
     time::Duration,
 };
 
-/// How many pairs of (operations placed, value) are remembered for one key before the check gives
-/// up: some hundred megabytes at worst.
+/// The maximum number of search states memoised for one key before the check gives up. They take a
+/// few hundred megabytes at worst.
 pub const STATES_MAX: usize = 2_000_000;
 
-/// What somebody did to a key, and what came of it.
+/// An action on a key, with its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Act<V> {
-    /// Read it and saw this; `None` for absent.
+    /// A read that returned this value, or `None` if the key was absent.
     Read(Option<V>),
-    /// Wrote this; `None` for a removal.
+    /// A write of this value, or `None` for a removal.
     Write(Option<V>),
-    /// Wrote `new` if the value was `expected`.
+    /// A write of `new` on condition that the value is `expected`.
     CompareAndSet {
-        /// What had to be there.
+        /// The value that the key must have.
         expected: Option<V>,
-        /// What was to be there afterwards.
+        /// The value to write.
         new: Option<V>,
-        /// Whether the answer was yes. Of no meaning while the outcome is unknown.
+        /// Whether the compare-and-set succeeded. Ignored if the outcome is unknown.
         done: bool,
     },
 }
@@ -49,20 +49,21 @@ pub enum Act<V> {
 /// One operation of a history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation<K, V> {
-    /// On which key.
+    /// The key operated on.
     pub key: K,
-    /// What, with its result.
+    /// The action and its result.
     pub act: Act<V>,
-    /// When it was invoked, counted from the start of the history by one observer's clock.
+    /// The invocation time, measured from the start of the history on one observer's clock.
     pub invoked: Duration,
-    /// When it returned; `None` when its outcome is unknown: it timed out, or the caller died.
+    /// The return time, or `None` if the outcome is unknown: the operation timed out or the caller
+    /// crashed.
     pub returned: Option<Duration>,
 }
 
-/// Why a history is not accepted.
+/// The reason why a history did not pass the check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation<K: Debug, V: Debug> {
-    /// There is no such order.
+    /// The operations on a key have no valid linearization.
     #[error(
         "{key:?} is not linearizable: {placed} of {operations} operations fit one order, which \
          leaves {value:?}; then operation {stuck} ({act:?}) fits nowhere"
@@ -70,43 +71,44 @@ pub enum Violation<K: Debug, V: Debug> {
     NotLinearizable {
         /// The key.
         key: K,
-        /// How many operations it has.
+        /// The number of operations on the key.
         operations: usize,
-        /// How many the longest order found holds.
+        /// The length of the longest partial linearization found.
         placed: usize,
-        /// The value behind that order.
+        /// The key's value after that partial linearization.
         value: Option<V>,
-        /// The operation that had to come next and could not, by its place in the history.
+        /// The history index of the operation that had to come next but could not.
         stuck: usize,
-        /// What it was.
+        /// The action of that operation.
         act: Act<V>,
     },
-    /// It returned before it was invoked.
+    /// An operation returned before it was invoked.
     #[error("operation {at} returned at {returned:?}, before it was invoked at {invoked:?}")]
     Backwards {
-        /// Its place in the history.
+        /// The operation's index in the history.
         at: usize,
         /// When it was invoked.
         invoked: Duration,
         /// When it returned.
         returned: Duration,
     },
-    /// The search was given up: neither linearizable nor not, as far as is known.
+    /// The search reached its bound. The history may or may not be linearizable.
     #[error(
         "{key:?} is undecided after {states} states; check fewer concurrent operations at once"
     )]
     Undecided {
         /// The key.
         key: K,
-        /// How many states were looked at.
+        /// The number of states visited.
         states: usize,
     },
 }
 
-/// Checks a history of a key-value store, in any order, that begins without values.
+/// Checks the history of an initially empty key-value store. Operations may be listed in any order.
 ///
 /// # Errors
-/// The first [`Violation`], by key; [`Violation::Undecided`] only if no key is violated for certain.
+/// The first [`Violation`] in key order. [`Violation::Undecided`] is returned only if no key has a
+/// definite violation.
 pub fn check<K, V>(history: &[Operation<K, V>]) -> Result<(), Violation<K, V>>
 where
     K: Ord + Clone + Debug,
@@ -115,7 +117,7 @@ where
     check_within(history, STATES_MAX)
 }
 
-/// As [`check`], with a bound of the caller's own on the states remembered for one key.
+/// Like [`check`], but memoises at most `states_max` states per key.
 ///
 /// # Errors
 /// As [`check`].
@@ -133,7 +135,7 @@ where
         if let Some(returned) = operation.returned.filter(|&returned| returned < invoked) {
             return Err(Violation::Backwards { at, invoked, returned });
         }
-        // A read nobody heard the answer of says nothing.
+        // A read with an unknown outcome constrains nothing, so skip it.
         if operation.returned.is_some() || !matches!(operation.act, Act::Read(_)) {
             keys.entry(&operation.key).or_default().push((at, operation));
         }
@@ -141,7 +143,7 @@ where
     let mut undecided = None;
     for (key, operations) in keys {
         match Search::new(&operations, states_max).run(key) {
-            // Another key may be violated for certain.
+            // Keep checking: another key may have a definite violation.
             Err(violation @ Violation::Undecided { .. }) => {
                 undecided.get_or_insert(violation);
             }
@@ -151,16 +153,17 @@ where
     undecided.map_or(Ok(()), Err)
 }
 
-/// An operation with its place in the history.
+/// An operation with its index in the history.
 type Numbered<'a, K, V> = (usize, &'a Operation<K, V>);
 
-/// The value behind `act` on `value`; `None` when it cannot have happened there.
+/// Returns the value after applying `act` to `value`, or `None` if `act` cannot have happened on
+/// that value.
 fn apply<V: Clone + Eq>(value: &Option<V>, act: &Act<V>, is_known: bool) -> Option<Option<V>> {
     match act {
         Act::Read(seen) => (seen == value).then(|| value.clone()),
         Act::Write(new) => Some(new.clone()),
         Act::CompareAndSet { expected, new, .. } if !is_known => {
-            // Where it would change nothing it need not be placed at all.
+            // Consider only success: a failed attempt has the same effect as no attempt.
             (expected == value).then(|| new.clone())
         }
         Act::CompareAndSet { expected, new, done } => match (expected == value, done) {
@@ -171,7 +174,7 @@ fn apply<V: Clone + Eq>(value: &Option<V>, act: &Act<V>, is_known: bool) -> Opti
     }
 }
 
-/// An invocation or a return of the operation at this place.
+/// The invocation or return of the operation with this index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Call(usize),
@@ -190,16 +193,16 @@ impl Placed {
 
 /// The search for an order of the operations of one key.
 ///
-/// Events stand in a doubly linked list in the order of time. Placing an operation takes its two
-/// events out; the first event that is a return belongs to an operation that has to be placed
-/// before anything behind it.
+/// Events form a doubly linked list in time order. Placing an operation in the linearization
+/// unlinks its events. The operation of the first return in the list must be placed before any
+/// operation invoked later.
 struct Search<'a, K, V> {
     operations: &'a [Numbered<'a, K, V>],
     events: Vec<Event>,
-    /// Where each operation's events stand.
+    /// For each operation, the indices of its call and its return in `events`.
     calls: Vec<usize>,
     returns: Vec<Option<usize>>,
-    /// Neighbours of each event; the last element is both ends.
+    /// The list links of each event. The extra last element is the sentinel for both ends.
     next: Vec<usize>,
     before: Vec<usize>,
     states_max: usize,
@@ -216,7 +219,7 @@ where
             timed.push((operation.invoked, Event::Call(n)));
             timed.extend(operation.returned.map(|at| (at, Event::Return(n))));
         }
-        // At one moment invocations come first: what touches may overlap.
+        // At equal times calls sort before returns, so operations that touch count as concurrent.
         timed.sort();
         let events: Vec<Event> = timed.into_iter().map(|(_, event)| event).collect();
         let mut calls = vec![0; operations.len()];
@@ -267,7 +270,8 @@ where
         let mut order: Vec<(usize, Option<V>)> = Vec::new();
         let mut longest: Option<(usize, Option<V>, usize)> = None;
         let mut at = self.next[ends];
-        // Behind the last return only operations are left that need not have happened.
+        // At the end of the list, only operations with unknown outcomes remain. They need not have
+        // happened.
         while at != ends {
             match self.events[at] {
                 Event::Call(n) => {
@@ -374,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_forged_read_that_goes_back_in_time_is_caught() {
-        // Either may see either value, but not the new one first.
+        // Each read may see either value, but the old value must not follow the new one.
         let history =
             [write(1, 0, 10), write(2, 20, 90), read(Some(2), 30, 40), read(Some(1), 50, 60)];
         assert_eq!(stuck_at(&history), 3);
@@ -494,7 +498,8 @@ mod tests {
         prop::collection::vec(operation, 0..6)
     }
 
-    /// Tries every order of every choice of the operations that must or may have happened.
+    /// Tries every order of the operations, with and without each operation whose outcome is
+    /// unknown.
     fn by_brute_force(left: &[Op], value: &Option<u8>) -> bool {
         if left.iter().all(|op| op.returned.is_none()) {
             return true;

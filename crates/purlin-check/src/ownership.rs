@@ -1,42 +1,43 @@
-//! At most one owner at any time.
+//! Checks that a resource has at most one owner at any time.
 //!
 //! # Source
-//! Gray and Cheriton 1989 (leases). Times are those of one observer's clock, such as a simulation's.
+//! Gray and Cheriton 1989 (leases). Times are those of one observer's clock, such as a
+//! simulation's.
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// That somebody believed to own something.
+/// A period during which an owner believed that it held a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held<R, O> {
-    /// What.
+    /// The resource that was held.
     pub resource: R,
-    /// Who.
+    /// The owner that held it.
     pub owner: O,
-    /// From when on, counted from the start of the history.
+    /// The start of the period, measured from the start of the history.
     pub from: Duration,
-    /// Until when; `None` while it lasts.
+    /// The end of the period, or `None` if the resource is still held.
     pub until: Option<Duration>,
 }
 
-/// Two owners at one time.
+/// Two owners held a resource at the same time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{resource:?} had two owners at {at:?}: {one:?} and {other:?}")]
 pub struct TwoOwners<R: std::fmt::Debug, O: std::fmt::Debug> {
-    /// Of what.
+    /// The resource that had two owners.
     pub resource: R,
-    /// Who had it.
+    /// The owner that acquired it first.
     pub one: O,
-    /// Who had it too.
+    /// The owner that acquired it while `one` still held it.
     pub other: O,
-    /// When.
+    /// The start of the overlap.
     pub at: Duration,
 }
 
-/// Checks that no resource was held by two owners at once. Ending and beginning at the same
-/// moment is no overlap.
+/// Checks that no resource was held by two owners at once. One period may start at the instant at
+/// which another ends.
 ///
 /// # Errors
-/// [`TwoOwners`] names the first overlap in time.
+/// [`TwoOwners`] with the earliest overlap.
 pub fn check<R, O>(held: &[Held<R, O>]) -> Result<(), TwoOwners<R, O>>
 where
     R: Ord + Clone + std::fmt::Debug,

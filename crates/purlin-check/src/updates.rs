@@ -1,8 +1,8 @@
-//! No write is lost, and none comes back after it was removed.
+//! Checks that no write is lost and that no removed write reappears.
 //!
-//! A replicated store may drop a write for one reason: somebody who had *seen* it overwrote or
-//! removed it. So a history notes for each operation what its author had seen, and the end state
-//! is compared with that alone; no clock, no order of arrival.
+//! A replicated store may drop a write only if a replica that had *seen* it overwrote or removed
+//! it. The history therefore records, for each operation, which operations its author had seen. The
+//! final state is checked against that alone, without clocks or arrival order.
 //!
 //! # Source
 //! Bieniusa et al. 2012 (observed-remove sets); "lost update" and "resurrected delete" are the
@@ -10,35 +10,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of an operation in its history.
+/// The index of an operation in its history.
 pub type Op = usize;
 
-/// What somebody did to a key.
+/// A write or removal of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Did<K> {
-    /// To which key.
+    /// The key operated on.
     pub key: K,
-    /// Whether it wrote (`true`) or removed.
+    /// `true` for a write, `false` for a removal.
     pub wrote: bool,
-    /// Which earlier operations its author had seen; those it had not are concurrent with it.
+    /// The earlier operations that its author had seen. Other earlier operations are concurrent
+    /// with it.
     pub seen: BTreeSet<Op>,
-    /// Whether it may be missing without blame: its author lost its memory before telling anybody.
+    /// Whether the operation may legitimately be lost, because its author lost its state before
+    /// replicating it.
     pub may_be_missing: bool,
 }
 
-/// What a store did with concurrent writes of one key.
+/// How a store resolves concurrent writes to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Concurrent {
-    /// All of them are readable.
+    /// All concurrent writes are readable.
     Kept,
-    /// One of them is readable, whichever.
+    /// Any one of the concurrent writes is readable.
     OneWins,
 }
 
-/// A violation.
+/// A mismatch between the final state and the history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation<K: std::fmt::Debug> {
-    /// A write that nobody overwrote or removed knowingly cannot be read.
+    /// A write is not readable, although no operation that had seen it overwrote or removed it.
     #[error("write {op} of {key:?} is lost: nobody who had seen it overwrote or removed it")]
     Lost {
         /// The write.
@@ -46,27 +48,28 @@ pub enum Violation<K: std::fmt::Debug> {
         /// Its key.
         key: K,
     },
-    /// A write can be read although somebody who had seen it overwrote or removed it.
+    /// A write is readable, although an operation that had seen it overwrote or removed it.
     #[error("write {op} of {key:?} came back: operation {by} had seen it and put an end to it")]
     Resurrected {
         /// The write.
         op: Op,
         /// Its key.
         key: K,
-        /// Who ended it.
+        /// The operation that overwrote or removed the write.
         by: Op,
     },
-    /// Something can be read that nobody wrote.
+    /// A key shows a value that was never written to it.
     #[error("{key:?} shows write {op}, which is none of that key")]
     Invented {
-        /// What is read.
+        /// The operation that the key shows as its write.
         op: Op,
-        /// Under which key.
+        /// The key that was read.
         key: K,
     },
 }
 
-/// Checks the end state of a store, `readable` writes per key, against the history `did`.
+/// Checks a store's final state against the history `did`. `readable` lists the visible writes per
+/// key.
 ///
 /// # Errors
 /// The first [`Violation`].
@@ -75,7 +78,7 @@ pub fn check<K: Ord + Clone + std::fmt::Debug>(
     readable: &BTreeMap<K, BTreeSet<Op>>,
     concurrent: Concurrent,
 ) -> Result<(), Violation<K>> {
-    // Ended for certain, and ended by somebody whose word may be missing.
+    // The operations that overwrote or removed `op`, including those that may have been lost.
     let enders = |op: Op| {
         did.iter()
             .enumerate()
