@@ -1,4 +1,4 @@
-//! Whole states and the deltas that change them.
+//! The full state of a causal CRDT, and the deltas that change it.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CausalContext, DotMap, DotStore, Lattice, Replica, context::Dots, store::Scope};
 
-/// A replica's whole state: what it keeps, and every dot it has seen.
+/// A replica's full state: its dot store and its causal context.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "S: Serialize, R: Serialize",
@@ -20,9 +20,9 @@ pub struct Causal<R: Replica, S> {
 
 /// One or more updates: small, self-contained, joined into any state in any order.
 ///
-/// It names every key it touches, also those it empties, and its context holds only dots of those
-/// keys. So joining it costs what it holds, not what the state holds, and says nothing about keys
-/// it does not name.
+/// A delta lists every key that it changes, including keys that it empties, and its causal context
+/// holds only dots of those keys. Joining it does not affect other keys, and the cost depends on
+/// the size of the delta, not of the state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "S: Serialize, R: Serialize",
@@ -53,20 +53,20 @@ impl<R: Replica, S: fmt::Debug> fmt::Debug for Delta<R, S> {
 }
 
 impl<R: Replica, S: DotStore<R>> Causal<R, S> {
-    /// What is kept.
+    /// Returns the dot store.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// What was seen.
+    /// Returns the causal context.
     #[must_use]
     pub fn context(&self) -> &CausalContext<R> {
         &self.context
     }
 
-    /// Writes as `replica`: `change` gets the present store and a fresh dot and says what to keep
-    /// in place of what it names. Everything kept under the names given is replaced.
+    /// Applies a write as `replica` and returns the delta. `change` receives the current store and
+    /// a fresh dot, and returns the new items and the items that they replace.
     pub(crate) fn write(
         &mut self,
         replica: &R,
@@ -80,7 +80,7 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
         self.apply(store, replaced, std::iter::once(dot).collect())
     }
 
-    /// Removes what `change` names without writing anything in its place.
+    /// Removes the items that `change` returns as replaced, without using a new dot.
     pub(crate) fn withdraw(&mut self, change: impl FnOnce(&S) -> Change<S>) -> Delta<R, S> {
         let Change { store, replaced } = change(&self.store);
         self.apply(store, replaced, Dots::default())
@@ -89,12 +89,13 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
     fn apply(&mut self, store: S, replaced: S, mut context: Dots<R>) -> Delta<R, S> {
         replaced.dots(&mut |dot| context.insert(dot.clone()));
         let delta = Delta { store, context };
-        // The state has seen the fresh dot but does not keep it yet: join as one who has not.
+        // The fresh dot is in our context but not yet in our store. Join with an empty context, or
+        // the dot would look deleted.
         self.store.join(&Dots::default(), &delta.store, &delta.context, Scope::Named);
         delta
     }
 
-    /// As [`Causal::update_with`] for a store that stands alone.
+    /// Like [`Causal::update_with`], for a store that is not inside a map.
     pub(crate) fn write_with(
         &mut self,
         replica: &R,
@@ -107,24 +108,24 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
         Delta { store: change(&mut self.store, dot), context }
     }
 
-    /// As [`Causal::withdraw_in_place`] for a store that stands alone.
+    /// Like [`Causal::withdraw_in_place`], for a store that is not inside a map.
     pub(crate) fn withdraw_with(&mut self, change: impl FnOnce(&mut S) -> Dots<R>) -> Delta<R, S> {
         Delta { context: change(&mut self.store), store: S::default() }
     }
 
-    /// Changes how the store keeps what it keeps, without telling anybody.
+    /// Changes the store's representation locally, without producing a delta.
     pub(crate) fn change_unseen(&mut self, change: impl FnOnce(&mut S)) {
         change(&mut self.store);
     }
 
-    /// Takes in an update. Costs what the delta holds.
+    /// Joins a delta into the state. The cost depends on the size of the delta.
     pub fn join_delta(&mut self, delta: &Delta<R, S>) {
         self.store.join(&self.context, &delta.store, &delta.context, Scope::Named);
         self.context.insert_all(&delta.context);
     }
 }
 
-/// What a write keeps, and what it replaces.
+/// The items that a write adds, and the items that it replaces.
 pub(crate) struct Change<S> {
     pub(crate) store: S,
     pub(crate) replaced: S,
@@ -138,7 +139,7 @@ impl<R: Replica, S: DotStore<R>> Lattice for Causal<R, S> {
 }
 
 impl<R: Replica, S: DotStore<R>> Lattice for Delta<R, S> {
-    /// Makes one delta that does what both do: how a sender batches.
+    /// Merges two deltas into one with the effect of both. Senders use this for batching.
     fn join(&mut self, other: &Self) {
         self.store.merge(&self.context, &other.store, &other.context);
         self.context.join(&other.context);
@@ -146,25 +147,26 @@ impl<R: Replica, S: DotStore<R>> Lattice for Delta<R, S> {
 }
 
 impl<R: Replica, S: DotStore<R>> Delta<R, S> {
-    /// An update made by a caller that keeps store and context itself: `context` must hold every
-    /// dot of `store` and every dot it replaces or removes, and `store` must name their keys.
+    /// Creates a delta, for callers that manage the store and the causal context themselves.
+    /// `context` must hold every dot of `store` and every dot that the delta replaces or removes.
+    /// `store` must list the keys of those dots.
     pub fn new(store: S, context: Dots<R>) -> Self {
         Self { store, context }
     }
 
-    /// What it writes and the dots it brings and removes.
+    /// Splits the delta into its store and its causal context.
     #[must_use]
     pub fn into_inner(self) -> (S, Dots<R>) {
         (self.store, self.context)
     }
 
-    /// What it writes.
+    /// Returns the items that the delta writes.
     #[must_use]
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// The dots it brings and removes.
+    /// Returns the dots that the delta adds or removes.
     #[must_use]
     pub fn context(&self) -> &Dots<R> {
         &self.context
@@ -172,11 +174,13 @@ impl<R: Replica, S: DotStore<R>> Delta<R, S> {
 }
 
 impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
-    /// Changes what is kept under `key` in place, as `replica`: the fast way for a writer.
+    /// Updates the store under `key` in place, as `replica`. This is the fast path for local
+    /// writes.
     ///
-    /// `change` gets the present store and a fresh dot. It must put the dot into it, may take out
-    /// whatever it replaces, and returns what the delta holds: what was put in, under the same
-    /// names, and the dots that were taken out. The result must be what joining that delta gives.
+    /// `change` receives the current store and a fresh dot. It must insert the dot, and may remove
+    /// the items that it replaces. It returns the delta's content: the inserted items, under the
+    /// same keys, and the removed dots. The resulting store must equal the result of joining that
+    /// delta.
     pub fn update_in_place(
         &mut self,
         replica: &R,
@@ -186,8 +190,8 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         self.update_with(replica, 1, key, change)
     }
 
-    /// As [`Causal::update_in_place`] for a change that takes `count` dots, which follow each other:
-    /// `change` gets the first and must put in all of them.
+    /// Like [`Causal::update_in_place`], for a change that needs `count` consecutive dots. `change`
+    /// receives the first dot and must insert all of them.
     pub fn update_with(
         &mut self,
         replica: &R,
@@ -202,10 +206,10 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         Delta { store: DotMap::one(key, store), context }
     }
 
-    /// Takes out a part of what is kept under `key` in place: the fast way for a writer.
+    /// Removes part of the store under `key` in place. This is the fast path for local removals.
     ///
-    /// `change` returns the dots that it took out; it must not put anything in, and what it leaves
-    /// must be what joining a delta with those dots and nothing in its store gives.
+    /// `change` returns the dots that it removed, and must not insert anything. The resulting store
+    /// must equal the result of joining a delta with those dots and an empty store.
     pub fn withdraw_in_place(
         &mut self,
         key: K,
@@ -219,13 +223,13 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         Delta { store: DotMap::one(key, S::default()), context }
     }
 
-    /// Compares `entries`, all that another replica keeps in a range of keys, with what is kept
-    /// here under the same keys, and takes in the difference: how a state travels in pieces.
+    /// Joins one piece of a state that is transferred by key range. `entries` is everything that
+    /// the other replica stores in that range.
     ///
-    /// `named` are the keys of that range kept *here*; `theirs` is everything the other has seen.
-    /// Nothing is noted as seen except what `entries` hold: whoever notes `theirs` before all
-    /// pieces have arrived would take the missing pieces for deletes. After the last piece call
-    /// [`Causal::absorb`].
+    /// `named` lists the *local* keys in the range, and `theirs` is the other replica's causal
+    /// context. Only the dots in `entries` are recorded as seen. Recording `theirs` before all
+    /// pieces have arrived would make the missing pieces look deleted. Call [`Causal::absorb`]
+    /// after the last piece.
     pub fn join_piece(
         &mut self,
         entries: &DotMap<K, S>,
@@ -243,13 +247,13 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         entries.dots(&mut |dot| self.context.insert(dot));
     }
 
-    /// Keeps only entries for which `keep` says so, without a trace of the others.
+    /// Keeps only the entries for which `keep` returns true, without producing a delta.
     pub(crate) fn retain_entries(&mut self, keep: impl Fn(&S) -> bool) {
         self.store.retain(|_, store| keep(store));
     }
 
-    /// Sets what is kept under `key` to what was kept here before, and notes its dots as seen: for
-    /// reading back a replica's own state, never for what another one says.
+    /// Restores the store under `key` and records its dots as seen. Use it only to load this
+    /// replica's own saved state, never for data from another replica.
     pub fn restore(&mut self, key: K, kept: Option<S>) {
         match kept {
             Some(store) => {
@@ -260,7 +264,8 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         }
     }
 
-    /// Notes that every piece of a state seen as `theirs` has arrived.
+    /// Joins the other replica's causal context. Call it once every piece of its state has been
+    /// joined.
     pub fn absorb(&mut self, theirs: &CausalContext<R>) {
         self.context.join(theirs);
     }

@@ -1,13 +1,13 @@
-//! What a replica has seen: every dot up to a point per life, and a few beyond it.
+//! Causal contexts: the dots that a replica has seen, as a prefix per writer plus ranges beyond it.
 //!
-//! A delete in a delta CRDT is the *absence* of a dot that the context says was seen. So the
-//! context must be exact: one dot too many turns somebody's unseen write into a delete, which is
-//! how other systems lose entries for good. Here a context never rounds up: dots received out of
-//! order stay apart until the gap before them is filled.
+//! In a delta CRDT, a delete is a dot that is in the context but *absent* from the store. The
+//! context must therefore be exact. One extra dot turns an unseen write into a delete, which is how
+//! other systems lose entries permanently. Here a context never skips a gap: dots received out of
+//! order are stored separately until the gap before them is filled.
 //!
 //! # Source
-//! Almeida, Shoker, Baquero 2018, "Delta State Replicated Data Types", §4 (causal contexts);
-//! the runs in place of a set of dots are ours.
+//! Almeida, Shoker, Baquero 2018, "Delta State Replicated Data Types", §4 (causal contexts).
+//! Storing runs instead of a set of single dots is our addition.
 
 use std::collections::BTreeMap;
 
@@ -19,22 +19,22 @@ use crate::Replica;
 /// How many dots a [`Knows::window`] spans.
 pub const WINDOW: u64 = u64::BITS as u64;
 
-/// Who can tell whether a dot was seen.
+/// A set of seen dots that can be queried: the causal context of a state or of a delta.
 pub trait Knows<R> {
     /// Whether `dot` was seen.
     fn contains(&self, dot: &Dot<R>) -> bool;
 
-    /// Which of the 64 dots of `node` from `64 * window` on were seen: one bit each, the first the
-    /// lowest.
+    /// Returns a bit mask of the seen dots among the 64 dots of `node` that start at `64 * window`.
+    /// The lowest bit is the first dot.
     fn window(&self, node: &R, window: u64) -> u64;
 
-    /// All dots that were seen, if they are few enough to be looked at one by one.
+    /// Returns all seen dots, if the set is small enough to iterate over.
     fn few(&self) -> Option<&Dots<R>> {
         None
     }
 }
 
-/// The dots from `first` to `last` as bits of `window`.
+/// Returns the bit mask of the dots in `first..=last` that fall in `window`.
 pub(crate) fn bits_of(first: u64, last: u64, window: u64) -> u64 {
     let start = window.saturating_mul(WINDOW);
     let end = start.saturating_add(WINDOW - 1);
@@ -55,16 +55,18 @@ impl<R: Replica> Knows<R> for CausalContext<R> {
     }
 }
 
-/// The most dots, beside one per span, that [`Dots`] from elsewhere may hold.
+/// The maximum number of dots in a deserialised [`Dots`], not counting the first of each span.
 const DOTS_MAX: u64 = 1 << 24;
 
-/// A few dots, such as one update brings and replaces: smaller and faster than a
-/// [`CausalContext`]. Neighbouring dots of one life, such as a piece of text brings, stand as one.
+/// A small set of dots, such as those that one update adds and replaces.
+///
+/// It is smaller and faster than a [`CausalContext`]. Consecutive dots of one replica, such as
+/// those of inserted text, are stored as one span.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Dots<R>(Vec<Span<R>>);
 
-/// Neighbouring dots of one life: `first` and so many `more` behind it.
+/// Consecutive dots of one replica: `first..=first + more`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Span<R> {
     node: R,
@@ -85,7 +87,7 @@ impl<R> Default for Dots<R> {
 }
 
 impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for Dots<R> {
-    /// Refuses dots that repeat or stand out of order: equal dots must have one form.
+    /// Rejects overlapping, adjacent or unsorted spans, so that equal sets have one representation.
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let spans = Vec::<Span<R>>::deserialize(input)?;
         let apart = |a: &Span<R>, b: &Span<R>| {
@@ -94,7 +96,8 @@ impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for Dots<R> {
         if spans.iter().any(|span| span.first.checked_add(span.more).is_none()) {
             return Err(serde::de::Error::custom("dots beyond 2^64 - 1"));
         }
-        // A few bytes may claim any number of dots; whoever looks at them one by one must be safe.
+        // A few bytes can encode a huge span. Bound the total to protect code that iterates over
+        // dots.
         let dots = spans.iter().fold(0_u64, |sum, span| sum.saturating_add(span.more));
         if dots > DOTS_MAX {
             return Err(serde::de::Error::custom(format!("{dots} dots exceed limit {DOTS_MAX}")));
@@ -156,7 +159,7 @@ impl<R: Replica> Dots<R> {
         })
     }
 
-    /// Neighbouring dots together, in order: whose, the first, the last.
+    /// Iterates in order over the spans of consecutive dots, as `(replica, first, last)`.
     pub fn spans(&self) -> impl Iterator<Item = (&R, u64, u64)> {
         self.0.iter().map(|span| (&span.node, span.first, span.last()))
     }
@@ -166,7 +169,7 @@ impl<R: Replica> Dots<R> {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -208,7 +211,7 @@ impl<R: Replica> FromIterator<Dot<R>> for Dots<R> {
     }
 }
 
-/// The dots of one life: all of `1..=upto`, and the runs beyond.
+/// The seen dots of one replica: all of `1..=upto`, and the runs beyond.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Seen {
     upto: u64,
@@ -231,13 +234,14 @@ impl Seen {
         })
     }
 
-    /// Adds the run `first..=last` and melts it with what it touches.
+    /// Adds the run `first..=last` and merges it with overlapping or adjacent runs.
     fn insert(&mut self, first: u64, last: u64) {
         if last <= self.upto || first > last {
             return;
         }
         let (mut first, mut last) = (first, last);
-        // The one run before that may reach into ours, then all that start within or just after it.
+        // Merge the preceding run if it touches the new one, then every run that starts inside or
+        // directly after it.
         if let Some((&start, &end)) = self.runs.range(..=first).next_back()
             && end >= first.saturating_sub(1)
         {
@@ -273,9 +277,9 @@ impl Seen {
 
 /// The exact set of dots a replica or a delta has seen.
 ///
-/// Its size follows the number of lives that ever wrote and the gaps in what arrived, never the
-/// number of writes or deletes. [`CausalContext::retain`] forgets lives that the membership has
-/// retired.
+/// Its size depends on the number of incarnations that ever wrote and on the gaps in delivery, not
+/// on the number of writes or deletes. [`CausalContext::retain`] drops incarnations that the
+/// membership has retired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct CausalContext<R: Ord> {
@@ -289,7 +293,7 @@ impl<R: Ord> Default for CausalContext<R> {
 }
 
 impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for CausalContext<R> {
-    /// Refuses contexts whose runs overlap or stand out of order: equal sets must have one form.
+    /// Rejects overlapping, empty or unsorted runs, so that equal sets have one representation.
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let seen = BTreeMap::<R, Seen>::deserialize(input)?;
         if seen.values().all(|seen| seen.is_well_formed() && *seen != Seen::default()) {
@@ -301,26 +305,26 @@ impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for CausalContext<R> {
 }
 
 impl<R: Replica> CausalContext<R> {
-    /// A context that has seen nothing.
+    /// Creates an empty context.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next unused dot of `replica`, and notes it. Only `replica` itself may ask: two writers
-    /// under one name would give one dot two meanings.
+    /// Allocates the next dot of `replica` and records it as seen. Only `replica` itself may call
+    /// this: two writers with one id would use the same dot for different writes.
     ///
     /// # Panics
-    /// After 2^64 - 1 writes of one life.
+    /// After 2^64 - 1 writes by one incarnation.
     pub fn next_dot(&mut self, replica: &R) -> Dot<R> {
         self.next_dots(replica, 1)
     }
 
-    /// The first of the next `count` unused dots of `replica`, which follow each other; notes all
-    /// of them. As [`CausalContext::next_dot`].
+    /// Like [`CausalContext::next_dot`], but allocates `count` consecutive dots and returns the
+    /// first.
     ///
     /// # Panics
-    /// After 2^64 - 1 writes of one life, and when `count` is 0.
+    /// After 2^64 - 1 writes by one incarnation, and when `count` is 0.
     pub fn next_dots(&mut self, replica: &R, count: u64) -> Dot<R> {
         assert!(count > 0, "a write has at least one dot");
         let seen = self.seen.entry(replica.clone()).or_default();
@@ -331,19 +335,19 @@ impl<R: Replica> CausalContext<R> {
         Dot { node: replica.clone(), counter: highest + 1 }
     }
 
-    /// Notes one dot.
+    /// Records `dot` as seen.
     pub fn insert(&mut self, dot: &Dot<R>) {
         self.seen.entry(dot.node.clone()).or_default().insert(dot.counter, dot.counter);
     }
 
-    /// Notes all of `dots`.
+    /// Records all of `dots` as seen.
     pub fn insert_all(&mut self, dots: &Dots<R>) {
         for (node, first, last) in dots.spans() {
             self.seen.entry(node.clone()).or_default().insert(first, last);
         }
     }
 
-    /// Notes everything `other` has seen: the union of both.
+    /// Adds every dot of `other`, which gives the union of both contexts.
     pub fn join(&mut self, other: &Self) {
         for (replica, theirs) in &other.seen {
             let ours = self.seen.entry(replica.clone()).or_default();
@@ -353,13 +357,13 @@ impl<R: Replica> CausalContext<R> {
         }
     }
 
-    /// Whether everything `other` has seen was seen here too.
+    /// Whether this context contains every dot of `other`.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
         other.missing_from(self).next().is_none()
     }
 
-    /// What `self` has seen and `other` has not, as spans `(replica, first, last)`.
+    /// Returns the dots that are in `self` but not in `other`, as spans `(replica, first, last)`.
     pub fn missing_from<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a R, u64, u64)> {
         self.seen.iter().flat_map(move |(replica, ours)| {
             let theirs = other.seen.get(replica);
@@ -369,7 +373,7 @@ impl<R: Replica> CausalContext<R> {
         })
     }
 
-    /// Notes what `other` has seen of one life.
+    /// Adds the dots of the incarnation `life` that `other` contains.
     pub fn join_life(&mut self, other: &Self, life: &R) {
         if let Some(theirs) = other.seen.get(life) {
             let ours = self.seen.entry(life.clone()).or_default();
@@ -377,7 +381,7 @@ impl<R: Replica> CausalContext<R> {
         }
     }
 
-    /// Whether everything `other` has seen of `life` was seen here too.
+    /// Whether this context contains every dot of the incarnation `life` that `other` contains.
     #[must_use]
     pub fn covers_life(&self, other: &Self, life: &R) -> bool {
         let (ours, theirs) = (self.seen.get(life), other.seen.get(life));
@@ -385,7 +389,7 @@ impl<R: Replica> CausalContext<R> {
         spans.all(|(first, last)| gaps(ours, first, last).is_empty())
     }
 
-    /// The highest dot seen of `life`; 0 for none.
+    /// Returns the highest counter seen from the incarnation `life`, or 0 if there is none.
     #[must_use]
     pub fn highest(&self, life: &R) -> u64 {
         self.seen
@@ -393,44 +397,46 @@ impl<R: Replica> CausalContext<R> {
             .map_or(0, |seen| seen.runs.last_key_value().map_or(seen.upto, |(_, &last)| last))
     }
 
-    /// Notes every dot of `life` up to `last` as seen.
+    /// Records the dots `1..=last` of the incarnation `life` as seen.
     pub fn fill(&mut self, life: &R, last: u64) {
         if last > 0 {
             self.seen.entry(life.clone()).or_default().insert(1, last);
         }
     }
 
-    /// Whether anything was seen of `life`.
+    /// Whether the context has dots of the incarnation `life`.
     #[must_use]
     pub fn has_life(&self, life: &R) -> bool {
         self.seen.contains_key(life)
     }
 
-    /// How many lives it has seen something of.
+    /// Returns the number of incarnations in the context.
     #[must_use]
     pub fn lives(&self) -> usize {
         self.seen.len()
     }
 
-    /// Keeps only the lives for which `keep` says so. Safe only for lives whose every dot has
-    /// reached every replica, or that the membership has retired for good: forgetting a life
-    /// makes its dots look unseen again.
+    /// Keeps only the incarnations for which `keep` returns true.
+    ///
+    /// Dropping an incarnation makes its dots look unseen again. That is safe only if all of its
+    /// dots have reached every replica, or if the membership has retired it permanently.
     pub fn retain(&mut self, mut keep: impl FnMut(&R) -> bool) {
         self.seen.retain(|replica, _| keep(replica));
     }
 
-    /// The lives that wrote, with the highest dot below which nothing is missing.
+    /// Iterates over the incarnations that wrote, each with the last counter of its gap-free
+    /// prefix.
     pub fn iter(&self) -> impl Iterator<Item = (&R, u64)> {
         self.seen.iter().map(|(replica, seen)| (replica, seen.upto))
     }
 
-    /// How many runs it keeps apart: 0 once everything has arrived.
+    /// Returns the number of gaps in the seen dots, which is 0 once every update has arrived.
     #[must_use]
     pub fn gaps(&self) -> usize {
         self.seen.values().map(|seen| seen.runs.len()).sum()
     }
 
-    /// Whether it has seen nothing.
+    /// Whether the context is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.seen.is_empty()
@@ -547,7 +553,7 @@ mod tests {
                 }
                 let bits = (1..64).filter(|&n| model.contains(&(node, n))).fold(0_u64, |bits, n| bits | (1 << n));
                 prop_assert_eq!(union.window(&node, 0), bits);
-                // Counters run from 1: nobody asks for dot 0.
+                // Counters start at 1, so ignore bit 0.
                 prop_assert_eq!(seen.window(&node, 0) & !1, bits);
                 prop_assert_eq!((union.window(&node, 1), seen.window(&node, u64::MAX)), (0, 0));
             }

@@ -1,8 +1,8 @@
-//! Counters: each life counts its own, the value is the sum.
+//! Counters: each replica keeps its own count, and the value is the sum.
 //!
 //! # Source
-//! Shapiro et al. 2011 (G- and PN-Counter). The resettable counter is ours: a reset records what
-//! it saw as a baseline per life, so that an increment concurrent with it survives.
+//! Shapiro et al. 2011 (G- and PN-Counter). The resettable counter is our design: a reset records
+//! the counts it has seen as a baseline per replica, so that a concurrent increment survives.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Lattice, Replica};
 
-/// The change would take a life's own count past 2^64 - 1. Nothing was changed; start another
+/// The change would take one replica's count past 2^64 - 1. Nothing was changed; start another
 /// counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("adding {by} to a life's own count of {count} exceeds limit {}", u64::MAX)]
 pub struct CounterOverflow {
-    /// The life's own count.
+    /// The replica's current count.
     pub count: u64,
-    /// What was to be added.
+    /// The amount that was to be added.
     pub by: u64,
 }
 
@@ -48,7 +48,7 @@ impl<R: Replica> GCounter<R> {
         Ok(Self(BTreeMap::from([(replica.clone(), *count)])))
     }
 
-    /// The sum over all lives; wider than a life's own count, so it cannot overflow.
+    /// Returns the sum over all replicas. The type is wider than one count, so it cannot overflow.
     #[must_use]
     pub fn value(&self) -> u128 {
         self.0.values().map(|&count| u128::from(count)).sum()
@@ -93,7 +93,7 @@ impl<R: Replica> PnCounter<R> {
         })
     }
 
-    /// The sum of all that was added and taken.
+    /// Returns the sum of all increments minus the sum of all decrements.
     #[must_use]
     pub fn value(&self) -> i128 {
         let side = |counter: &GCounter<R>| {
@@ -112,12 +112,13 @@ impl<R: Replica> Lattice for PnCounter<R> {
 
 /// A counter that grows, shrinks and can be set back to zero.
 ///
-/// A reset takes away what it has seen and nothing else: what others add at the same time counts.
+/// A reset cancels only the changes that it has seen. Concurrent changes still count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(serialize = "R: Serialize", deserialize = "R: Deserialize<'de>"))]
 pub struct ResettableCounter<R: Ord> {
     total: PnCounter<R>,
-    /// What resets have seen of `total`, per life and direction; never above it.
+    /// The part of `total` that resets have cancelled, per replica and direction. Never exceeds
+    /// `total`.
     baseline: PnCounter<R>,
 }
 
@@ -136,14 +137,15 @@ impl<R: Replica> ResettableCounter<R> {
         Ok(Self { total: self.total.add(replica, by)?, ..Self::default() })
     }
 
-    /// Takes away everything seen so far and returns the delta.
+    /// Cancels every change that this replica has seen, and returns the delta.
     pub fn reset(&mut self) -> Self {
         self.baseline = self.total.clone();
-        // The total travels along: a baseline must never arrive before what it takes away.
+        // The delta includes the total, so that a baseline never arrives before the counts it
+        // cancels.
         self.clone()
     }
 
-    /// What was added since the last reset, net.
+    /// Returns the net change since the last reset.
     #[must_use]
     pub fn value(&self) -> i128 {
         self.total.value() - self.baseline.value()

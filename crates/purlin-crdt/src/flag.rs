@@ -1,8 +1,8 @@
 //! Flags: on or off, with a chosen winner between concurrent changes. Both start off.
 //!
 //! # Source
-//! Almeida et al. 2018, §7 (enable-wins flag); the disable-wins flag keeps dots of both kinds, so
-//! that "never touched" is off and not on.
+//! Almeida et al. 2018, §7 (enable-wins flag). The disable-wins flag stores dots for both enables
+//! and disables, so that a flag that was never written is off.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +31,7 @@ impl<R: Replica> Default for DwFlag<R> {
 }
 
 impl<R: Replica> EwFlag<R> {
-    /// Switches it on as `replica`.
+    /// Enables the flag as `replica`.
     pub fn enable(&mut self, replica: &R) -> Delta<R, DotSet<R>> {
         self.0.write(replica, |present, dot| Change {
             store: DotSet::one(dot),
@@ -39,25 +39,25 @@ impl<R: Replica> EwFlag<R> {
         })
     }
 
-    /// Switches it off, as far as it was seen to be on.
+    /// Disables the flag by removing the enables that this replica has seen.
     pub fn disable(&mut self) -> Delta<R, DotSet<R>> {
         self.0.withdraw(|present| Change { store: DotSet::default(), replaced: present.clone() })
     }
 
-    /// Whether it is on.
+    /// Whether the flag is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         !self.0.store().is_empty()
     }
 
-    /// Takes in an update.
+    /// Joins a delta into the flag.
     pub fn join_delta(&mut self, delta: &Delta<R, DotSet<R>>) {
         self.0.join_delta(delta);
     }
 }
 
 impl<R: Replica> DwFlag<R> {
-    /// Switches it on as `replica`, over every change seen here.
+    /// Enables the flag as `replica`, replacing every change that this replica has seen.
     pub fn enable(&mut self, replica: &R) -> Delta<R, (DotSet<R>, DotSet<R>)> {
         self.0.write(replica, |present, dot| Change {
             store: (DotSet::one(dot), DotSet::default()),
@@ -65,7 +65,7 @@ impl<R: Replica> DwFlag<R> {
         })
     }
 
-    /// Switches it off as `replica`, and wins over enabling made meanwhile elsewhere.
+    /// Disables the flag as `replica`. This wins over concurrent enables.
     pub fn disable(&mut self, replica: &R) -> Delta<R, (DotSet<R>, DotSet<R>)> {
         self.0.write(replica, |present, dot| Change {
             store: (DotSet::default(), DotSet::one(dot)),
@@ -73,14 +73,14 @@ impl<R: Replica> DwFlag<R> {
         })
     }
 
-    /// Whether it is on.
+    /// Whether the flag is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         let (enables, disables) = self.0.store();
         !enables.is_empty() && disables.is_empty()
     }
 
-    /// Takes in an update.
+    /// Joins a delta into the flag.
     pub fn join_delta(&mut self, delta: &Delta<R, (DotSet<R>, DotSet<R>)>) {
         self.0.join_delta(delta);
     }

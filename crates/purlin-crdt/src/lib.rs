@@ -1,25 +1,26 @@
-//! Replicated data that every side of a partition may write, and that loses nothing.
+//! Delta-state CRDTs: data that every side of a partition may write without losing updates.
 //!
-//! A state-based CRDT is a join-semilattice: replicas that have heard the same updates are equal,
-//! in whatever order, however often, and through whomever they heard them. A *delta* is a small
-//! state that holds just one update; joining it has the same effect as joining the whole state it
-//! came from. This crate is that algebra and nothing else: no clock, no socket, no task.
+//! A state-based CRDT is a join-semilattice. Replicas that have received the same updates are
+//! equal, regardless of order, duplicates or route. A *delta* is a small state that holds just one
+//! update. Joining it has the same effect as joining the whole state it came from. This crate
+//! contains only that algebra: no clock, socket or task.
 //!
 //! In reading order:
 //! - [`context`]: [`CausalContext`], exactly which updates were seen
-//! - `tree`: a sequence whose clones share what they hold
-//! - [`store`]: [`DotSet`], [`DotFun`], [`DotMap`]: what is kept under which dots, and how it joins
+//! - `tree`: a copy-on-write B-tree
+//! - [`store`]: the dot stores [`DotSet`], [`DotFun`] and [`DotMap`], and their join rule
 //! - [`causal`]: [`Causal`] states and their [`Delta`]s
 //! - [`counter`]: [`GCounter`], [`PnCounter`], [`ResettableCounter`]
 //! - [`set`]: [`GSet`], add-wins [`OrSet`], remove-wins [`RwSet`]
 //! - [`register`]: [`LwwRegister`], [`MvRegister`]
 //! - [`flag`]: enable-wins [`EwFlag`], disable-wins [`DwFlag`]
 //! - [`map`]: [`OrMap`] of any of the causal types, [`AwLwwMap`]
-//! - [`text`]: [`Text`] that several people write at once
+//! - [`text`]: [`Text`], for collaborative editing
 //!
 //! # Guarantees
-//! Healthy, partitioned or restarted, joins lose no update: an entry goes away only when somebody
-//! who had seen it removed it. What a replica has not seen is never inferred to be deleted.
+//! Joins lose no update, even across partitions and restarts. An entry disappears only when a
+//! replica that had seen it removed it. An entry that a replica has not seen is never inferred to
+//! be deleted.
 //!
 //! # Source
 //! Shapiro et al. 2011 (CRDTs); Almeida, Shoker, Baquero 2018 (delta states). Each module says
@@ -48,7 +49,7 @@ pub use text::{Text, TextError, TextStore};
 
 use std::{fmt::Debug, hash::Hash};
 
-/// A name for one life of a writer: small, ordered, never reused by another life.
+/// Identifies one incarnation of a writer. It must be small, ordered and never reused.
 ///
 /// Purlin uses [`purlin_core::hlc::NodeTag`] and refuses a member whose tag is taken; tests use
 /// integers.
@@ -56,11 +57,11 @@ pub trait Replica: Clone + Ord + Hash + Debug {}
 
 impl<T: Clone + Ord + Hash + Debug> Replica for T {}
 
-/// A join-semilattice: the one law every replicated type obeys.
+/// A join-semilattice. Every replicated type implements it.
 ///
-/// `join` is commutative, associative and idempotent, and never takes information away; each type
-/// proves it by property tests.
+/// `join` is commutative, associative and idempotent, and never loses information. Property tests
+/// check this for each type.
 pub trait Lattice {
-    /// Takes in everything `other` knows.
+    /// Merges `other` into `self`, which becomes the least upper bound of both.
     fn join(&mut self, other: &Self);
 }

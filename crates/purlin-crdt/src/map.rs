@@ -16,8 +16,8 @@ use crate::{Causal, Delta, DotFun, DotMap, DotStore, Replica, causal::Change};
 pub type OrMap<R, K, S> = Causal<R, DotMap<K, S>>;
 
 impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
-    /// Changes what is kept under `key` as `replica`: `change` gets the present store and a fresh
-    /// dot, and returns what to write and what of the present it replaces.
+    /// Updates the store under `key` as `replica`. `change` receives the current store and a fresh
+    /// dot, and returns the new items and the items that they replace.
     pub fn update(
         &mut self,
         replica: &R,
@@ -31,13 +31,13 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
         })
     }
 
-    /// Removes everything seen here under `key`; updates not yet seen survive.
+    /// Removes everything that this replica has seen under `key`. Concurrent updates survive.
     pub fn remove_key(&mut self, key: K) -> Delta<R, DotMap<K, S>> {
         let present = self.store().get(&key).cloned().unwrap_or_default();
         self.remove_within(key, present)
     }
 
-    /// Removes `seen`, a part of what is kept under `key`, such as one field of a nested map.
+    /// Removes `seen`, a part of the store under `key`, such as one field of a nested map.
     pub fn remove_within(&mut self, key: K, seen: S) -> Delta<R, DotMap<K, S>> {
         self.withdraw(|_| Change {
             store: DotMap::one(key.clone(), seen.emptied()),
@@ -45,19 +45,19 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
         })
     }
 
-    /// Removes everything seen here under every key.
+    /// Removes everything that this replica has seen, under every key.
     pub fn clear(&mut self) -> Delta<R, DotMap<K, S>> {
         self.withdraw(|map| Change { store: map.emptied(), replaced: map.clone() })
     }
 
-    /// Forgets entries for which `gone` says so, without telling anybody.
+    /// Drops the entries for which `gone` returns true, without producing a delta.
     pub(crate) fn forget(&mut self, gone: impl Fn(&S) -> bool) {
         self.retain_entries(|store| !gone(store));
     }
 }
 
-/// A map of values in which an update wins over a concurrent removal, and of two concurrent
-/// updates the later by hybrid timestamp is read.
+/// An add-wins map of last-writer-wins values. An update wins over a concurrent removal. Among
+/// concurrent updates, reads return the one with the latest hybrid timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(bound(
     serialize = "R: serde::Serialize, K: serde::Serialize, V: serde::Serialize",
@@ -65,10 +65,10 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
 ))]
 pub struct AwLwwMap<R: Replica, K: Ord, V>(OrMap<R, K, Stamped<R, V>>);
 
-/// What an [`AwLwwMap`] keeps under a key: each concurrent value with its time.
+/// The store under one key of an [`AwLwwMap`]: each concurrent value with its timestamp.
 pub type Stamped<R, V> = DotFun<R, (HlcTimestamp, V)>;
 
-/// An update of an [`AwLwwMap`].
+/// A delta of an [`AwLwwMap`].
 pub type AwLwwDelta<R, K, V> = Delta<R, DotMap<K, Stamped<R, V>>>;
 
 impl<R: Replica, K: Ord, V> Default for AwLwwMap<R, K, V> {
@@ -78,7 +78,8 @@ impl<R: Replica, K: Ord, V> Default for AwLwwMap<R, K, V> {
 }
 
 impl<R: Replica, K: Ord + Clone, V: Clone + Ord> AwLwwMap<R, K, V> {
-    /// Writes `value` under `key` as `replica` at `at`, over every value seen here.
+    /// Writes `value` under `key` as `replica` with the timestamp `at`, replacing every value that
+    /// this replica has seen there.
     pub fn insert(
         &mut self,
         replica: &R,
@@ -89,12 +90,12 @@ impl<R: Replica, K: Ord + Clone, V: Clone + Ord> AwLwwMap<R, K, V> {
         self.0.update(replica, key, |present, dot| (DotFun::one(dot, (at, value)), present.clone()))
     }
 
-    /// Removes every value seen here under `key`.
+    /// Removes every value that this replica has seen under `key`.
     pub fn remove(&mut self, key: K) -> AwLwwDelta<R, K, V> {
         self.0.remove_key(key)
     }
 
-    /// Removes every entry seen here.
+    /// Removes every entry that this replica has seen.
     pub fn clear(&mut self) -> AwLwwDelta<R, K, V> {
         self.0.clear()
     }
@@ -127,30 +128,30 @@ impl<R: Replica, K: Ord + Clone, V: Clone + Ord> AwLwwMap<R, K, V> {
         self.0.store().len()
     }
 
-    /// Whether there is no entry.
+    /// Whether the map has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.store().is_empty()
     }
 
-    /// Takes in an update.
+    /// Joins a delta into the map.
     pub fn join_delta(&mut self, delta: &AwLwwDelta<R, K, V>) {
         self.0.join_delta(delta);
     }
 
-    /// The causal map underneath: for synchronisation in pieces.
+    /// Returns the underlying causal map, for sending the state in pieces.
     #[must_use]
     pub fn causal(&self) -> &OrMap<R, K, Stamped<R, V>> {
         &self.0
     }
 
-    /// The causal map underneath, to join pieces into.
+    /// Returns the underlying causal map, for joining the pieces of another replica's state.
     pub fn causal_mut(&mut self) -> &mut OrMap<R, K, Stamped<R, V>> {
         &mut self.0
     }
 }
 
-/// Of concurrent values the one with the latest time; the value decides between equal times.
+/// Returns the concurrent value with the latest timestamp. The greater value breaks a tie.
 fn latest<R: Replica, V: Ord>(kept: &Stamped<R, V>) -> Option<&(HlcTimestamp, V)> {
     kept.values().max()
 }

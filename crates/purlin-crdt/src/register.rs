@@ -1,4 +1,4 @@
-//! Registers: one value, or every concurrent value.
+//! Registers: last-writer-wins and multi-value.
 //!
 //! # Source
 //! Shapiro et al. 2011; the LWW order is a hybrid logical clock, never a wall clock alone.
@@ -10,8 +10,8 @@ use crate::{Causal, Delta, DotFun, Lattice, Replica, causal::Change};
 
 /// A register in which the write with the later hybrid timestamp wins.
 ///
-/// Concurrent writes are decided by the clock, so one of them is lost *by design*; where that
-/// matters take [`MvRegister`].
+/// The timestamp decides between concurrent writes, so one of them is lost *by design*. Use
+/// [`MvRegister`] where that matters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LwwRegister<V>(Option<(HlcTimestamp, V)>);
@@ -23,8 +23,8 @@ impl<V> Default for LwwRegister<V> {
 }
 
 impl<V: Clone + Ord> LwwRegister<V> {
-    /// Writes `value` at `at`, which the writer's clock issued for this write alone. Returns the
-    /// delta. A write older than the present one changes nothing.
+    /// Writes `value` with the timestamp `at` and returns the delta. The writer's clock must have
+    /// issued `at` for this write only. A write older than the current one changes nothing.
     #[must_use = "a delta that is not sent is an update nobody else hears of"]
     pub fn set(&mut self, at: HlcTimestamp, value: V) -> Self {
         let delta = Self(Some((at, value)));
@@ -38,7 +38,7 @@ impl<V: Clone + Ord> LwwRegister<V> {
         self.0.as_ref().map(|(_, value)| value)
     }
 
-    /// When the present value was written.
+    /// Returns the timestamp of the current value.
     #[must_use]
     pub fn written_at(&self) -> Option<HlcTimestamp> {
         self.0.as_ref().map(|&(at, _)| at)
@@ -47,19 +47,20 @@ impl<V: Clone + Ord> LwwRegister<V> {
 
 impl<V: Clone + Ord> Lattice for LwwRegister<V> {
     fn join(&mut self, other: &Self) {
-        // Timestamps are unique; should two ever be equal, the greater value wins on every
-        // replica alike, so that they still converge.
+        // Timestamps are unique. If two are ever equal, the greater value wins, so that replicas
+        // still converge.
         if other.0 > self.0 {
             self.0.clone_from(&other.0);
         }
     }
 }
 
-/// A register that keeps every concurrent write until somebody who saw them all writes again.
+/// A multi-value register. It keeps all concurrent writes until a replica that has seen them
+/// overwrites them.
 pub type MvRegister<R, V> = Causal<R, DotFun<R, V>>;
 
 impl<R: Replica, V: Clone> MvRegister<R, V> {
-    /// Writes `value` as `replica`, over every value seen here.
+    /// Writes `value` as `replica`, replacing every value that this replica has seen.
     pub fn set(&mut self, replica: &R, value: V) -> Delta<R, DotFun<R, V>> {
         self.write(replica, |present, dot| Change {
             store: DotFun::one(dot, value),
@@ -67,12 +68,12 @@ impl<R: Replica, V: Clone> MvRegister<R, V> {
         })
     }
 
-    /// Empties the register of every value seen here.
+    /// Removes every value that this replica has seen.
     pub fn clear(&mut self) -> Delta<R, DotFun<R, V>> {
         self.withdraw(|present| Change { store: DotFun::default(), replaced: present.clone() })
     }
 
-    /// The concurrent values: one in quiet times, none before the first write.
+    /// Returns the current values: none before the first write, several after concurrent writes.
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.store().values()
     }

@@ -53,7 +53,7 @@ impl<E: Ord + Clone> Lattice for GSet<E> {
 
 /// A set in which an add wins over a concurrent remove.
 ///
-/// A removed element leaves nothing behind but its place in the context.
+/// A removed element leaves no tombstone, only its dots in the causal context.
 pub type OrSet<R, E> = Causal<R, DotMap<E, DotSet<R>>>;
 
 impl<R: Replica, E: Ord + Clone> OrSet<R, E> {
@@ -65,7 +65,7 @@ impl<R: Replica, E: Ord + Clone> OrSet<R, E> {
         })
     }
 
-    /// Removes every add of `element` seen here; adds not yet seen survive.
+    /// Removes every add of `element` that this replica has seen. Concurrent adds survive.
     pub fn remove(&mut self, element: E) -> Delta<R, DotMap<E, DotSet<R>>> {
         Self::remove_key(self, element)
     }
@@ -84,13 +84,13 @@ impl<R: Replica, E: Ord + Clone> OrSet<R, E> {
     }
 }
 
-/// What a remove-wins element keeps: dots of adds, dots of removes.
+/// The state of a remove-wins element: the dots of its adds and the dots of its removes.
 type AddsRemoves<R> = (DotSet<R>, DotSet<R>);
 
 /// A set in which a remove wins over a concurrent add.
 ///
-/// For that a remove must be remembered: one dot per removed element, until
-/// [`RwSet::prune`] is told that everybody has seen it.
+/// This requires a tombstone of one dot per removed element. [`RwSet::prune`] drops it once every
+/// replica has seen it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(
     serialize = "R: Serialize, E: Serialize",
@@ -110,7 +110,7 @@ impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
         self.mark(replica, element, |dot| (dot, DotSet::default()))
     }
 
-    /// Removes `element` as `replica`, and wins over adds made meanwhile elsewhere.
+    /// Removes `element` as `replica`. The removal wins over concurrent adds.
     pub fn remove(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, AddsRemoves<R>>> {
         self.mark(replica, element, |dot| (DotSet::default(), dot))
     }
@@ -140,20 +140,20 @@ impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
         self.0.store().iter().filter(|(_, marks)| is_in(marks)).map(|(element, _)| element)
     }
 
-    /// Takes in an update.
+    /// Joins a delta into the set.
     pub fn join_delta(&mut self, delta: &Delta<R, DotMap<E, AddsRemoves<R>>>) {
         self.0.join_delta(delta);
     }
 
-    /// Forgets removed elements whose removal everybody has seen, as `stable` says. Sound only if
-    /// no update made without having seen them can still arrive.
+    /// Drops the tombstones that are in `stable`, the dots seen by every replica. Sound only if no
+    /// update concurrent with those removals can still arrive.
     pub fn prune(&mut self, stable: &CausalContext<R>) {
         self.0.forget(|(adds, removes)| {
             adds.is_empty() && removes.iter().all(|dot| Knows::contains(stable, dot))
         });
     }
 
-    /// What was seen.
+    /// Returns the causal context.
     #[must_use]
     pub fn context(&self) -> &CausalContext<R> {
         self.0.context()

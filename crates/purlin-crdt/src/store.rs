@@ -1,7 +1,8 @@
-//! What is kept under which dots, and how two replicas' stores join.
+//! Dot stores, which tag each item with a dot, and the rule for joining them.
 //!
-//! One rule decides every join: an item survives if both sides have it, or if the side that lacks
-//! it has not seen its dot. Seen but absent means deleted; unseen and absent means not yet heard.
+//! One rule decides every join: an item survives if both replicas have it, or if the replica that
+//! lacks it has not seen its dot. Seen but absent means deleted. Unseen and absent means not yet
+//! received.
 
 use std::{borrow::Borrow, collections::BTreeMap, fmt, ops::Bound};
 
@@ -15,16 +16,16 @@ use crate::{
     tree::TreeMap,
 };
 
-/// How much of the other side's store is before us.
+/// How much of the other replica's store a join is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// All of it: what the other side lacks but has seen, it deleted.
+    /// The whole store. An item that the other replica has seen but lacks was deleted.
     Whole,
-    /// Only the keys it names, as in a delta: nothing is said about any other key.
+    /// Only the listed keys, as in a delta. Other keys are not affected.
     Named,
 }
 
-/// What a join did with a dot.
+/// The effect of a join on one dot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moved {
     /// The item was added.
@@ -33,21 +34,23 @@ pub enum Moved {
     Went,
 }
 
-/// Items kept under dots, joined by the rule of this module.
+/// A store of items tagged with dots, joined by the rule of this module.
 pub trait DotStore<R: Replica>: Default + Clone {
-    /// Whether nothing is kept, not even a dot.
+    /// Whether the store holds no items and no dots.
     fn is_empty(&self) -> bool;
 
-    /// Calls `visit` with every dot kept.
+    /// Calls `visit` with every dot in the store.
     fn dots(&self, visit: &mut dyn FnMut(&Dot<R>));
 
-    /// Joins `other`, whose owner has seen `theirs`, into `self`, whose owner has seen `ours`.
+    /// Joins `other`, whose causal context is `theirs`, into `self`, whose causal context is
+    /// `ours`.
     fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope);
 
-    /// As [`DotStore::join`], and calls `note` for each dot that came or went. A dot that is kept
-    /// in several places may be noted for each of them.
+    /// Like [`DotStore::join`], and calls `note` for each dot that was added or removed. A dot that
+    /// is stored several times may be reported once per occurrence.
     ///
-    /// As it is given here it looks at every dot that is kept; types of any size do better.
+    /// The default implementation scans every stored dot. Stores that can grow large should
+    /// override it.
     fn join_noting(
         &mut self,
         ours: &impl Knows<R>,
@@ -63,11 +66,12 @@ pub trait DotStore<R: Replica>: Default + Clone {
         after.iter().filter(|dot| !before.contains(dot)).for_each(|dot| note(Moved::Came, &dot));
     }
 
-    /// Joins two deltas' stores into the store of a delta that does what both do: like
-    /// [`DotStore::join`], but keys stay named after their last item is gone.
+    /// Merges the stores of two deltas into one with the effect of both. Unlike [`DotStore::join`],
+    /// it keeps a key after its last item is removed.
     fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>);
 
-    /// The same names, without the items: what a delta says to remove all that is kept here.
+    /// Returns a store with the same keys and no items, for a delta that removes this store's
+    /// content.
     #[must_use]
     fn emptied(&self) -> Self;
 }
@@ -78,20 +82,20 @@ fn dots_of<R: Replica>(store: &impl DotStore<R>) -> Dots<R> {
     dots
 }
 
-/// Dots alone: their presence is the information.
+/// A set of dots without values.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound(deserialize = "R: Ord + Deserialize<'de>"))]
 pub struct DotSet<R>(DotFun<R, ()>);
 
-/// Values, each under the dot of the write that made it.
+/// A map from dots to values. Each value has the dot of the write that created it.
 ///
-/// Mostly one value, so it is a sorted vector rather than a tree.
+/// It usually holds one value, so it is a sorted vector rather than a tree.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct DotFun<R, V>(Vec<(Dot<R>, V)>);
 
 impl<'de, R: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for DotFun<R, V> {
-    /// Refuses dots that repeat or stand out of order: equal stores must have one form.
+    /// Rejects duplicate or unsorted dots, so that equal stores have one representation.
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let items = Vec::<(Dot<R>, V)>::deserialize(input)?;
         if items.is_sorted_by(|(a, _), (b, _)| a < b) {
@@ -127,7 +131,7 @@ impl<R: fmt::Debug> fmt::Debug for DotSet<R> {
 }
 
 impl<R: Replica, V> DotFun<R, V> {
-    /// One value under one dot.
+    /// Creates a store that holds only `value`, under `dot`.
     #[must_use]
     pub fn one(dot: Dot<R>, value: V) -> Self {
         Self(vec![(dot, value)])
@@ -143,7 +147,7 @@ impl<R: Replica, V> DotFun<R, V> {
         self.0.iter().map(|(dot, value)| (dot, value))
     }
 
-    /// Puts `value` under `dot`, in place of all that is kept; returns the dots of that.
+    /// Replaces all values with `value` under `dot`. Returns the replaced dots.
     pub fn replace(&mut self, dot: Dot<R>, value: V) -> Dots<R> {
         let replaced = self.0.iter().map(|(dot, _)| dot.clone()).collect();
         self.0.clear();
@@ -151,7 +155,8 @@ impl<R: Replica, V> DotFun<R, V> {
         replaced
     }
 
-    /// Puts `value` under `dot`, in place of what `node` keeps here; returns the dots of that.
+    /// Replaces the values written by `dot.node` with `value` under `dot`. Returns the replaced
+    /// dots.
     pub fn replace_own(&mut self, dot: Dot<R>, value: V) -> Dots<R> {
         let own = |(kept, _): &(Dot<R>, V)| kept.node == dot.node;
         let replaced = self.0.iter().filter(|item| own(item)).map(|(dot, _)| dot.clone()).collect();
@@ -167,13 +172,13 @@ impl<R: Replica, V> DotFun<R, V> {
 }
 
 impl<R: Replica> DotSet<R> {
-    /// One dot.
+    /// Creates a set that holds only `dot`.
     #[must_use]
     pub fn one(dot: Dot<R>) -> Self {
         Self(DotFun::one(dot, ()))
     }
 
-    /// Puts `dot` in place of all that are kept; returns those.
+    /// Replaces all dots with `dot`. Returns the replaced dots.
     pub fn replace(&mut self, dot: Dot<R>) -> Dots<R> {
         self.0.replace(dot, ())
     }
@@ -264,7 +269,7 @@ impl<R: Replica> DotStore<R> for DotSet<R> {
     }
 }
 
-/// Two stores side by side under one context.
+/// A pair of stores that share one causal context.
 impl<R: Replica, A: DotStore<R>, B: DotStore<R>> DotStore<R> for (A, B) {
     fn is_empty(&self) -> bool {
         self.0.is_empty() && self.1.is_empty()
@@ -302,11 +307,11 @@ impl<R: Replica, A: DotStore<R>, B: DotStore<R>> DotStore<R> for (A, B) {
     }
 }
 
-/// A store per key. In a state no key is without items; in a delta a key without items names
-/// what was removed.
+/// A map from keys to dot stores. In a state, every key has items. In a delta, a key without items
+/// marks a removal.
 ///
-/// Clones share what they hold: a clone costs nothing, and a change of either afterwards costs the
-/// same however many keys there are.
+/// Clones share their data. Cloning takes constant time, and a later change to either clone takes
+/// time logarithmic in the number of keys.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DotMap<K: Ord, S>(TreeMap<K, S>);
 
@@ -338,20 +343,20 @@ impl<'de, K: Ord + Deserialize<'de>, S: Deserialize<'de>> Deserialize<'de> for D
 
 impl<K: Ord, S> FromIterator<(K, S)> for DotMap<K, S> {
     fn from_iter<T: IntoIterator<Item = (K, S)>>(entries: T) -> Self {
-        // Sorted, and of one key the last.
+        // Sort by key. The last entry wins among duplicates.
         let entries: BTreeMap<K, S> = entries.into_iter().collect();
         Self(TreeMap::from_sorted(entries))
     }
 }
 
 impl<K: Ord, S> DotMap<K, S> {
-    /// One store under one key.
+    /// Creates a map that holds only `store`, under `key`.
     #[must_use]
     pub fn one(key: K, store: S) -> Self {
         Self(TreeMap::one(key, store))
     }
 
-    /// What is kept under `key`.
+    /// Returns the store under `key`.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&S>
     where
         K: Borrow<Q>,
@@ -359,13 +364,13 @@ impl<K: Ord, S> DotMap<K, S> {
         self.0.get(key)
     }
 
-    /// Every key with what is kept under it, in order.
+    /// Iterates over the keys and their stores, in key order.
     #[must_use]
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &S)> {
         self.0.iter()
     }
 
-    /// The keys from `from` to `to` with what is kept under them, in order.
+    /// Iterates over the keys between `from` and `to` and their stores, in key order.
     #[must_use]
     pub fn range<'a, Q: Ord + ?Sized>(
         &'a self,
@@ -388,15 +393,15 @@ impl<K: Ord, S> DotMap<K, S> {
         self.0.range(is_before, is_behind)
     }
 
-    /// The sum of what `of` makes of each key and store. Parts of it are kept from one call to the
-    /// next: `of` must be the same function in all calls for maps of one type.
+    /// Sums `of` over all entries. Partial sums are cached between calls, so `of` must be the same
+    /// function in all calls for maps of one type.
     #[must_use]
     pub fn sum(&self, of: impl Fn(&K, &S) -> Sum) -> Sum {
         self.0.sum(of)
     }
 
-    /// The keys under which `self` and `other` keep different things, in order, with what each of them
-    /// keeps. Of two clones that a few changes lie between, this costs what the changes did.
+    /// Returns the keys whose stores differ between `self` and `other`, in order, with both stores.
+    /// For two clones of one map, the cost is proportional to the changes since cloning.
     #[must_use]
     pub fn differences<'a>(&'a self, other: &'a Self) -> Vec<(&'a K, Option<&'a S>, Option<&'a S>)>
     where
@@ -411,7 +416,7 @@ impl<K: Ord, S> DotMap<K, S> {
         self.0.len()
     }
 
-    /// Whether there is no key.
+    /// Whether the map has no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -419,14 +424,17 @@ impl<K: Ord, S> DotMap<K, S> {
 }
 
 impl<K: Ord + Clone, S: Clone> DotMap<K, S> {
-    /// Keeps only the entries for which `keep` says so.
+    /// Keeps only the entries for which `keep` returns true.
     pub(crate) fn retain(&mut self, keep: impl FnMut(&K, &mut S) -> bool) {
         self.0.retain(keep);
     }
 
-    /// Joins `store`, what the other side keeps under `key`, into what is kept here; a side that
-    /// keeps nothing is an empty store. For callers that keep the contexts themselves: `ours` must
-    /// be what was seen *before* `store` was heard, and its dots be noted afterwards.
+    /// Joins `store`, the other replica's store for `key`, into the local one. An absent key counts
+    /// as an empty store.
+    ///
+    /// This is for callers that manage the causal contexts themselves. `ours` must be the context
+    /// from *before* `store` was received, and the caller must add the dots of `store` to it
+    /// afterwards.
     pub fn join_key<R: Replica>(
         &mut self,
         key: &K,
@@ -463,7 +471,7 @@ impl<K: Ord + Clone, S: Clone> DotMap<K, S> {
         }
     }
 
-    /// What is kept under `key`, to be changed in place; made empty if there is nothing.
+    /// Returns the store under `key` for modification, inserting an empty one if the key is absent.
     pub fn entry(&mut self, key: K) -> &mut S
     where
         S: Default,
@@ -471,12 +479,12 @@ impl<K: Ord + Clone, S: Clone> DotMap<K, S> {
         self.0.entry(key)
     }
 
-    /// Takes `key` out without a trace: not a removal, which others would hear of.
+    /// Drops `key` locally. Unlike a replicated removal, this produces no delta.
     pub fn forget(&mut self, key: &K) {
         self.0.remove(key);
     }
 
-    /// Takes out what is kept under `key`.
+    /// Removes and returns the store under `key`.
     pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<S>
     where
         K: Borrow<Q>,
@@ -484,7 +492,7 @@ impl<K: Ord + Clone, S: Clone> DotMap<K, S> {
         self.0.remove(key)
     }
 
-    /// Sets what is kept under `key`.
+    /// Sets the store under `key`.
     pub fn set(&mut self, key: K, store: S) {
         self.0.insert(key, store);
     }

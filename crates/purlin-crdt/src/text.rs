@@ -1,18 +1,21 @@
-//! Text that several people write at once.
+//! A text CRDT for collaborative editing.
 //!
-//! A position must mean the same place everywhere, whatever was typed or deleted meanwhile, so it
-//! cannot be a number. Here it is a place in a tree: characters that one life types behind each
-//! other form a *bunch*, a bunch hangs before or after a character of another bunch, and reading
-//! the tree from left to right gives the text. A character is kept under a dot of its own, so the
-//! one rule of [`crate::store`] decides every join and a deleted character leaves nothing but its
-//! place in the context. What stays of deleted text is its bunches, about one for every jump of a
-//! cursor, until [`Text::prune`] is told that nobody can still hang something there.
+//! A position must stay valid on every replica despite concurrent inserts and deletes, so it cannot
+//! be an index. Here positions form a tree. Characters that one replica types consecutively form a
+//! *bunch*. A bunch is anchored before or after a character of its parent bunch, and an in-order
+//! traversal of the tree gives the text.
+//!
+//! Each character has its own dot, so the rule of [`crate::store`] decides every join, and a
+//! deleted character leaves only its dot in the causal context. The bunches of deleted text remain,
+//! about one per cursor jump. [`Text::prune`] removes them once no insert can still be anchored to
+//! them.
 //!
 //! # Source
 //! Weidner, Kleppmann 2023, "The Art of the Fugue" (the tree, and non-interleaving); Weidner's
-//! list-positions (bunches). Ours: dots as characters' names, so that deletes need no marks;
-//! bunches that grow to the left, so that a text written from its end does not make a deep tree;
-//! 64 characters together as one bit mask and one string.
+//! list-positions (bunches). Our additions:
+//! - Dots identify characters, so deletes need no tombstones.
+//! - Bunches can grow to the left, so repeated prepending does not make the tree deep.
+//! - Up to 64 characters are stored together as one bit mask and one string.
 
 use std::{
     collections::BTreeSet,
@@ -31,57 +34,57 @@ use crate::{
     tree::{Entries, Node, Seek, Tree, TreeMap},
 };
 
-/// The most bytes a text may have before another insert is refused. Two sides of a partition may
-/// together exceed it; nothing is lost then.
+/// The size limit of a text in bytes. An insert beyond it is rejected. Joining the two sides of a
+/// partition may exceed the limit, and loses nothing.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// The most bunches a text may have before an insert that needs another is refused.
+/// The limit on the bunches of a text. At the limit, an insert that needs a new bunch is rejected.
 pub const BUNCHES_MAX: usize = 1 << 16;
 
-/// Windows whose dots have 64 bits.
+/// The highest window whose dot counters fit in 64 bits.
 const WINDOW_MAX: u64 = u64::MAX / WINDOW;
 
-/// Why a text was not changed. Nothing was changed.
+/// The reason why an edit was rejected. Nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TextError {
-    /// The index is beyond the end, as the text stands here. Read it again.
+    /// The index is beyond the end of this replica's text. Read the text again.
     #[error("character index {at} is beyond the end of a text of {chars} characters")]
     OutOfRange {
-        /// The index asked for.
+        /// The requested index.
         at: usize,
-        /// How many characters there are.
+        /// The length of the text in characters.
         chars: usize,
     },
-    /// The text would become too long. Begin another one.
+    /// The text would exceed its size limit. Start another text.
     #[error("text of {bytes} bytes exceeds limit {TEXT_BYTES_MAX}")]
     TooLong {
-        /// How long it would be.
+        /// The size in bytes that the text would have.
         bytes: usize,
     },
-    /// The text was written in too many places. Remove it and write it anew.
+    /// The text was edited at too many separate positions. Remove it and write it again.
     #[error("text written in {bunches} places reaches limit {BUNCHES_MAX}")]
     TooManyBunches {
-        /// In how many.
+        /// The number of bunches in the text.
         bunches: usize,
     },
 }
 
-/// On which side of a character a bunch hangs.
+/// The side of a character on which a bunch is anchored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Side {
     Before,
     After,
 }
 
-/// Where the next character of a bunch goes.
+/// The direction in which a bunch is extended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Grows {
     Right,
     Left,
 }
 
-/// Beside which character a bunch hangs; the character need not be there any more.
+/// The character of the parent bunch that a bunch is attached to. It may have been deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Anchor<R> {
     bunch: Dot<R>,
@@ -89,25 +92,25 @@ struct Anchor<R> {
     side: Side,
 }
 
-/// What a bunch is, for ever: its name is the dot it is kept under.
+/// The immutable metadata of a bunch. The dot under which it is stored identifies the bunch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Bunch<R> {
-    /// `None` at the root: the text was empty when it began.
+    /// `None` for a root bunch, which was created in an empty text.
     anchor: Option<Anchor<R>>,
     grows: Grows,
 }
 
 impl<R: Clone> Bunch<R> {
-    /// The key of the bunch `dot` among [`TextStore::hanging`].
+    /// Returns the key of the bunch `dot` in [`TextStore::hanging`], or `None` for a root bunch.
     fn hangs(&self, dot: &Dot<R>) -> Option<HangingKey<R>> {
         let Anchor { bunch, at, side } = self.anchor.clone()?;
         Some((bunch, at, side, dot.clone()))
     }
 }
 
-/// The characters of one bunch whose dots are in one window, by dot.
+/// The characters of one bunch whose dots are in one 64-dot window, in dot order.
 ///
-/// Shared, for a text is cloned with every write that readers are shown.
+/// The string is shared, because the text is cloned for every write that is published to readers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Run {
     mask: u64,
@@ -137,7 +140,7 @@ impl Run {
         (0..WINDOW).filter(|bit| self.mask & (1 << bit) != 0).zip(self.chars.chars())
     }
 
-    /// The characters of `mask` alone.
+    /// Returns a run with only the characters selected by `mask`.
     fn only(&self, mask: u64) -> Self {
         let chars = self.iter().filter(|&(bit, _)| mask & (1 << bit) != 0).map(|(_, it)| it);
         Self { mask: self.mask & mask, chars: chars.collect::<String>().into() }
@@ -158,33 +161,33 @@ impl Run {
     }
 }
 
-/// Which run: the bunch, and the window of the dots.
+/// Identifies a run by its bunch and the window of its dots.
 type RunKey<R> = (Dot<R>, u64);
 
-/// The position of a bunch in the tree: parent bunch, character of the parent, side of that character, and
-/// the bunch itself.
+/// The position of a bunch in the tree: parent bunch, character of the parent, side of that
+/// character, and the bunch itself.
 type HangingKey<R> = (Dot<R>, u64, Side, Dot<R>);
 
-/// How many runs a join may take characters out of before the order is read anew: each is looked for
-/// from the beginning of the text.
+/// The maximum number of runs that a join may delete from and still update the reading order
+/// incrementally. Each run costs a scan from the start of the text.
 const FOLLOWED_MAX: usize = 16;
 
-/// What is kept of a text: its characters and the tree they hang in. Clones share what they hold.
+/// The dot store of a text: its characters and the tree of bunches. Clones share their data.
 #[derive(Clone)]
 pub struct TextStore<R> {
     bunches: TreeMap<Dot<R>, Bunch<R>>,
     /// The bunches by their position in the tree.
     hanging: TreeMap<HangingKey<R>, ()>,
     runs: TreeMap<RunKey<R>, Run>,
-    /// The keys of the runs by their dots: whose, the window, the bunch's counter. So that a delete
-    /// from elsewhere, which names dots alone, finds its runs.
+    /// An index of the runs by `(replica, window, bunch counter)`. A remote delete carries only
+    /// dots, and uses this index to find its runs.
     windows: TreeMap<(R, u64, u64), ()>,
-    /// The text in reading order. Derived from the runs and bunches when first asked for; kept up
-    /// with changes made here.
+    /// The cached reading order. Built from the runs and bunches on first use, then updated
+    /// incrementally where possible.
     order: OnceLock<Tree<Segment<R>>>,
 }
 
-/// Characters of one run that stand together.
+/// Characters of one run that are adjacent in the text.
 #[derive(Debug, Clone)]
 struct Segment<R> {
     key: RunKey<R>,
@@ -192,7 +195,8 @@ struct Segment<R> {
     grows: Grows,
 }
 
-/// Seeks the segment with the character at an index; what is left is its index in there.
+/// Seeks the segment that contains a character index. Afterwards the field is the offset within
+/// that segment.
 struct At(usize);
 
 impl<R> Seek<Segment<R>> for At {
@@ -228,7 +232,7 @@ impl<R> Segment<R> {
         usize::try_from(self.mask.count_ones()).expect("at most 64")
     }
 
-    /// The bits of its first `count` characters in reading order.
+    /// Returns the mask of the first `count` characters in reading order.
     fn first(&self, count: usize) -> u64 {
         let mut rest = self.mask;
         for _ in 0..count {
@@ -237,7 +241,7 @@ impl<R> Segment<R> {
         self.mask & !rest
     }
 
-    /// The dot's counter of the character `at` in reading order.
+    /// Returns the dot counter of the character at offset `at` in reading order.
     fn counter(&self, at: usize) -> u64 {
         let bit = self.grows.first_bit(self.mask & !self.first(at));
         self.key.1 * WINDOW + u64::from(bit.trailing_zeros())
@@ -245,7 +249,7 @@ impl<R> Segment<R> {
 }
 
 impl Grows {
-    /// The bit that is read first.
+    /// Returns the bit of `mask` that comes first in reading order.
     fn first_bit(self, mask: u64) -> u64 {
         match self {
             Self::Right => mask & mask.wrapping_neg(),
@@ -253,7 +257,8 @@ impl Grows {
         }
     }
 
-    /// Those of `mask` that are read before the dot `bound`; with [`Grows::Left`] it is among them.
+    /// Returns the bits of `mask` that precede the dot counter `bound` in reading order. With
+    /// [`Grows::Left`], `bound` itself is included.
     fn before(self, mask: u64, window: u64, bound: u64) -> u64 {
         let below = match bound.saturating_sub(window * WINDOW) {
             bits @ 0..WINDOW => (1 << bits) - 1,
@@ -266,7 +271,7 @@ impl Grows {
     }
 }
 
-/// A character of the text.
+/// Identifies a character by its bunch and dot counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place<R> {
     bunch: Dot<R>,
@@ -279,7 +284,7 @@ impl<R: Clone> Place<R> {
     }
 }
 
-/// A checked insert: where it goes, and what.
+/// A validated insert: its position and its text.
 #[derive(Debug)]
 pub struct Insertion<R> {
     at: usize,
@@ -289,13 +294,13 @@ pub struct Insertion<R> {
 
 #[derive(Debug)]
 enum Target<R> {
-    /// A bunch of the writer that goes on.
+    /// Extends one of the writer's existing bunches.
     Extend(Dot<R>, Grows),
     Begin(Bunch<R>),
 }
 
 impl<R> Insertion<R> {
-    /// How many dots it takes; none when there is nothing to insert.
+    /// Returns the number of dots that the insert needs, which is 0 for an empty string.
     #[must_use]
     pub fn dots(&self) -> u64 {
         let chars = u64::try_from(self.text.chars().count()).expect("at most 2^20");
@@ -341,7 +346,7 @@ impl<R: Ord + Serialize> Serialize for TextStore<R> {
     }
 }
 
-/// A map as its pairs: keys may be anything.
+/// Serialises a map as a sequence of pairs, so that keys may have any type.
 struct Pairs<'a, K, V>(&'a TreeMap<K, V>);
 
 impl<K: Ord + Serialize, V: Serialize> Serialize for Pairs<'_, K, V> {
@@ -353,7 +358,8 @@ impl<K: Ord + Serialize, V: Serialize> Serialize for Pairs<'_, K, V> {
 }
 
 impl<'de, R: Ord + Clone + Deserialize<'de>> Deserialize<'de> for TextStore<R> {
-    /// Refuses what stands out of order or does not fit together: equal texts must have one form.
+    /// Rejects unsorted, duplicate or inconsistent entries, so that equal texts have one
+    /// representation.
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         type Raw<R> = (Vec<(Dot<R>, Bunch<R>)>, Vec<(RunKey<R>, Run)>);
         let (bunches, runs) = Raw::<R>::deserialize(input)?;
@@ -379,20 +385,20 @@ impl<'de, R: Ord + Clone + Deserialize<'de>> Deserialize<'de> for TextStore<R> {
     }
 }
 
-/// The key of a run among [`TextStore::windows`].
+/// Returns the key of a run in [`TextStore::windows`].
 fn window_of<R: Clone>((bunch, window): &RunKey<R>) -> (R, u64, u64) {
     (bunch.node.clone(), *window, bunch.counter)
 }
 
 /// Reading.
 impl<R: Replica> TextStore<R> {
-    /// How many characters it has.
+    /// Returns the length of the text in characters.
     #[must_use]
     pub fn chars(&self) -> usize {
         self.sum().count
     }
 
-    /// How many bytes it has.
+    /// Returns the length of the text in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.sum().bytes
@@ -406,17 +412,17 @@ impl<R: Replica> TextStore<R> {
         })
     }
 
-    /// How many bunches are kept, of deleted characters too.
+    /// Returns the number of bunches, including those whose characters were all deleted.
     #[must_use]
     pub fn bunches(&self) -> usize {
         self.bunches.len()
     }
 
-    /// Returns the replicas that wrote the characters kept here, in order.
+    /// Returns the replicas that wrote the stored characters and bunches, in order.
     #[must_use]
     pub fn writers(&self) -> Vec<R> {
         let mut writers: Vec<R> = Vec::new();
-        // From one writer to the next, not from character to character.
+        // Seek from one writer to the next instead of scanning every character.
         loop {
             let is_before = |node: &R| writers.last().is_some_and(|last| node <= last);
             let mut bunches = self.bunches.range(|dot| is_before(&dot.node), |_| false);
@@ -428,7 +434,7 @@ impl<R: Replica> TextStore<R> {
         }
     }
 
-    /// About how many bytes it takes on the wire, beside its characters.
+    /// Estimates the encoded size in bytes, excluding the characters themselves.
     #[must_use]
     pub fn overhead(&self) -> usize {
         24 * (self.bunches.len() + self.runs.len())
@@ -443,7 +449,7 @@ impl<R: Replica> TextStore<R> {
         self.runs.range(|(of, _)| of < bunch, |(of, _)| of > bunch)
     }
 
-    /// Derives the reading order: the tree from left to right, without recursion, for a tree may
+    /// Builds the reading order by an in-order traversal. It avoids recursion, because the tree may
     /// be as deep as the text is long.
     fn read(&self) -> Tree<Segment<R>> {
         let known =
@@ -453,7 +459,7 @@ impl<R: Replica> TextStore<R> {
             match &bunch.anchor {
                 None => roots.push(dot),
                 Some(anchor) if known(&anchor.bunch) => {}
-                // What it hung beside was removed as a whole, or has not arrived: it goes last.
+                // The parent bunch was removed or has not arrived, so this bunch goes at the end.
                 Some(_) => orphans.push(dot),
             }
         }
@@ -477,7 +483,8 @@ impl<R: Replica> TextStore<R> {
             }
         }
         if segments.iter().map(Segment::len).sum::<usize>() < self.chars() {
-            // Bunches that hang in each other, which only damage or a forger makes: they go last.
+            // Some anchors form a cycle, which only corrupt or forged data can cause. Append the
+            // unreached runs.
             let reached: BTreeSet<RunKey<R>> = segments.iter().map(|it| it.key.clone()).collect();
             let rest = self.runs.iter().filter(|(key, _)| !reached.contains(*key));
             segments.extend(rest.map(|(key, run)| {
@@ -488,20 +495,20 @@ impl<R: Replica> TextStore<R> {
         segments.into_iter().collect()
     }
 
-    /// Pushes the characters of `bunch` and what hangs beside them, in reading order.
+    /// Pushes the segments and child bunches of `bunch` to `todo`, in reading order.
     fn read_bunch<'a>(&'a self, bunch: &Dot<R>, todo: &mut Vec<Item<'a, R>>) {
         let grows = self.grows(bunch);
         let hanging = self.hanging.range(|(of, ..)| of < bunch, |(of, ..)| of > bunch);
         let mut hanging: Vec<Hanging<'a, R>> =
             hanging.map(|((_, at, side, dot), ())| (*at, *side, dot)).collect();
         match grows {
-            // As they stand.
+            // Already in reading order.
             Grows::Right => {}
             Grows::Left => hanging.sort_unstable_by(|a, b| (b.0, a.1, a.2).cmp(&(a.0, b.1, b.2))),
         }
         let runs = self.runs_of(bunch);
         let mut runs: Vec<(u64, u64)> = runs.map(|(key, run)| (key.1, run.mask)).collect();
-        // Taken from the back.
+        // Runs are popped from the back, so put them in reverse reading order.
         match grows {
             Grows::Right => runs.reverse(),
             Grows::Left => {}
@@ -535,7 +542,7 @@ impl<R: Replica> TextStore<R> {
         self.bunches.get(bunch).map_or(Grows::Right, |bunch| bunch.grows)
     }
 
-    /// The segment with the character `at`, and how many characters of it come before that.
+    /// Returns the segment that contains character `at`, and the character's offset in it.
     fn find(&self, at: usize) -> Option<(&Segment<R>, usize)> {
         let mut seek = At(at);
         let segment = self.order().get(&mut seek)?;
@@ -547,7 +554,7 @@ impl<R: Replica> TextStore<R> {
         Some(Place { bunch: segment.key.0.clone(), at: segment.counter(within) })
     }
 
-    /// How many bytes the characters of `range` have.
+    /// Returns the size in bytes of the characters in `range`.
     fn bytes_of(&self, range: Range<usize>) -> usize {
         let (mut at, mut bytes) = (range.start, 0);
         while at < range.end
@@ -562,13 +569,13 @@ impl<R: Replica> TextStore<R> {
         bytes
     }
 
-    /// By which anchor `bunch` or a bunch it hangs in hangs in `root`: the outer `None` when it
-    /// does not, the inner one when it is `root`.
+    /// Returns the anchor in `root` through which `bunch` descends from `root`. Returns `None` if
+    /// it is not a descendant, and `Some(None)` if it is `root` itself.
     #[expect(clippy::option_option, reason = "two different questions")]
     fn within(&self, bunch: &Dot<R>, root: &Dot<R>) -> Option<Option<(u64, Side)>> {
         let mut by = None;
         let mut at = bunch;
-        // Nobody's tree is deeper than it has bunches; a forged one may go in circles.
+        // A valid tree is no deeper than its number of bunches. The bound stops at a forged cycle.
         for _ in 0..=self.bunches.len() {
             if at == root {
                 return Some(by);
@@ -599,7 +606,7 @@ impl<R: Replica> fmt::Display for TextStore<R> {
     }
 }
 
-/// A bunch, and beside which character of another one it hangs.
+/// A child bunch: the dot counter and side of its anchor, and its own dot.
 type Hanging<'a, R> = (u64, Side, &'a Dot<R>);
 
 enum Item<'a, R> {
@@ -609,7 +616,7 @@ enum Item<'a, R> {
 
 /// Writing.
 impl<R: Replica> TextStore<R> {
-    /// Checks an insert of `text` before the character `at`, by `writer`.
+    /// Validates an insert of `text` by `writer` before the character at index `at`.
     ///
     /// # Errors
     /// [`TextError`].
@@ -622,8 +629,9 @@ impl<R: Replica> TextStore<R> {
         self.replacement(writer, at..at, text)
     }
 
-    /// Checks an insert of `text` behind the characters of `range`, by `writer`, who then deletes
-    /// these: they do not count against [`TEXT_BYTES_MAX`].
+    /// Validates an insert of `text` by `writer` that replaces `range`. The text goes after the
+    /// range, which the caller must then delete. The range does not count against
+    /// [`TEXT_BYTES_MAX`].
     ///
     /// # Errors
     /// [`TextError`].
@@ -640,7 +648,7 @@ impl<R: Replica> TextStore<R> {
         }
         let at = range.end;
         let bytes = bytes.saturating_add(text.len());
-        // Counted only where it matters: it costs a look at all that goes.
+        // Measuring the replaced range scans it, so do that only when over the limit.
         let bytes = if bytes > TEXT_BYTES_MAX { bytes - self.bytes_of(range) } else { bytes };
         if bytes > TEXT_BYTES_MAX {
             return Err(TextError::TooLong { bytes });
@@ -655,10 +663,10 @@ impl<R: Replica> TextStore<R> {
         Ok(Insertion { at, text, target })
     }
 
-    /// Where in the tree a text of `writer` between two characters goes.
+    /// Chooses the bunch to extend or create for an insert by `writer` between `left` and `right`.
     fn target(&self, writer: &R, left: Option<&Place<R>>, right: Option<&Place<R>>) -> Target<R> {
-        // Whether the right neighbour hangs to the right in what the left one is part of: what is
-        // typed between them then belongs to the right one. That is Fugue's rule.
+        // Fugue's rule: if the right neighbour is in the right subtree of the left neighbour, the
+        // new text attaches to the right neighbour.
         let encloses = match (left, right) {
             (Some(left), Some(right)) => match self.within(&right.bunch, &left.bunch) {
                 None => false,
@@ -676,7 +684,7 @@ impl<R: Replica> TextStore<R> {
         {
             return Target::Extend(left.bunch.clone(), Grows::Right);
         }
-        // Nothing of the right neighbour's bunch, nor of what hangs in it, is to its left.
+        // Whether `right` is the first character in the subtree of its bunch.
         let is_first = |right: &Place<R>| {
             left.is_none_or(|left| self.within(&left.bunch, &right.bunch).is_none())
         };
@@ -688,7 +696,8 @@ impl<R: Replica> TextStore<R> {
         }
         let bunch = match (left, right) {
             (_, Some(right)) if encloses => {
-                // Whoever writes in front of what was written in front goes on doing so.
+                // A writer that prepends twice in a row will probably continue, so let the new
+                // bunch grow left.
                 let again = is_first(right)
                     && right.bunch.node == *writer
                     && self.bunches.get(&right.bunch).is_some_and(|bunch| {
@@ -711,7 +720,7 @@ impl<R: Replica> TextStore<R> {
         bunch.node == *writer && self.bunches.get(bunch).is_some_and(|it| it.grows == grows)
     }
 
-    /// Makes a checked insert, whose dots begin with `first`. Returns what a delta holds of it.
+    /// Applies a validated insert, using consecutive dots from `first`. Returns the delta's store.
     #[must_use]
     pub fn insert(&mut self, insertion: Insertion<R>, first: Dot<R>) -> Self {
         let Insertion { at, text, target } = insertion;
@@ -769,7 +778,7 @@ impl<R: Replica> TextStore<R> {
         }
     }
 
-    /// Keeps `run` under `key`; nothing if it is empty.
+    /// Stores `run` under `key`, or removes the key if `run` is empty.
     fn put_run(&mut self, key: RunKey<R>, run: Run) {
         if run.mask == 0 {
             self.windows.remove(&window_of(&key));
@@ -789,7 +798,7 @@ impl<R: Replica> TextStore<R> {
         self.put_run(key.clone(), all);
     }
 
-    /// Takes out the characters of `range`. Returns their dots.
+    /// Deletes the characters in `range` and returns their dots.
     ///
     /// # Errors
     /// [`TextError::OutOfRange`].
@@ -824,9 +833,9 @@ impl<R: Replica> TextStore<R> {
         Ok(dots)
     }
 
-    /// Forgets bunches without characters, and without others that hang in them, of which `stable`
-    /// says that everybody has seen them. Sound only if no insert made without having seen the
-    /// deletes can still arrive: it would find its place gone, and stand at the end of the text.
+    /// Removes bunches that have no characters and no children, and are in `stable` (seen by every
+    /// replica). Sound only if no insert concurrent with the deletes can still arrive. Such an
+    /// insert would lose its anchor and appear at the end of the text.
     fn prune(&mut self, stable: &CausalContext<R>) {
         loop {
             let mut used: BTreeSet<&Dot<R>> = self.runs.keys().map(|key| &key.0).collect();
@@ -846,8 +855,8 @@ impl<R: Replica> TextStore<R> {
     }
 }
 
-/// Returns the index in the text of the character with dot `counter` of `bunch`. Takes time linear in the
-/// segments before it.
+/// Returns the index in the text of the character with dot `counter` of `bunch`. Takes time linear
+/// in the segments before it.
 fn index_of<R: Replica>(order: &Tree<Segment<R>>, bunch: &Dot<R>, counter: u64) -> Option<usize> {
     let (window, bit) = (counter / WINDOW, 1_u64 << (counter % WINDOW));
     let mut before = 0;
@@ -864,7 +873,7 @@ fn index_of<R: Replica>(order: &Tree<Segment<R>>, bunch: &Dot<R>, counter: u64) 
     None
 }
 
-/// Keeps the order up with characters of one run that are taken out.
+/// Removes the characters in `mask` of the run `key` from the reading order.
 fn show_deleted<R: Replica>(
     order: &mut Tree<Segment<R>>,
     key: &RunKey<R>,
@@ -884,7 +893,7 @@ fn show_deleted<R: Replica>(
     Some(())
 }
 
-/// Keeps the order up with new runs of one bunch, before the character `at`.
+/// Inserts new runs of one bunch into the reading order, before the character at index `at`.
 fn show_inserted<R: Replica>(
     order: &mut Tree<Segment<R>>,
     mut at: usize,
@@ -927,12 +936,12 @@ fn show_inserted<R: Replica>(
     }
 }
 
-/// Bunches, and characters of runs.
+/// The items that a join removes: bunches, and a mask of characters per run.
 type Found<R> = (Vec<Dot<R>>, Vec<(RunKey<R>, u64)>);
 
 /// Joining.
 impl<R: Replica> TextStore<R> {
-    /// What is kept here and was deleted there: seen by `theirs`, and not in `other`.
+    /// Returns the local items that the other replica deleted: in `theirs`, but not in `other`.
     fn gone(&self, other: &Self, theirs: &impl Knows<R>) -> Found<R> {
         let (mut bunches, mut runs) = (Vec::new(), Vec::new());
         let all = self.bunches.len() + self.runs.len();
@@ -967,7 +976,7 @@ impl<R: Replica> TextStore<R> {
         (bunches, runs)
     }
 
-    /// What `other` has and was never here: `ours` is what was seen.
+    /// Returns the items of `other` that are new to this replica, whose causal context is `ours`.
     fn came(&self, ours: &impl Knows<R>, other: &Self) -> Self {
         let mut came = Self::default();
         for (dot, bunch) in other.bunches.iter() {
@@ -986,9 +995,9 @@ impl<R: Replica> TextStore<R> {
         came
     }
 
-    /// Keeps the order up with what a join takes out and puts in, as long as that is what people do
-    /// when they type: characters go, and others come together, at one place. `None` if it is more
-    /// than that; the order must then be read anew. To be called before anything is changed.
+    /// Updates the reading order incrementally for a join that looks like ordinary typing: a few
+    /// deletes and one contiguous insert. Otherwise returns `None`, and the order must be rebuilt.
+    /// Call it before the join changes the store.
     fn follow(
         &self,
         order: &mut Tree<Segment<R>>,
@@ -1006,11 +1015,13 @@ impl<R: Replica> TextStore<R> {
             let (at, grows) = self.place_of(order, bunch, came)?;
             show_inserted(order, at, &came.runs, grows);
         }
-        // Last: what was put in may hang beside a character that goes.
+        // Apply deletes last, because the insert may be anchored to a deleted character.
         gone.iter().try_for_each(|(key, mask)| show_deleted(order, key, *mask))
     }
 
-    /// Before which character those go that `came` has of `bunch`, if nothing hangs in between.
+    /// Returns the index at which the new characters of `bunch` in `came` belong, and the bunch's
+    /// direction. Returns `None` if that takes a full traversal, for example when another bunch is
+    /// anchored in between.
     fn place_of(
         &self,
         order: &Tree<Segment<R>>,
@@ -1057,7 +1068,7 @@ impl<R: Replica> TextStore<R> {
         }
     }
 
-    /// Which of the dots `seen` there are kept in the run `key` here and not there.
+    /// Returns the bits of `seen` that the run `key` has in `self` but not in `other`.
     fn gone_of(&self, key: &RunKey<R>, other: &Self, seen: u64) -> u64 {
         let mask = |text: &Self| text.runs.get(key).map_or(0, |run| run.mask);
         match mask(self) & seen {
@@ -1131,21 +1142,21 @@ impl<R: Replica> DotStore<R> for TextStore<R> {
     }
 }
 
-/// A text that every replica may change anywhere.
+/// A text that every replica may edit at any position.
 ///
-/// Indices count characters (Unicode scalar values) of the text as it stands here.
+/// Indices count characters (Unicode scalar values) in this replica's current text.
 ///
 /// # Guarantees
-/// A character keeps its place among all others. What two replicas insert at one place at the same
-/// time stands one behind the other, never mixed. A character that one deletes while another
-/// deletes it too is deleted once; text inserted meanwhile in the midst of deleted text stays.
-/// While an insert has arrived and the one it hangs in has not, it stands at the end.
+/// Characters keep their relative order. Concurrent inserts at one position appear one after the
+/// other, never interleaved. Concurrent deletes of a character delete it once. Text inserted into a
+/// concurrently deleted range survives. An insert that arrives before the insert it is anchored to
+/// appears at the end until that one arrives.
 ///
 /// # Units and limits
-/// An insert is refused beyond [`TEXT_BYTES_MAX`] and [`BUNCHES_MAX`]. An insert, a delete and the
-/// join of a delta cost the same however long the text is, but for a quick look at each piece of up
-/// to 64 characters when a delta from elsewhere finds its place. The first read, insert or delete
-/// after the join of a whole state, or of several changes at once, derives the reading order anew.
+/// An insert is rejected beyond [`TEXT_BYTES_MAX`] and [`BUNCHES_MAX`]. The cost of an insert, a
+/// delete or a delta join barely depends on the length of the text, except that locating a remote
+/// delta scans the segments (up to 64 characters each) before it. After joining a full state or
+/// several changes at once, the next read, insert or delete rebuilds the reading order.
 pub type Text<R> = Causal<R, TextStore<R>>;
 
 impl<R: Replica> Text<R> {
@@ -1166,7 +1177,7 @@ impl<R: Replica> Text<R> {
         })
     }
 
-    /// Deletes the characters of `range`, as far as they were seen here.
+    /// Deletes the characters in `range`. Concurrent inserts into the range survive.
     ///
     /// # Errors
     /// [`TextError::OutOfRange`]; nothing was changed.
@@ -1182,14 +1193,14 @@ impl<R: Replica> Text<R> {
         done.map(|()| delta)
     }
 
-    /// How many characters it has.
+    /// Returns the length of the text in characters.
     #[must_use]
     pub fn chars(&self) -> usize {
         self.store().chars()
     }
 
-    /// Forgets what is left of deleted text and seen by everybody, as `stable` says. Sound only if
-    /// no update made without having seen the deletes can still arrive.
+    /// Removes the metadata of deleted text that is in `stable`, the dots seen by every replica.
+    /// Sound only if no update concurrent with the deletes can still arrive.
     pub fn prune(&mut self, stable: &CausalContext<R>) {
         self.change_unseen(|store| store.prune(stable));
     }

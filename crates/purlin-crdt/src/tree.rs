@@ -1,12 +1,13 @@
-//! A sequence whose clones share what they hold, so that a change costs the same however long it is.
+//! A copy-on-write sequence with constant-time clones and logarithmic-time changes.
 //!
-//! A replica shows each state to its readers as a clone and goes on changing its own. With a plain
-//! map or vector that copies the whole collection for every write. This is a B-tree of shared nodes:
-//! a change copies the nodes from the root to one leaf, and only those that a clone still holds.
+//! A replica publishes each state to its readers as a clone and keeps changing its own copy. With a
+//! plain map or vector, every write would copy the whole collection. This is a B-tree of shared
+//! nodes. A change copies only the nodes from the root to one leaf, and only if a clone shares
+//! them.
 //!
-//! The order of the items is the caller's: sorted by key for [`crate::DotMap`], reading order for
-//! text. Where an item stands is found by a [`Seek`]. Each node remembers the [`Sum`] of its items, so
-//! sums and positions cost no walk over the items either.
+//! The caller defines the order of the items: key order for [`crate::DotMap`], reading order for
+//! text. A [`Seek`] finds an item's position. Each node caches the [`Sum`] of its items, so
+//! computing sums and positions does not scan the items either.
 
 use std::{
     cmp::Ordering,
@@ -17,18 +18,18 @@ use std::{
 
 use purlin_core::HlcTimestamp;
 
-/// The most items of a leaf, and children of any other node. Copied with every change, so small;
-/// deep trees make more steps to a leaf, so not smaller.
+/// The maximum number of items in a leaf, or children in an inner node. A larger value makes every
+/// change copy more, and a smaller one makes the tree deeper.
 const WIDTH: usize = 16;
 
-/// What some items amount to together.
+/// Aggregate values over a range of items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sum {
-    /// How many things they hold: characters of a text, say.
+    /// The number of elements in the items, such as the characters of a text.
     pub count: usize,
-    /// How many bytes they have.
+    /// The total size in bytes.
     pub bytes: usize,
-    /// The latest time among them.
+    /// The latest timestamp among the items.
     pub latest: Option<HlcTimestamp>,
 }
 
@@ -42,16 +43,16 @@ impl Sum {
     }
 }
 
-/// See the module.
+/// A copy-on-write B-tree of items in an order that the caller defines.
 pub(crate) struct Tree<T> {
     root: Option<Arc<Node<T>>>,
 }
 
-/// No node is empty, except for a moment inside [`Tree::edit`].
+/// A tree node. It is never empty, except temporarily inside [`Tree::edit`].
 #[derive(Clone)]
 pub(crate) struct Node<T> {
     items: Items<T>,
-    /// How many items there are, all levels down.
+    /// The number of items in this subtree.
     len: usize,
     sum: OnceLock<Sum>,
 }
@@ -62,12 +63,13 @@ enum Items<T> {
     Inner(Vec<Arc<Node<T>>>),
 }
 
-/// Finds a place in a tree: each call gets what follows what the calls before it passed.
+/// Finds a position while descending a tree. Each call receives the items or nodes that follow
+/// those skipped by earlier calls.
 pub(crate) trait Seek<T> {
-    /// How many of `items` are before the place.
+    /// Returns how many of `items` are before the position.
     fn pass(&mut self, items: &[T]) -> usize;
 
-    /// How many of `nodes` have all their items before the place.
+    /// Returns how many of `nodes` lie entirely before the position.
     fn pass_nodes(&mut self, nodes: &[Arc<Node<T>>]) -> usize;
 }
 
@@ -111,7 +113,7 @@ impl<T: fmt::Debug> fmt::Debug for Tree<T> {
 }
 
 impl<T> FromIterator<T> for Tree<T> {
-    /// In the order of `items`.
+    /// Builds a tree that keeps the order of `items`.
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let items: Vec<T> = items.into_iter().collect();
         if items.is_empty() {
@@ -129,7 +131,7 @@ impl<T> Items<T> {
         }
     }
 
-    /// The same in pieces of at most [`WIDTH`], all about as wide.
+    /// Splits the items into nearly equal pieces of at most [`WIDTH`].
     fn split(self) -> Vec<Self> {
         fn pieces<T>(all: Vec<T>) -> Vec<Vec<T>> {
             let (count, width) = (all.len().div_ceil(WIDTH), all.len());
@@ -151,7 +153,7 @@ impl<T> Node<T> {
         node
     }
 
-    /// A node of `items`, of which there may be too many for one: then the root of a tree of them.
+    /// Builds a subtree from `items`, adding levels if they do not fit in one node.
     fn whole(mut items: Items<T>) -> Self {
         while items.width() > WIDTH {
             let nodes = items.split().into_iter().map(|items| Arc::new(Self::new(items)));
@@ -182,7 +184,7 @@ impl<T> Node<T> {
         }
     }
 
-    /// The sum of what `of` makes of each item. `of` must be the same function in all calls.
+    /// Sums `of` over the subtree. The result is cached, so `of` must be the same in all calls.
     pub(crate) fn sum(&self, of: &impl Fn(&T) -> Sum) -> Sum {
         *self.sum.get_or_init(|| match &self.items {
             Items::Leaf(items) => items.iter().map(of).fold(Sum::default(), Sum::add),
@@ -194,7 +196,7 @@ impl<T> Node<T> {
 }
 
 impl<T: Clone> Node<T> {
-    /// As [`Tree::edit`]; the place is the end if `seek` is `None`.
+    /// Like [`Tree::edit`]. If `seek` is `None`, the position is the end.
     fn edit<R, S: Seek<T>>(
         &mut self,
         seek: Option<&mut S>,
@@ -231,7 +233,7 @@ impl<T: Clone> Node<T> {
     }
 }
 
-/// In which of `nodes` the place is, and how to find it there.
+/// Returns the index of the child that contains the position, and the seek to continue with.
 fn next_down<'a, T, S: Seek<T>>(
     nodes: &[Arc<Node<T>>],
     seek: Option<&'a mut S>,
@@ -239,12 +241,12 @@ fn next_down<'a, T, S: Seek<T>>(
     let at = seek.map(|seek| (seek.pass_nodes(nodes), seek));
     match at {
         Some((at, seek)) if at < nodes.len() => (at, Some(seek)),
-        // Behind everything: the end of the last.
+        // The position is after all items, so use the end of the last child.
         Some(_) | None => (nodes.len() - 1, None),
     }
 }
 
-/// Brings the node at `at` back to a fair width after a change.
+/// Rebalances the child at `at` after a change, by removing, splitting or merging it.
 fn settle<T: Clone>(nodes: &mut Vec<Arc<Node<T>>>, at: usize) {
     let width = nodes[at].items.width();
     if width == 0 {
@@ -282,7 +284,7 @@ impl<T> Tree<T> {
         self.root.is_none()
     }
 
-    /// The item at the place, unless that is the end.
+    /// Returns the item at the position that `seek` finds, or `None` at the end.
     pub(crate) fn get(&self, seek: &mut impl Seek<T>) -> Option<&T> {
         let mut node = self.root.as_deref()?;
         loop {
@@ -293,8 +295,8 @@ impl<T> Tree<T> {
         }
     }
 
-    /// The sum of what `of` makes of each item. Sums of nodes are kept: `of` must be the same
-    /// function in all calls for trees of one type.
+    /// Sums `of` over all items. Nodes cache their sums, so `of` must be the same function in all
+    /// calls for trees of one type.
     pub(crate) fn sum(&self, of: impl Fn(&T) -> Sum) -> Sum {
         self.root.as_ref().map_or_else(Sum::default, |root| root.sum(&of))
     }
@@ -304,8 +306,8 @@ impl<T> Tree<T> {
         Iter { parts: self.root.as_deref().map(Part::Node).into_iter().collect() }
     }
 
-    /// The items for which neither `is_before` nor `is_behind` says so: the first must hold for none
-    /// or some at the beginning, the second for none or some at the end.
+    /// Iterates over the items for which both predicates are false. `is_before` must hold for a
+    /// prefix of the items and `is_behind` for a suffix. Either may be empty.
     pub(crate) fn range(
         &self,
         is_before: impl Fn(&T) -> bool,
@@ -320,8 +322,8 @@ impl<T> Tree<T> {
 }
 
 impl<T: Clone> Tree<T> {
-    /// Changes the leaf in which the place is: `change` gets its items and where among them the
-    /// place is. Items may be put in and taken out there, within the caller's order.
+    /// Edits the leaf that contains the position that `seek` finds. `change` receives the leaf's
+    /// items and the position's index. It may insert and remove items, but must preserve the order.
     pub(crate) fn edit<R>(
         &mut self,
         seek: &mut impl Seek<T>,
@@ -345,12 +347,12 @@ impl<T: Clone> Tree<T> {
         done
     }
 
-    /// The item at the place, to be changed within the caller's order.
+    /// Returns the item that `seek` finds, for a modification that must preserve the order.
     pub(crate) fn get_mut(&mut self, seek: &mut impl Seek<T>) -> Option<&mut T> {
         Arc::make_mut(self.root.as_mut()?).get_mut(seek)
     }
 
-    /// Keeps only the items for which `keep` says so. Costs a copy of all.
+    /// Keeps only the items for which `keep` returns true. Clones every item.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut T) -> bool) {
         let kept = self.iter().cloned().filter_map(|mut item| keep(&mut item).then_some(item));
         *self = kept.collect();
@@ -375,7 +377,7 @@ fn cut<'a, T>(
             let from = nodes.partition_point(|node| is_before(node.last()));
             let to = nodes.partition_point(|node| !is_behind(node.first()));
             for (at, node) in nodes.iter().enumerate().take(to).skip(from) {
-                // Only the ends may have items outside.
+                // Only the first and the last child can have items outside the range.
                 if at == from || at + 1 == to {
                     cut(node, is_before, is_behind, parts);
                 } else {
@@ -386,9 +388,9 @@ fn cut<'a, T>(
     }
 }
 
-/// Items of a tree, in order.
+/// An iterator over the items of a tree, in order.
 pub(crate) struct Iter<'a, T> {
-    /// What is left of it: nodes are opened when their turn comes.
+    /// The parts not yet visited. Nodes are expanded lazily.
     parts: VecDeque<Part<'a, T>>,
 }
 
@@ -398,7 +400,8 @@ enum Part<'a, T> {
 }
 
 impl<T> Iter<'_, T> {
-    /// Puts what is in the first part in its place; nothing, if that is an empty slice.
+    /// Replaces the first part with its content if it is a node. Otherwise drops the part, which
+    /// must be an empty slice.
     fn open(&mut self) {
         if let Some(Part::Node(node)) = self.parts.pop_front() {
             match &node.items {
@@ -422,7 +425,7 @@ impl<'a, T> Iterator for Iter<'a, T> {
                 *items = rest;
                 return Some(first);
             }
-            // An empty slice, or a node whose turn has come.
+            // The first part is an empty slice or a node that must be expanded.
             self.open();
         }
     }
@@ -450,7 +453,7 @@ impl<T> DoubleEndedIterator for Iter<'_, T> {
     }
 }
 
-/// Values by key, in key order.
+/// A sorted copy-on-write map.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TreeMap<K, V>(Tree<(K, V)>);
 
@@ -466,12 +469,12 @@ impl<K, V> Default for TreeMap<K, V> {
     }
 }
 
-/// One key with what two maps keep under it, where that differs.
+/// A key whose value differs between two maps, with its value in each.
 pub(crate) type Difference<'a, K, V> = (&'a K, Option<&'a V>, Option<&'a V>);
 
 impl<K: Ord, V: PartialEq> TreeMap<K, V> {
-    /// What differs between `self` and `other`, in key order. What both share is not looked at: of
-    /// two clones that a few changes lie between, this costs what the changes did.
+    /// Returns the entries that differ between `self` and `other`, in key order. Shared nodes are
+    /// skipped, so for two clones of one map the cost is proportional to the changes since cloning.
     pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> Vec<Difference<'a, K, V>> {
         let (mut ours, mut theirs) = (self.0.iter(), other.0.iter());
         let mut found = Vec::new();
@@ -486,7 +489,7 @@ impl<K: Ord, V: PartialEq> TreeMap<K, V> {
                     ours.parts.pop_front();
                     theirs.parts.pop_front();
                 }
-                // The larger one is opened first, so that shared nodes come to stand side by side.
+                // Expand the larger node first, so that shared nodes line up.
                 (Some(Part::Node(mine)), Some(Part::Node(their))) if mine.len < their.len => {
                     theirs.open();
                 }
@@ -515,7 +518,7 @@ impl<K: Ord, V: PartialEq> TreeMap<K, V> {
     }
 }
 
-/// Some entries of a map, in order.
+/// An iterator over a range of map entries, in key order.
 pub(crate) type Entries<'a, K, V> =
     std::iter::Map<Iter<'a, (K, V)>, fn(&'a (K, V)) -> (&'a K, &'a V)>;
 
@@ -531,7 +534,7 @@ impl<K: Ord, V> TreeMap<K, V> {
         Self(Tree::one((key, value)))
     }
 
-    /// The map of `entries`, which are sorted by key and have each key once.
+    /// Builds a map from `entries`, which must be sorted by key and have no duplicate keys.
     pub(crate) fn from_sorted(entries: impl IntoIterator<Item = (K, V)>) -> Self {
         Self(entries.into_iter().collect())
     }
@@ -602,7 +605,7 @@ impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        // Looked for first: nothing is copied for what is not there.
+        // Check first, so that no nodes are copied when the key is absent.
         self.get(key)?;
         Some(self.0.edit(&mut by::<K, V, Q>(key), |entries, at| entries.remove(at).1))
     }
@@ -615,7 +618,7 @@ impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
         self.0.get_mut(&mut by::<K, V, Q>(key)).map(|(_, value)| value)
     }
 
-    /// The value of `key`, made now if there is none.
+    /// Returns the value under `key`, inserting the default if the key is absent.
     pub(crate) fn entry(&mut self, key: K) -> &mut V
     where
         V: Default,

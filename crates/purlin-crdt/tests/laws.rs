@@ -1,6 +1,8 @@
-//! The laws, for every type, under random histories of three replicas: joins commute, associate
-//! and repeat harmlessly; deltas in any order, doubled or batched, end where whole states end;
-//! and what is read agrees with a naive model that remembers every operation and who had seen it.
+//! Tests the CRDT laws for every type, with random histories of three replicas.
+//!
+//! Joins are commutative, associative and idempotent. Reordered, duplicated or batched deltas give
+//! the same result as joining full states. Reads agree with a naive model that records every
+//! operation and the operations it had seen.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
@@ -15,7 +17,7 @@ use purlin_crdt::{
 
 const REPLICAS: u8 = 3;
 
-/// A replicated type under test: how to apply an operation and how to take in its delta.
+/// A replicated type under test: how to apply an operation and how to join its delta.
 trait Subject: Lattice + Clone + PartialEq + Debug + Default {
     type Op: Clone + Debug;
     type Update: Clone + Lattice;
@@ -27,11 +29,12 @@ trait Subject: Lattice + Clone + PartialEq + Debug + Default {
 enum Step<Op> {
     /// A replica applies an operation.
     Apply(u8, Op),
-    /// A replica takes in the update at this place of the history (wrapped), again or for once.
+    /// A replica joins the delta at this index (modulo the history's length), possibly as a
+    /// duplicate.
     Deliver(u8, usize),
-    /// A replica takes in two updates merged into one.
+    /// A replica joins two deltas merged into one.
     DeliverBatch(u8, usize, usize),
-    /// A replica takes in another's whole state.
+    /// A replica joins another replica's full state.
     Join(u8, u8),
 }
 
@@ -64,7 +67,8 @@ fn run<S: Subject>(steps: &[Step<S::Op>]) -> History<S> {
                 let now = clock.now(WallTime::from_millis(1)).unwrap();
                 let before = replicas[usize::from(*at)].clone();
                 let update = replicas[usize::from(*at)].apply(*at, now, op);
-                // An update does to the state before it what the operation did.
+                // Joining the delta into the previous state must have the same effect as the
+                // operation.
                 let mut redone = before;
                 redone.take(&update);
                 assert_eq!(redone, replicas[usize::from(*at)], "delta of {op:?}");
@@ -99,7 +103,7 @@ fn joined<L: Lattice + Clone>(a: &L, b: &L) -> L {
     both
 }
 
-/// Every law that holds for all types; returns where all replicas end.
+/// Asserts the laws that hold for all types, and returns the converged state.
 fn laws<S: Subject>(steps: &[Step<S::Op>]) -> S {
     let History { replicas, updates } = run::<S>(steps);
     let [a, b, c] = [0, 1, 2].map(|n| &replicas[n]);
@@ -108,7 +112,7 @@ fn laws<S: Subject>(steps: &[Step<S::Op>]) -> S {
     assert_eq!(joined(a, a), *a, "idempotent");
     assert_eq!(joined(&joined(a, b), b), joined(a, b), "monotone");
     let all = joined(&joined(a, b), c);
-    // Every update once, in order and in reverse, into a replica that has nothing.
+    // Join every delta once into an empty replica, in order and in reverse.
     let mut forward = S::default();
     updates.iter().for_each(|update| forward.take(update));
     let mut backward = S::default();
@@ -241,7 +245,7 @@ subject!(
 
 #[derive(Debug, Clone)]
 enum TextOp {
-    /// Where, wrapped into the text, and what.
+    /// The position, wrapped to the length of the text, and the string to insert.
     Insert(u8, String),
     Delete(u8, u8),
 }
@@ -268,7 +272,7 @@ subject!(
     join_delta
 );
 
-/// One operation of a naive model: who did what, and which earlier operations it had seen.
+/// An operation in the naive model, with the earlier operations that its replica had seen.
 struct Did<Op> {
     op: Op,
     seen: BTreeSet<usize>,
@@ -285,7 +289,7 @@ fn model<Op: Clone>(steps: &[Step<Op>]) -> Vec<Did<Op>> {
                 done.push(Did { op: op.clone(), seen: mine.clone() });
                 mine.insert(done.len() - 1);
             }
-            // A delta carries its own operation only; what it removed is inside it.
+            // A delta carries only its own operation, including the dots that it removed.
             Step::Deliver(to, n) if !done.is_empty() => {
                 seen[usize::from(*to)].insert(n % done.len());
             }
@@ -339,7 +343,7 @@ proptest! {
     fn or_set(steps in steps(set_ops())) {
         let end = laws::<OrSet<u8, u8>>(&steps);
         let done = model(&steps);
-        // An add survives unless some operation on the same element had seen it.
+        // An add survives unless a remove of the same element had seen it.
         let expected: BTreeSet<u8> = done.iter().enumerate().filter_map(|(n, did)| match did.op {
             SetOp::Insert(e) => {
                 let removed = done.iter().any(|later| {
@@ -350,8 +354,8 @@ proptest! {
             SetOp::Remove(_) => None,
         }).collect();
         let read: BTreeSet<u8> = end.iter().copied().collect();
-        // A re-add replaces the dots it saw, and a remove of the re-add then removes both: the
-        // model above only knows direct sight, so it may keep what the re-add already replaced.
+        // A re-add replaces the dots it saw, so removing the re-add removes both adds. The model
+        // tracks only direct observation, so it may keep an add that the re-add replaced.
         prop_assert!(read.is_subset(&expected), "resurrected: read {read:?}, model {expected:?}");
         for element in &expected {
             let last_unseen = done.iter().enumerate().any(|(n, did)| {
@@ -441,7 +445,7 @@ proptest! {
 
     #[test]
     fn text(steps in steps(text_ops())) {
-        // What is read is compared with a naive model in `text.rs`.
+        // The visible text is compared with a naive model in `text.rs`.
         let end = laws::<Text<u8>>(&steps);
         let bytes = postcard::to_stdvec(&end).unwrap();
         let again: Text<u8> = postcard::from_bytes(&bytes).unwrap();
@@ -511,7 +515,8 @@ fn a_counter_at_its_end_says_so_and_keeps_its_value() {
 
 #[test]
 fn a_thousand_puts_are_a_thousand_keys_on_every_replica() {
-    // The peer this answers ends with 200 of them, for good.
+    // Guards against a failure of a comparable library, which permanently keeps only 200 of the
+    // keys.
     let node = NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1));
     let clock = Hlc::new(&node);
     let mut writer = AwLwwMap::<u8, u32, u32>::default();
@@ -528,7 +533,7 @@ fn a_thousand_puts_are_a_thousand_keys_on_every_replica() {
     assert_eq!((reader.len(), reader), (1_000, writer));
 }
 
-/// Joins the second into the first and back; returns how many bytes the first has then.
+/// Joins each state into the other and returns the encoded size of the result.
 fn settled<S: Lattice + serde::Serialize + PartialEq + Debug>(a: &mut S, b: &mut S) -> usize {
     a.join(b);
     b.join(a);
@@ -538,7 +543,7 @@ fn settled<S: Lattice + serde::Serialize + PartialEq + Debug>(a: &mut S, b: &mut
 
 #[test]
 fn a_removed_element_leaves_nothing_but_its_place_in_the_context() {
-    // Two lives, one number each and nothing besides: what 10,000 adds and removes leave behind.
+    // After 10,000 adds and removes, only one counter for each of the two replicas may remain.
     const BYTES_MAX: usize = 16;
     let clock = Hlc::new(&NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1)));
     let now = || clock.now(WallTime::from_millis(1)).unwrap();
@@ -547,7 +552,8 @@ fn a_removed_element_leaves_nothing_but_its_place_in_the_context() {
     let (mut nested, mut other_nested) = (Nested::default(), Nested::default());
     for n in 0..10_000 {
         let key = u8::try_from(n % 251).unwrap();
-        // Each side writes, the other removes: alone, and at the same time as a rewrite.
+        // One replica writes and the other removes. In the map, a removal is also concurrent with a
+        // rewrite.
         other_set.join_delta(&set.insert(&1, n));
         set.join_delta(&other_set.remove(n));
         other_map.join_delta(&map.insert(&1, now(), n % 7, n));

@@ -1,5 +1,5 @@
-//! Texts: what people see. The laws of joins are in `laws.rs`; here: characters keep their places,
-//! concurrent runs never mix, nothing is lost, and long texts stay cheap.
+//! Tests the visible behaviour of texts: characters keep their order, concurrent runs never
+//! interleave, nothing is lost, and long texts stay cheap. The join laws are tested in `laws.rs`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
@@ -12,7 +12,7 @@ use purlin_crdt::{
 type Doc = Text<u8>;
 type Update = Delta<u8, TextStore<u8>>;
 
-/// Joins both ways.
+/// Joins each text into the other and asserts that they converge.
 fn meet(a: &mut Doc, b: &mut Doc) {
     a.join(b);
     b.join(a);
@@ -22,7 +22,7 @@ fn meet(a: &mut Doc, b: &mut Doc) {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Where, as a share of the length, and how many characters.
+    /// The replica, the position as a fraction of the length, and the number of characters.
     Insert(u8, u16, u8),
     Delete(u8, u16, u8),
     Join(u8, u8),
@@ -32,7 +32,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     let who = 0..3_u8;
     let step = prop_oneof![
         4 => (who.clone(), any::<u16>(), 1..6_u8).prop_map(|(who, at, n)| Step::Insert(who, at, n)),
-        // At the ends and where one was last, as people do.
+        // Extra inserts at the start and the end, where users often type.
         2 => (who.clone(), prop_oneof![Just(0), Just(u16::MAX)], 1..3_u8)
             .prop_map(|(who, at, n)| Step::Insert(who, at, n)),
         2 => (who.clone(), any::<u16>(), 1..8_u8).prop_map(|(who, at, n)| Step::Delete(who, at, n)),
@@ -51,7 +51,7 @@ fn is_subsequence(part: &[char], whole: &[char]) -> bool {
     part.iter().all(|one| rest.any(|other| other == one))
 }
 
-/// Every character is another one, so that a text says where each of them is.
+/// Returns `count` characters not used before, so that each can be located in a text.
 fn fresh(next: &mut u32, count: u8) -> String {
     (0..count)
         .map(|_| {
@@ -99,7 +99,7 @@ proptest! {
                 let text: Vec<char> = doc.to_string().chars().collect();
                 prop_assert_eq!(doc.chars(), text.len());
                 prop_assert_eq!(doc.store().bytes(), text.iter().map(|c| c.len_utf8()).sum::<usize>());
-                // The order kept up with changes is the order derived anew.
+                // The incrementally updated reading order must equal a rebuilt one.
                 let bytes = postcard::to_stdvec(doc.store()).unwrap();
                 let anew: TextStore<u8> = postcard::from_bytes(&bytes).unwrap();
                 prop_assert_eq!(anew.to_string(), doc.to_string());
@@ -130,7 +130,7 @@ proptest! {
         let mut start = Doc::default();
         drop(start.insert(&9, 0, &"<>".repeat(4)).unwrap());
         let at = 4;
-        // What stands there may have been deleted on the one or the other side.
+        // Delete up to three characters on each side of the insertion point.
         drop(start.delete(at - before..at + after).unwrap());
         let at = at - before;
         let mut docs = Vec::new();

@@ -4,7 +4,7 @@ use super::*;
 
 type Update = Delta<u8, TextStore<u8>>;
 
-/// Every character of the order by its dot.
+/// Lists every character of `order` as its bunch and dot counter.
 fn dots_in(order: &Tree<Segment<u8>>) -> Vec<(Dot<u8>, u64)> {
     let dots = |segment: &Segment<u8>| {
         let counters = (0..segment.len()).map(|at| segment.counter(at));
@@ -49,7 +49,7 @@ fn typing_elsewhere_keeps_the_order() {
 enum Step {
     Insert(usize, u16, u8),
     Delete(usize, u16, u8),
-    /// Whose deltas arrive where, in order or not.
+    /// `(to, from, newest)`: delivers the oldest pending delta, or the newest one out of order.
     Deliver(usize, usize, bool),
 }
 
@@ -64,7 +64,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// However deltas arrive, the order that is kept up is the one that reading anew gives.
+    /// For any delivery order, the incrementally updated reading order equals a rebuilt one.
     #[test]
     fn the_order_that_is_kept_up_is_the_order_of_the_tree(steps in steps()) {
         let mut texts: Vec<Text<u8>> = vec![Text::default(); 3];
