@@ -1,7 +1,7 @@
-//! The disk as a port: files at offsets, flushes, renames, locks.
+//! The disk interface: positional reads and writes, flushes, renames and locks.
 //!
-//! Everything durable goes through [`Disk`], so that tests can fail what real disks fail: writes
-//! that were never flushed vanish or tear in a crash, space runs out, a flush reports an error.
+//! All durable writes go through [`Disk`], so that tests can inject real disk faults: unflushed
+//! writes lost or torn in a crash, a full disk, and failed flushes.
 
 use std::{
     fmt,
@@ -21,69 +21,69 @@ pub use faulty::{CrashStyle, DiskFaults, FaultyDisk};
 pub use gate::{Closed, Gate};
 pub use step::{Step, StepCount};
 
-/// Files by path. Cheap to share.
+/// A file system, accessed by path. Cheap to share.
 pub trait Disk: Send + Sync + fmt::Debug {
-    /// Opens `path` for reading and writing; creates it when `create` says so.
+    /// Opens `path` for reading and writing. Creates a missing file if `create` is true.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn DiskFile>>;
     /// The names of the files in `dir`, sorted.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Makes `dir` and all above it.
+    /// Creates `dir` and any missing parent directories.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
     /// Removes the file `path`.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Renames `from` to `to` in the same directory, replacing it; durable once
     /// [`Disk::sync_dir`] returns.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Flushes the names in `dir`: files made, renamed or removed there.
+    /// Flushes the directory `dir`, making file creations, renames and removals in it durable.
     ///
     /// # Errors
-    /// As the operating system says; what was not flushed may be gone after a crash.
+    /// Returns the operating system's error. A crash may then undo the unflushed changes.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Locks the file `path`, which is made if need be, for this process alone. The lock ends with
-    /// the guard, and with the process, however that ends.
+    /// Takes an exclusive lock on the file `path`, creating it if necessary. The lock is released
+    /// when the guard is dropped or the process exits for any reason.
     ///
     /// # Errors
     /// [`LockError`].
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
-    /// What its operations cost whoever calls them.
+    /// Returns whether operations block the calling thread or take virtual time.
     fn pace(&self) -> Pace {
         Pace::Blocks
     }
-    /// Has the file system overwrite in place the files that are made in `dir` from now on, where it would
-    /// otherwise write copies. Only then does a file that was filled once keep its room on a disk that gets
-    /// full. Without effect where the file system cannot.
+    /// Disables copy-on-write for files created in `dir` from now on. A zero-filled file stays
+    /// writable on a full disk only if it is overwritten in place. Has no effect if the file system
+    /// does not support this.
     fn overwrite_in_place(&self, dir: &Path) {
         let _ = dir;
     }
-    /// A background job has just done `step`. Nothing to a real disk; one that fails on purpose may crash
-    /// here.
+    /// Reports that a background job has just completed `step`. A real disk ignores this. A
+    /// fault-injecting disk may crash here.
     fn reached(&self, step: Step) {
         let _ = step;
     }
 }
 
-/// What an operation of a disk costs whoever calls it.
+/// How a disk operation delays its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// It keeps the calling thread waiting. Who must not wait calls it on a thread of its own.
+    /// Operations block the calling thread. A caller that must not block uses a separate thread.
     Blocks,
-    /// It returns at once, and a task that flushes sleeps for so long beforehand: a disk in virtual
-    /// time. No thread is involved, so that a run can be repeated exactly.
+    /// Operations return immediately, and a task sleeps for this duration of virtual time before
+    /// each flush. No thread is involved, so runs are deterministic.
     Sleeps(Duration),
 }
 
@@ -94,21 +94,21 @@ pub trait DiskLock: Send + Sync + fmt::Debug {}
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// Another process holds it.
+    /// Another process holds the lock.
     #[error("it is locked{}", holder.map(|pid| format!(" by process {pid}")).unwrap_or_default())]
     Held {
-        /// Which, when it said so.
+        /// The process id of the holder, if the lock file contains it.
         holder: Option<u32>,
     },
-    /// The disk refused.
+    /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// All that the file `path` holds; `None` when there is none.
+/// Reads the whole file `path`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// As the disk says.
+/// Returns the disk's I/O error.
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path, false) {
         Ok(file) => file,
@@ -120,14 +120,15 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     Ok(Some(bytes))
 }
 
-/// Replaces what the file `path` holds by `contents`: after a crash the old or the new, never half
-/// of one. Durable when it returns. For small files: they are written whole.
+/// Atomically replaces the contents of the file `path`: a crash leaves either the old or the new
+/// contents. The change is durable on return. Intended for small files, because it rewrites the
+/// whole file.
 ///
 /// # Errors
-/// As the disk says; the file then holds the old or the new contents.
+/// Returns the disk's I/O error. The file then holds either the old or the new contents.
 ///
 /// # Source
-/// Pillai et al. 2014: write beside, flush, rename, flush the directory.
+/// Pillai et al. 2014: write a temporary file, flush it, rename it, flush the directory.
 pub fn replace(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("new");
     let file = disk.open(&beside, true)?;
@@ -150,32 +151,32 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Reads exactly `into.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` when the file ends before.
+    /// `UnexpectedEof` if the file is too short.
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// Some of it may have been written.
+    /// After an error, part of `bytes` may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Flushes the contents and what is needed to find them.
+    /// Flushes the file's data and the metadata needed to read it back.
     ///
     /// # Errors
-    /// After an error nothing is known about any write since the last success.
+    /// After an error, the outcome of every write since the last successful flush is unknown.
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the file `len` bytes long, filling with zeros.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// How long the file is.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn len(&self) -> io::Result<u64>;
     /// Whether the file has no bytes.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -186,7 +187,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 pub struct RealDisk;
 
 impl RealDisk {
-    /// The real disk, ready to share.
+    /// Returns a shared handle to the real disk.
     #[must_use]
     pub fn shared() -> Arc<dyn Disk> {
         Arc::new(Self)
@@ -235,7 +236,8 @@ impl Disk for RealDisk {
             let flags = ioctl_getflags(&dir)?;
             Ok(ioctl_setflags(&dir, flags | IFlags::NOCOW)?)
         });
-        // Btrfs has the flag. Others refuse it, and most of them overwrite in place anyway.
+        // Btrfs supports the flag. Other file systems reject it, but most overwrite in place
+        // anyway.
         drop(set);
     }
 
@@ -251,7 +253,7 @@ impl Disk for RealDisk {
             }
             Err(TryLockError::Error(error)) => return Err(LockError::Io(error)),
         }
-        // The pid is for the error above only; the lock itself is what counts.
+        // The pid is only used in the error above. The file lock provides the exclusion.
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "{}", std::process::id())?;

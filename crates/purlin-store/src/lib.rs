@@ -1,20 +1,19 @@
-//! What a node must still know after a crash.
+//! Crash-safe storage for a node.
 //!
-//! "Write it to a file" hides five questions: is it on the disk yet, is it whole, is it what was
-//! written, what happens when the disk is full, and who pays for the flush. This crate answers
-//! them once. Nothing is acknowledged before it is flushed; many waiting writers share one flush;
-//! every record is checksummed; a torn tail is told apart from damage in the middle, and damage is
-//! refused with a sentence that says where it is.
+//! This crate handles durability, torn writes, corruption, full disks and the cost of flushing in
+//! one place. A write is acknowledged only after it is flushed, and concurrent writers share one
+//! flush. Every record has a checksum. Recovery distinguishes a torn tail from corruption in the
+//! middle of the log, and reports corruption with an error that gives its location.
 //!
 //! In reading order:
-//! - [`disk`]: the [`Disk`] port: the real one, and one that fails on purpose
-//! - [`record`], [`segment`]: the format on disk and what recovery makes of it; pure
+//! - [`disk`]: the [`Disk`] trait, with a real and a fault-injecting implementation
+//! - [`record`], [`segment`]: the on-disk format and its recovery rules, without I/O
 //! - [`log`]: [`Log`], an append-only log with group commit
 //! - [`shared`]: [`SharedLog`], one log for all Raft groups of a node
 //!
 //! # Source
-//! Pillai et al. 2014 (what crashes leave behind); Rebello et al. 2020 (a failed flush is final);
-//! Alagappan et al. 2018 (a corrupt tail is not a torn one).
+//! Pillai et al. 2014 (file system states after a crash); Rebello et al. 2020 (a failed flush
+//! cannot be retried); Alagappan et al. 2018 (distinguishing corruption from a torn tail).
 
 pub mod disk;
 pub mod log;

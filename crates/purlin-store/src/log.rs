@@ -1,19 +1,19 @@
-//! An append-only log: segments on disk, one writer, one flush for whoever waits.
+//! An append-only log of segment files, with a single writer and group commit.
 //!
-//! The writer is a thread, because a real disk keeps it waiting; on a disk in virtual time
-//! ([`Pace::Sleeps`]) it is a task that does the same, so that a run with such a disk depends on no
-//! scheduler but the runtime's.
+//! The writer is a thread, because a real disk blocks. On a disk in virtual time ([`Pace::Sleeps`])
+//! the same logic runs in a task, so that a run depends only on the runtime's scheduler.
 //!
-//! Segments are made at their full length and, for a log of groups, filled with zeros ahead, so that a
-//! flush allocates nothing and a full disk is met before a record is. That holds on file systems that
-//! overwrite in place: ext4, XFS, and btrfs, which is told to for the directory of a log. ZFS, and files on
-//! XFS or btrfs that were cloned or are in a snapshot, take new room for every write: there a disk that is
-//! full refuses records although their segment is there, and they are refused as records without a segment
-//! are.
+//! Segments are created at their full length. A shared log also fills them with zeros in advance,
+//! so that a flush allocates nothing and a full disk is detected before it affects a record. This
+//! works on file systems that overwrite in place: ext4, XFS, and btrfs, where the log disables
+//! copy-on-write for its directory. Every write needs new space on ZFS, and in cloned or
+//! snapshotted files on XFS or btrfs. There, a full disk can fail an append to an existing segment,
+//! with the same error as when a segment cannot be created.
 //!
 //! # Source
-//! DeWitt et al. 1984 (group commit). The writer takes whatever has gathered while the last flush
-//! ran: no timer, no batch size to tune; a lone writer pays one flush, a thousand pay one too.
+//! DeWitt et al. 1984 (group commit). The writer batches all records that were queued during the
+//! previous flush, so there is no timer or batch size to tune. A batch costs one flush, whether it
+//! serves one caller or a thousand.
 
 use std::{
     fmt, io,
@@ -38,10 +38,11 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// The bounds of a log.
 #[derive(Debug, Clone)]
 pub struct LogConfig {
-    /// How large a segment is made; preallocated, so that a flush need not write its size. A
-    /// record larger than that gets a segment of its own. Sane: 1 MiB to 1 GiB. Default 64 MiB.
+    /// The size of a segment. The length is set in advance, so that a flush need not update the
+    /// file size. A larger record gets a segment of its own. Recommended: 1 MiB to 1 GiB. Default
+    /// 64 MiB.
     pub segment_bytes: u64,
-    /// How many bytes may wait for the disk; above it appends are refused. Default 64 MiB.
+    /// The limit on bytes queued for writing. Appends beyond it are refused. Default 64 MiB.
     pub waiting_bytes_max: usize,
 }
 
@@ -58,30 +59,30 @@ pub enum AppendError {
     /// The record is empty or too large. Nothing was written.
     #[error("record of {0} bytes is outside 1 to {RECORD_BYTES_MAX}")]
     Size(usize),
-    /// Too much waits for the disk. Nothing was written; slow down.
+    /// The write queue is full. Nothing was written. Retry at a lower rate.
     #[error("{waiting} bytes wait for the disk, limit {max}")]
     Busy {
-        /// How much waits.
+        /// The number of bytes queued.
         waiting: usize,
-        /// The bound.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The disk refused the write, for example because it is full. The record is not in the log;
-    /// the log goes on, and later appends may succeed.
+    /// The write failed, for example because the disk is full. The record is not in the log. The
+    /// log stays usable, and later appends may succeed.
     #[error("write failed: {0}")]
     Write(String),
-    /// A flush failed, now or earlier. Whether the record survives a crash is unknown, and so the
-    /// log takes nothing more until the node is restarted.
+    /// This or an earlier flush failed. Whether the record survives a crash is unknown, so the log
+    /// refuses all appends until the node is restarted.
     #[error("flush failed, the log is stopped: {0}")]
     Flush(String),
-    /// The index does not fit what is there. Nothing was written.
+    /// The entry index is out of sequence or already purged. Nothing was written.
     #[error("entry {index} does not fit a log from entry {first} on whose next entry is {next}")]
     Index {
-        /// The index.
+        /// The rejected index.
         index: u64,
-        /// The first that is not purged.
+        /// The first index that is not purged.
         first: u64,
-        /// The one the next entry gets.
+        /// The index of the next entry to append.
         next: u64,
     },
     /// The log was closed, or the group removed.
@@ -90,7 +91,7 @@ pub enum AppendError {
 }
 
 impl AppendError {
-    /// Whether the record may be in the log all the same.
+    /// Returns unknown if the record may be in the log despite the error, otherwise not done.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -103,7 +104,7 @@ impl AppendError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -115,20 +116,20 @@ impl AppendError {
     }
 }
 
-/// Why a log was not opened. Nothing was changed on disk.
+/// Why a log could not be opened. No valid record was changed on disk.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("{path}: {error}")]
     Io {
-        /// Which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Acknowledged records are damaged. Restore the file from a copy or from another node; to
-    /// give up everything behind the damage, cut the file off there by hand.
+    /// Acknowledged records are corrupt. Restore the file from a backup or from another node. To
+    /// discard everything after the corruption instead, truncate the file there manually.
     #[error(
         "{path} is damaged at byte {offset}: record {expected} does not check but record {next} \
          behind it does; restore the file, or remove the directory to start without it"
@@ -138,9 +139,9 @@ pub enum OpenError {
         path: PathBuf,
         /// Where the damage begins.
         offset: usize,
-        /// The record that should be there.
+        /// The LSN expected at that offset.
         expected: Lsn,
-        /// The next whole one.
+        /// The LSN of the next intact record.
         next: Lsn,
     },
     /// Records are missing between two segments.
@@ -150,9 +151,9 @@ pub enum OpenError {
     Hole {
         /// The later segment.
         path: PathBuf,
-        /// Its first record.
+        /// The LSN of that segment's first record.
         found: Lsn,
-        /// The record it should begin with.
+        /// The LSN that the segment should begin with.
         expected: Lsn,
     },
     /// A segment was written by another release.
@@ -165,25 +166,25 @@ pub enum OpenError {
     },
 }
 
-/// What was found when a log was opened.
+/// The result of recovery when a log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Recovered {
     /// The first record kept; one more than `last` when there is none.
     pub first: Lsn,
     /// The last record.
     pub last: Lsn,
-    /// How many bytes of an unfinished write were cut off. None of it had been acknowledged.
+    /// The number of bytes discarded from a torn write. None of them had been acknowledged.
     pub torn_bytes: usize,
 }
 
-/// Where a record is.
+/// The location of a record on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Its number.
+    /// The record's LSN.
     pub lsn: Lsn,
-    /// The number of the first record of its segment, which names the file.
+    /// The first LSN of the record's segment, which also names the file.
     pub segment: Lsn,
-    /// Where it begins in the file.
+    /// The record's byte offset in the file.
     pub offset: u64,
 }
 
@@ -193,16 +194,16 @@ pub fn segment_path(dir: &Path, first: Lsn) -> PathBuf {
     dir.join(format!("{:020}.seg", first.0))
 }
 
-/// The number of the first record of the segment `path`, by its name.
+/// Parses a segment's first LSN from its file name.
 pub(crate) fn first_of(path: &Path) -> Option<Lsn> {
     path.file_stem()?.to_str()?.parse().ok().map(Lsn)
 }
 
-/// The name under which the next segment is filled with zeros.
+/// The file name of the spare, which is the next segment, filled with zeros in advance.
 const SPARE: &str = "spare";
 
-/// How much of a spare segment is written between two flushes, so that a flush of the log behind
-/// them waits for no more than that.
+/// The number of bytes written to the spare segment per flush. This bounds how long a flush of the
+/// log can be delayed by those writes.
 const SPARE_STEP_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -225,19 +226,19 @@ struct Spare {
     len: u64,
 }
 
-/// Why waiting records were given up together.
+/// Why the log stopped accepting records.
 #[derive(Debug, Clone)]
 enum Halt {
     Closed,
     Flush(String),
 }
 
-/// Called once it is known what became of a record.
+/// A callback that receives the result of an append.
 type Done = Box<dyn FnOnce(Result<Place, AppendError>) + Send>;
 
 struct Ack {
     lsn: Lsn,
-    /// Where its record begins in the bytes that are written together.
+    /// The record's byte offset within its batch.
     at: usize,
     done: Done,
 }
@@ -251,7 +252,7 @@ struct Waiting {
     next: Lsn,
     /// Segments whose records are all below this are to be removed.
     keep_from: Lsn,
-    /// How often records were refused after they had been taken.
+    /// The number of failed writes that caused queued records to be refused.
     refusals: u64,
     halt: Option<Halt>,
 }
@@ -266,7 +267,7 @@ struct Shared {
     spare: Mutex<Option<Spare>>,
 }
 
-/// How the writer hears that something waits.
+/// Wakes the writer when there is work.
 enum Wake {
     Thread(Condvar),
     Task(Notify),
@@ -281,18 +282,18 @@ impl Wake {
     }
 }
 
-/// Who writes.
+/// The thread or task that runs the writer.
 enum Work {
     Thread(Option<thread::JoinHandle<()>>),
     Task(Arc<Mutex<Writer>>),
 }
 
-/// An append-only log in a directory of its own. Clones share it; the last one closes it.
+/// An append-only log in its own directory. Clones share the log, and dropping the last closes it.
 ///
 /// # Guarantees
-/// A record whose append returned is read back after any crash. Records are kept in the order of
-/// their numbers, without gaps. An append that was refused is not in the log; one that ended
-/// [`AppendError::Flush`], or whose future was dropped, may be.
+/// A successfully appended record survives any crash. Records are stored in LSN order, without
+/// gaps. A refused record is not in the log. A record may be in the log if its append failed with
+/// [`AppendError::Flush`] or its future was dropped.
 #[derive(Clone)]
 pub struct Log {
     handle: Arc<Handle>,
@@ -315,13 +316,15 @@ impl Drop for Handle {
         self.shared.waiting.lock().halt.get_or_insert(Halt::Closed);
         self.shared.wake.ring();
         match &mut self.work {
-            // It panicked, or it is done; in both cases there is nothing left to do.
+            // Ignore the join result: there is nothing left to do, even if the writer panicked.
             Work::Thread(thread) => {
-                // The writer itself may drop the last handle, with a callback that held it.
+                // A callback may drop the last handle on the writer thread, which must not join
+                // itself.
                 let other = thread.take().filter(|it| it.thread().id() != thread::current().id());
                 drop(other.map(thread::JoinHandle::join));
             }
-            // Here and now, so that whoever opens the log next finds it complete.
+            // Write the queued records synchronously, so that the log is complete when it is
+            // reopened.
             Work::Task(writer) => {
                 let mut answers = writer.lock().finish();
                 answers.give();
@@ -337,8 +340,8 @@ impl Drop for Handle {
 }
 
 impl Log {
-    /// In which file of the log in `dir` the record `lsn` is, for messages to people; the directory
-    /// when that cannot be told.
+    /// Returns the segment file in `dir` that holds the record `lsn`, for use in error messages.
+    /// Returns `dir` if the file cannot be determined.
     #[must_use]
     pub fn file_of(disk: &dyn Disk, dir: &Path, lsn: Lsn) -> PathBuf {
         let names = disk.list(dir).unwrap_or_default();
@@ -348,12 +351,12 @@ impl Log {
         file.map_or_else(|| dir.to_owned(), |(_, name)| dir.join(name))
     }
 
-    /// Opens the log in `dir`, making it if need be; calls `each` for every record in order. What
-    /// it calls `each` for is on disk when it returns, acknowledged or not.
+    /// Opens or creates the log in `dir` and calls `each` for every record in order. On return all
+    /// of those records are durable, even if they were never acknowledged.
     ///
     /// # Errors
-    /// [`OpenError`] when the disk refuses or acknowledged records are missing; then nothing was
-    /// changed.
+    /// [`OpenError`] if a disk operation fails or acknowledged records are missing. No valid record
+    /// is changed in that case.
     ///
     /// # Panics
     /// Outside a tokio runtime, with a disk that [sleeps](Pace::Sleeps).
@@ -366,9 +369,9 @@ impl Log {
         Self::open_with(disk, dir, config, |_, _| None, |place, payload| each(place.lsn, payload))
     }
 
-    /// As [`Log::open`], but leaves out what need not be read: `skip` is asked for every segment
-    /// but the last and may name the number behind its last record. Nobody has looked at the
-    /// records of such a segment.
+    /// Like [`Log::open`], but can skip segments. `skip` is called for every segment except the
+    /// last. If it returns the LSN after the segment's last record, the segment's records are
+    /// neither read nor verified.
     pub(crate) fn open_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -384,7 +387,7 @@ impl Log {
         disk.overwrite_in_place(dir);
         let names = disk.list(dir).map_err(io_error(dir))?;
         if names.iter().any(|name| name == SPARE) {
-            // Whether all of its zeros had arrived is not known.
+            // The spare may be only partly zero-filled.
             let spare = dir.join(SPARE);
             disk.remove(&spare).map_err(io_error(&spare))?;
         }
@@ -412,7 +415,7 @@ impl Log {
                         return Err(OpenError::Hole { path, found: first, expected: next });
                     }
                     next = after;
-                    // What was read before it is not the end of the log.
+                    // An earlier segment cannot be the tail, because this one follows it.
                     tail = None;
                     segments.push(Segment { path: path.clone(), first });
                     continue;
@@ -422,7 +425,8 @@ impl Log {
             file.read_exact_at(&mut bytes, 0).map_err(io_error(path))?;
             let first = match segment::read_header(&bytes) {
                 Ok(first) => first,
-                // The crash came while the segment was made; nothing can be in it.
+                // If a crash interrupted the creation of this segment, it holds no acknowledged
+                // records.
                 Err(HeaderError::Unfinished) if is_last => {
                     let named = first_of(path).unwrap_or(next);
                     if let End::Damaged { offset, next } = segment::judge(&bytes, 0, named) {
@@ -460,21 +464,22 @@ impl Log {
                 }
             }
             if torn_bytes > 0 {
-                // The next crash must not find old bytes behind new ones.
+                // Erase the torn bytes, so that a later recovery cannot find them after new
+                // records.
                 let zeros = vec![0; bytes.len() - offset];
                 file.write_all_at(&zeros, offset as u64).map_err(io_error(path))?;
             }
             if is_last {
-                // A process that was killed leaves records that were read just now and that a
-                // power cut would still take. After a failed flush the system even takes them
-                // for clean: a flush alone would not write them, so they are written again.
+                // A killed process can leave records that are readable but not durable. After a
+                // failed flush the kernel even marks their pages clean, so a flush alone would skip
+                // them. Rewrite them before flushing.
                 file.write_all_at(&bytes[..offset], 0).map_err(io_error(path))?;
                 file.sync_data().map_err(io_error(path))?;
             }
             tail = Some(Tail { file, first, offset: offset as u64, len });
             segments.push(Segment { path: path.clone(), first });
         }
-        // The same holds for the name of the last segment.
+        // The last segment's directory entry may not be durable either.
         disk.sync_dir(dir).map_err(io_error(dir))?;
         let first = segments.first().map_or(next, |segment| segment.first);
         let recovered = Recovered { first, last: Lsn(next.0 - 1), torn_bytes };
@@ -514,19 +519,19 @@ impl Log {
         Ok((Self { handle }, recovered))
     }
 
-    /// Appends `payload` and waits until it is on disk. Returns its number.
+    /// Appends `payload`, waits until it is durable, and returns its LSN.
     ///
     /// # Errors
     /// [`AppendError`] says whether the record may be in the log.
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the answer, not the record: treat it as unknown.
+    /// Dropping the future does not cancel the append. Treat the outcome as unknown.
     pub async fn append(&self, payload: Vec<u8>) -> Result<Lsn, AppendError> {
         self.append_later(payload)?.await.unwrap_or(Err(AppendError::Closed))
     }
 
-    /// Appends `payload`; the receiver tells when it is on disk. Records are numbered in the order
-    /// of these calls.
+    /// Queues `payload` and returns a receiver that resolves when the record is durable or has
+    /// failed. LSNs are assigned in call order.
     ///
     /// # Errors
     /// [`AppendError`] when the record is refused at once; nothing was written.
@@ -539,11 +544,11 @@ impl Log {
         Ok(done)
     }
 
-    /// As [`Log::append_later`], unless a record was refused since there were `refusals` of them
-    /// ([`Log::refusals`]): for records that mean something only behind all before them.
+    /// Like [`Log::append_later`], but only if [`Log::refusals`] still equals `refusals`. Use it
+    /// for a record that is valid only if all earlier records were written.
     ///
     /// # Errors
-    /// [`AppendError::Write`] when one was; otherwise as [`Log::append_later`].
+    /// [`AppendError::Write`] if the count has changed, otherwise as [`Log::append_later`].
     pub fn append_without_gap(
         &self,
         payload: Vec<u8>,
@@ -554,20 +559,20 @@ impl Log {
         Ok(done)
     }
 
-    /// How often records were refused after [`Log::append_later`] had taken them.
+    /// Returns how many times a failed write refused records that [`Log::append_later`] had queued.
     #[must_use]
     pub fn refusals(&self) -> u64 {
         self.handle.shared.waiting.lock().refusals
     }
 
-    /// Appends `payload`; `done` is called when it is known what became of it, by whoever writes:
-    /// it must be quick, and may append. Calls are answered in the order of the numbers. With
-    /// `refusals`, only if no record was refused since there were so many of them.
+    /// Queues `payload`. The writer calls `done` with the result, in LSN order. `done` must return
+    /// quickly and may append. If `refusals` is given, the append fails unless it equals the log's
+    /// current refusal count.
     ///
-    /// Returns how many records had been refused when it was taken.
+    /// Returns the refusal count at the time the record was queued.
     ///
     /// # Errors
-    /// The error and `done`, which was not called: nothing was written.
+    /// Returns the error and `done`, which was not called. Nothing was written.
     pub(crate) fn append_with(
         &self,
         payload: &[u8],
@@ -595,7 +600,7 @@ impl Log {
         }
         let lsn = waiting.next;
         waiting.next = lsn.next();
-        // What was taken before these is flushed before they are written.
+        // All earlier batches are flushed before this batch is written.
         let flushed = waiting.acks.first().map_or(lsn, |first| first.lsn);
         waiting.acks.push(Ack { lsn, at: held, done });
         record::append(&mut waiting.bytes, lsn, flushed, payload);
@@ -605,14 +610,14 @@ impl Log {
         Ok(refusals)
     }
 
-    /// The first records of the segments, in order.
+    /// Returns the first LSN of each segment, in order.
     pub(crate) fn segments(&self) -> Vec<Lsn> {
         self.handle.shared.segments.lock().iter().map(|segment| segment.first).collect()
     }
 
-    /// Makes the next segment ahead, filled with zeros: a flush then has no blocks to allocate, and
-    /// a full disk is met here first. `false` when there is one already. Takes as long as writing
-    /// a segment.
+    /// Creates the next segment in advance and fills it with zeros, so that flushes allocate no
+    /// blocks and a full disk is detected here first. Returns `false` if a spare already exists.
+    /// Blocks while it writes the whole segment.
     pub(crate) fn prepare(&self) -> io::Result<bool> {
         let shared = &self.handle.shared;
         if shared.spare.lock().is_some() {
@@ -639,7 +644,7 @@ impl Log {
                 Ok(true)
             }
             Err(error) => {
-                // What there is of it would only take room from the log.
+                // A partial spare would only waste disk space.
                 drop(shared.disk.remove(&path));
                 Err(error)
             }
@@ -652,7 +657,8 @@ impl Log {
         self.handle.shared.waiting.lock().next
     }
 
-    /// Allows the log to forget records below `first`: whole segments of them are removed, soon.
+    /// Allows the log to discard records below `first`. Segments that hold only such records are
+    /// removed in the background.
     pub fn forget_before(&self, first: Lsn) {
         let mut waiting = self.handle.shared.waiting.lock();
         waiting.keep_from = waiting.keep_from.max(first);
@@ -660,16 +666,16 @@ impl Log {
         self.handle.shared.wake.ring();
     }
 
-    /// As [`Log::forget_before`], at once and by the caller, so that the writer is not kept from
-    /// writing by a disk that removes slowly. Says how many segments went.
+    /// Like [`Log::forget_before`], but removes the segments on the calling thread, so that slow
+    /// removals do not stall the writer. Returns the number of segments removed.
     pub(crate) fn remove_before(&self, first: Lsn) -> usize {
         self.handle.shared.forget(first)
     }
 }
 
-/// Tells whoever waits at the other end.
+/// Returns a callback that sends the result of an append to `sender`.
 fn told(sender: oneshot::Sender<Result<Lsn, AppendError>>) -> Done {
-    // The caller may have gone; the record stays.
+    // The receiver may have been dropped, which does not undo the append.
     Box::new(|result| drop(sender.send(result.map(|place| place.lsn))))
 }
 
@@ -704,13 +710,13 @@ struct Writer {
     under_way: Option<Batch>,
 }
 
-/// What was written and not flushed yet.
+/// Records that are written but not yet flushed.
 struct Batch {
     acks: Acks,
     bytes: Vec<u8>,
 }
 
-/// What is to be told, once nothing is locked any more.
+/// Callbacks and their results, to be run after all locks are released.
 #[must_use = "somebody waits for it"]
 #[derive(Default)]
 struct Answers(Vec<(Done, Result<Place, AppendError>)>);
@@ -728,13 +734,13 @@ impl Answers {
 }
 
 enum WriteFailure {
-    /// Nothing of it counts; it may be tried again.
+    /// None of the batch is in the log. It is safe to retry.
     Write(io::Error),
-    /// Nothing is known any more.
+    /// The state on disk is unknown.
     Flush(io::Error),
 }
 
-/// Closes the log when its writer ends, however that is: a callback may have panicked.
+/// Closes the log when the writer exits for any reason, including a panic in a callback.
 struct Ending(Arc<Shared>);
 
 impl Drop for Ending {
@@ -770,7 +776,7 @@ impl Writer {
         }
     }
 
-    /// Takes what has gathered and writes it, unflushed. `None` when nothing had.
+    /// Writes the queued records without flushing them. Returns `None` if the queue is empty.
     fn begin(&mut self) -> Option<Answers> {
         let (bytes, acks) = {
             let mut waiting = self.shared.waiting.lock();
@@ -786,7 +792,7 @@ impl Writer {
         }
     }
 
-    /// Flushes what is under way, forgets what may be forgotten, and says what to answer.
+    /// Flushes the written batch, removes obsolete segments, and returns the callbacks to run.
     fn finish(&mut self) -> Answers {
         let mut answers = Answers::default();
         if let Some(Batch { acks, bytes }) = self.under_way.take() {
@@ -810,7 +816,7 @@ impl Writer {
         answers
     }
 
-    /// Gives a buffer back, so that the next batch need not grow its own.
+    /// Recycles a buffer, so that the next batch need not allocate one.
     fn reuse(&self, mut bytes: Vec<u8>) {
         if bytes.capacity() > BUFFER_BYTES_KEPT {
             return;
@@ -822,14 +828,14 @@ impl Writer {
         }
     }
 
-    /// What to answer to `acks`, the first of which is `first`, and to all who wait behind them.
+    /// Fails `acks`, which begin at LSN `first`, and all records queued after them.
     fn refuse(&self, first: Lsn, acks: Acks, failure: WriteFailure) -> Answers {
         let mut waiting = self.shared.waiting.lock();
         waiting.bytes.clear();
         let error = match failure {
             WriteFailure::Write(error) => {
-                // The numbers are given again: what gathered meanwhile is refused with these, so
-                // that no gap arises.
+                // These LSNs will be reused. Records queued in the meantime are refused too, so
+                // that the log has no gap.
                 waiting.next = first;
                 waiting.refusals += 1;
                 AppendError::Write(error.to_string())
@@ -851,7 +857,7 @@ impl Writer {
         answers
     }
 
-    /// Writes behind the tail, without flushing.
+    /// Writes `bytes` at the end of the log, without flushing.
     fn write(&mut self, bytes: &[u8], first: Lsn) -> Result<(), WriteFailure> {
         let need = bytes.len() as u64;
         let fits = self.tail.as_ref().is_some_and(|tail| tail.offset + need <= tail.len);
@@ -860,9 +866,9 @@ impl Writer {
         }
         let tail = self.tail.as_mut().expect("rolling makes a tail");
         if let Err(error) = tail.file.write_all_at(bytes, tail.offset) {
-            // Whole records of it may be there. They are refused, so they must be gone before
-            // anybody hears of it: their numbers will be given again. Cutting them off takes no
-            // room, as writing zeros over them would on a disk that is full.
+            // The failed write may have left complete records. Erase them before reporting the
+            // failure, because their LSNs will be reused. Truncating needs no free space, whereas
+            // overwriting with zeros could fail on a full disk.
             let scrubbed = tail.file.set_len(tail.offset);
             let scrubbed = scrubbed.and_then(|()| tail.file.set_len(tail.len));
             return match scrubbed.and_then(|()| tail.file.sync_data()) {
@@ -880,12 +886,12 @@ impl Writer {
         let header_bytes = SEGMENT_HEADER_BYTES as u64;
         let need = header_bytes + need;
         if self.tail.as_ref().is_some_and(|tail| tail.first == first) {
-            // All that was ever written to it was refused. If it cannot be made again it is gone,
-            // and nothing may be written to it any more.
+            // Every write to the tail segment failed, so it is recreated under the same name. Drop
+            // it first: if recreating fails, the file is removed and must not be written to.
             self.tail = None;
             shared.segments.lock().pop();
         }
-        // Held until the spare has its new name: the next one is made under the old.
+        // Hold the lock until the spare is renamed, because the next spare reuses the old name.
         let mut spare = shared.spare.lock();
         let taken = spare.take_if(|spare| spare.len >= need);
         let make = || -> io::Result<(Box<dyn DiskFile>, u64)> {
@@ -896,7 +902,7 @@ impl Writer {
             }
             let len = shared.config.segment_bytes.max(need);
             let file = shared.disk.open(&path, true)?;
-            // One of that name may be there.
+            // A file with this name may already exist.
             file.set_len(0)?;
             file.set_len(len)?;
             file.write_all_at(&segment::header(first), 0)?;
@@ -907,8 +913,8 @@ impl Writer {
         let (file, len) = match made {
             Ok(made) => made,
             Err(error) => {
-                // An unfinished segment would be taken for the tail; nothing is in it. Its name
-                // must not come back in a crash: later records may fit in front of it.
+                // Recovery would mistake the empty, unfinished segment for the tail. Its removal
+                // must be durable, because later records may still fit into the previous segment.
                 let removed = match shared.disk.remove(&path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                     Ok(()) | Err(_) => shared.disk.sync_dir(&shared.dir),
@@ -928,7 +934,7 @@ impl Writer {
     }
 }
 
-/// The writer as a task: for a disk whose flushes take time on the clock of the runtime.
+/// Runs the writer as a task, for a disk whose flushes take virtual time.
 async fn run_task(writer: Arc<Mutex<Writer>>, shared: Arc<Shared>) {
     let Wake::Task(wake) = &shared.wake else { return };
     loop {
@@ -960,7 +966,7 @@ mod tests {
     use super::*;
     use crate::disk::{DiskLock, LockError, RealDisk};
 
-    /// A disk that renames only after it has said so and been answered, or has waited for a while.
+    /// A disk that signals each rename and delays it until the test replies or a timeout expires.
     #[derive(Debug)]
     struct SlowToRename {
         renaming: mpsc::SyncSender<()>,
@@ -986,7 +992,7 @@ mod tests {
 
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.renaming.send(()).map_err(io::Error::other)?;
-            // Whoever is to answer may be waiting for this rename.
+            // The timeout prevents a deadlock: the test may be blocked on this rename.
             let _answer = self.go_on.lock().recv_timeout(Duration::from_millis(100));
             RealDisk.rename(from, to)
         }

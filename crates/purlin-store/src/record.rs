@@ -1,19 +1,20 @@
-//! One record on disk: length, checksum, number, what was flushed before it, bytes.
+//! The on-disk format of a record.
 //!
 //! ```text
 //! 0        4        8                16                 24
 //! | length | crc32c | number (lsn)   | flushed (lsn)    | payload ... | padding to 8
 //! ```
-//! Little endian. The checksum covers all but itself and the padding. A length of 0 marks the end
-//! of what was written: segments are preallocated with zeros, so a record is never empty on disk.
+//! Integers are little endian. The checksum covers everything except itself and the padding.
+//! Segments are preallocated with zeros, so a length of 0 marks the end of the data and a record is
+//! never empty.
 //!
-//! Every record says which records had been flushed when it was written: those below `flushed`.
-//! This is what tells a torn tail from damage: pages of one unflushed write reach the disk in any
-//! order, so a whole record behind a broken one proves nothing by itself.
+//! All records with an LSN below `flushed` were durable when this record was written. Recovery uses
+//! that to distinguish a torn tail from corruption. An intact record after a broken one is not
+//! enough evidence, because the pages of an unflushed write can reach the disk in any order.
 
 use std::fmt;
 
-/// The number of a record in its log, from 1, without gaps.
+/// A log sequence number (LSN). Records are numbered from 1, without gaps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
@@ -31,29 +32,29 @@ impl fmt::Display for Lsn {
     }
 }
 
-/// Bytes in front of a payload.
+/// The size of a record header in bytes.
 pub const HEADER_BYTES: usize = 24;
 
 /// The largest payload of one record.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// What stands at some place of a segment.
+/// The result of parsing a record at an offset in a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// A whole record; the next one begins `size` bytes further.
+    /// An intact record. The next record begins `size` bytes after the start of this one.
     Record {
-        /// Its number.
+        /// The record's LSN.
         lsn: Lsn,
-        /// The records below this had been flushed when it was written.
+        /// All records below this LSN were flushed before this record was written.
         flushed: Lsn,
-        /// Its payload.
+        /// The record's payload.
         payload: &'a [u8],
-        /// How many bytes it takes, padding included.
+        /// The record's size in bytes, including header and padding.
         size: usize,
     },
     /// Zeros: nothing was written here.
     End,
-    /// Something that is no whole record: torn or damaged.
+    /// A torn or corrupt record.
     Broken,
 }
 
@@ -63,10 +64,11 @@ pub fn size_of(payload: usize) -> usize {
     (HEADER_BYTES + payload).next_multiple_of(8)
 }
 
-/// Appends a record to `into`, written after the records below `flushed` were flushed.
+/// Encodes a record at the end of `into`. All records below `flushed` must be durable before this
+/// record is written to disk.
 ///
 /// # Panics
-/// When `payload` is empty or larger than [`RECORD_BYTES_MAX`]; the log refuses those before.
+/// If `payload` is empty or larger than [`RECORD_BYTES_MAX`]. The log checks this beforehand.
 pub fn append(into: &mut Vec<u8>, lsn: Lsn, flushed: Lsn, payload: &[u8]) {
     assert!(
         !payload.is_empty() && payload.len() <= RECORD_BYTES_MAX,
@@ -90,8 +92,8 @@ fn checksum(length: u32, lsn: Lsn, flushed: Lsn, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&head), payload)
 }
 
-/// The payload of the record at the start of `bytes`, if there is one, and how many bytes it takes.
-/// Nothing is checked: for passing over records that are somebody else's.
+/// Returns the payload and total size of the record at the start of `bytes`, if any, without
+/// verifying its checksum. Used to skip the records of other groups.
 #[must_use]
 pub fn peek(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (length, _) = bytes.split_first_chunk::<4>()?;
@@ -99,7 +101,7 @@ pub fn peek(bytes: &[u8]) -> Option<(&[u8], usize)> {
     Some((bytes.get(HEADER_BYTES..HEADER_BYTES + length)?, size_of(length)))
 }
 
-/// Looks at the record at the start of `bytes`.
+/// Parses and verifies the record at the start of `bytes`.
 #[must_use]
 pub fn read(bytes: &[u8]) -> Found<'_> {
     let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {

@@ -1,22 +1,22 @@
-//! What recovery makes of a segment: whole records, then a clean end, a torn tail, or damage.
+//! Segment recovery: intact records, followed by a clean end, a torn tail or corruption.
 //!
-//! After a crash the last write may be there in part, in any part: the system writes its pages in
-//! the order it likes. That is a torn tail: it was never acknowledged, so it is cut off. Damage
-//! looks alike at first, a record that does not check, but it may have been acknowledged, and
-//! cutting it off would lose it silently. So recovery looks on: if any whole record behind the
-//! broken one was written after that one was flushed, or another segment follows, this is damage,
-//! and the log refuses to start.
+//! A crash can preserve any part of the last write, because the kernel writes pages in any order.
+//! Such a torn tail was never acknowledged, so recovery discards it. Corruption also appears as an
+//! invalid record, but that record may have been acknowledged, and discarding it would lose data
+//! silently. Recovery therefore scans past the invalid record. If a later intact record was written
+//! after the invalid one was flushed, or if another segment follows, the log is corrupt and refuses
+//! to open.
 //!
-//! Damage in what was written last of all, with nothing flushed behind it to bear witness, cannot
-//! be told from a torn tail.
+//! Corruption in the last batch is indistinguishable from a torn tail, because no later record
+//! proves that the batch was flushed.
 //!
 //! # Source
-//! Alagappan et al. 2018, "Protocol-Aware Recovery for Consensus-Based Storage", §3 (telling a
-//! crash from corruption); Pillai et al. 2014 (appends reach the disk out of order).
+//! Alagappan et al. 2018, "Protocol-Aware Recovery for Consensus-Based Storage", §3 (distinguishing
+//! a crash from corruption); Pillai et al. 2014 (appends reach the disk out of order).
 
 use crate::record::{self, Found, HEADER_BYTES, Lsn};
 
-/// Bytes of the header of a segment: magic, format version, first number, checksum.
+/// The size of a segment header in bytes: magic, format version, first LSN and checksum.
 pub const SEGMENT_HEADER_BYTES: usize = 24;
 
 const MAGIC: &[u8; 4] = b"PLNL";
@@ -27,29 +27,29 @@ pub const FORMAT: u32 = 2;
 /// How a segment ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// Zeros up to the end of the file, or the end itself.
+    /// Only zeros, or the end of the file, follow the last record.
     Clean,
-    /// A write that a crash cut off: nothing acknowledged is behind it.
+    /// A crash interrupted the last write. No acknowledged record follows.
     Torn {
-        /// How many bytes are cut off, up to the last that is not zero.
+        /// The number of bytes to discard, up to the last non-zero byte.
         bytes: usize,
     },
-    /// Acknowledged records stand behind something broken.
+    /// Acknowledged records follow a corrupt region.
     Damaged {
         /// Where the broken part begins, in bytes from the start of the file.
         offset: usize,
-        /// The first whole record behind it that was written after it had been flushed.
+        /// The first intact record that was written after the corrupt region had been flushed.
         next: Lsn,
     },
 }
 
-/// Why a file is no segment.
+/// Why a segment header is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// It is shorter than a header, or the header is not whole: the crash came while it was made.
+    /// The header is truncated or invalid, as after a crash during the segment's creation.
     #[error("its header is not whole")]
     Unfinished,
-    /// It is a segment of another release.
+    /// The segment has the format version of another release.
     #[error("it has format {found}; this release reads format {FORMAT}")]
     Format {
         /// The format found.
@@ -69,10 +69,10 @@ pub fn header(first: Lsn) -> [u8; SEGMENT_HEADER_BYTES] {
     header
 }
 
-/// The number of the first record, from a header.
+/// Parses a segment header and returns the segment's first LSN.
 ///
 /// # Errors
-/// [`HeaderError`] when it is none of this release.
+/// [`HeaderError`] if the header is invalid or has another format version.
 pub fn read_header(bytes: &[u8]) -> Result<Lsn, HeaderError> {
     let header = bytes.first_chunk::<SEGMENT_HEADER_BYTES>().ok_or(HeaderError::Unfinished)?;
     let four = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
@@ -85,9 +85,9 @@ pub fn read_header(bytes: &[u8]) -> Result<Lsn, HeaderError> {
     Ok(Lsn(u64::from_le_bytes(header[8..16].try_into().expect("8 bytes"))))
 }
 
-/// Reads the records of a segment, header included in `bytes`, the first of which must have the
-/// number `first`. Calls `each` for every whole record in order, with where it begins, and tells
-/// where and how they end: the offset behind the last one, and what stands there.
+/// Scans the segment in `bytes`, which includes the header. Its first record must have the LSN
+/// `first`. Calls `each` with the LSN, offset and payload of every intact record, in order. Returns
+/// the offset after the last record, the next LSN, and how the segment ends.
 pub fn scan(
     bytes: &[u8],
     first: Lsn,
@@ -112,14 +112,15 @@ pub fn scan(
     }
 }
 
-/// Whether nothing was written here. Most of a young segment is room, so pages are compared, not bytes.
+/// Whether all bytes are zero. Compares whole pages for speed, because a new segment is mostly
+/// zeros.
 fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; 4 << 10] = [0; 4 << 10];
     bytes.chunks(ZEROS.len()).all(|page| *page == ZEROS[..page.len()])
 }
 
-/// Torn or damaged: whether a whole record that was written after `expected` was flushed stands
-/// behind `offset`.
+/// Classifies the invalid data at `offset`. It is corruption if a later intact record was written
+/// after `expected` was flushed, and a torn tail otherwise.
 pub(crate) fn judge(bytes: &[u8], offset: usize, expected: Lsn) -> End {
     let mut at = offset.next_multiple_of(8);
     while at + HEADER_BYTES <= bytes.len() {
@@ -211,7 +212,8 @@ mod tests {
             flushed: prop::sample::Index,
             lost: prop::sample::Index,
         ) {
-            // All from `flushed` on was one write, of which the sectors at `lost` never came.
+            // The records from `flushed` on form one write, whose bytes at `lost` never reached the
+            // disk.
             let flushed = flushed.index(payloads.len());
             let mut bytes = header(Lsn(5)).to_vec();
             let mut starts = Vec::new();

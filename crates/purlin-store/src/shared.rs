@@ -1,24 +1,24 @@
 //! One write-ahead log for all Raft groups of a node.
 //!
-//! A log per group is the easy answer, and a node with a thousand groups then flushes a thousand
-//! files: the disk is busy with flushes and no group is fast. Here all groups write into one
-//! [`Log`], and one flush serves whatever waits, of all of them. The price is that entries of fast
-//! and slow groups lie side by side: a segment can go only when nobody needs anything in it any
-//! more, so what a slow group still needs is carried forward in the background.
+//! With one log per group, a node with a thousand groups would flush a thousand files and saturate
+//! the disk. Here all groups write to one [`Log`], and one flush covers the queued records of all
+//! of them. The cost is that entries of fast and slow groups are interleaved, and a segment can be
+//! removed only when no group needs it. The live entries of slow groups are therefore carried
+//! forward: copied to the end of the log in the background.
 //!
 //! In reading order:
-//! - `op`: what a record says: entries, a truncation, a purge, values
-//! - `index`: the fold of the records: where the entries of a group are
-//! - `reader`: entries back from the segments
-//! - `summary`: what a finished segment says, so that opening need not read it
-//! - `verify`: what is hurt in a log that does not open, and how to go on without it
-//! - `upkeep`: the next segment made ahead, and old ones let go
-//! - `group`: one group's part: what callers see before it is flushed, and what is taken back when
-//!   the disk refuses
+//! - `op`: the record types: entries, truncations, purges and metadata
+//! - `index`: the location of each group's entries, built by replaying the records
+//! - `reader`: reads entries from the segments
+//! - `summary`: summaries of finished segments, so that opening need not read those segments
+//! - `verify`: finds and repairs corruption in a log that does not open
+//! - `upkeep`: preallocates the next segment and removes old segments
+//! - `group`: one group's view of the log, including unflushed changes and their rollback after a
+//!   failed write
 //!
 //! # Source
 //! Ongaro 2014 (what a Raft log must keep); DeWitt et al. 1984 (group commit); Rosenblum and
-//! Ousterhout 1991 (cleaning segments by carrying forward what lives).
+//! Ousterhout 1991 (cleaning segments by copying live data forward).
 
 use std::{
     cell::RefCell,
@@ -59,18 +59,18 @@ use upkeep::Keeper;
 /// The bounds of a shared log.
 #[derive(Debug, Clone)]
 pub struct SharedLogConfig {
-    /// How large a segment is. Written full of zeros before it is used, one ahead, so that a flush
-    /// has no blocks to allocate; so the log takes at least twice this. Also the step in which room
-    /// is given back. Sane: 1 MiB to 1 GiB. Default 16 MiB.
+    /// The size of a segment, and the unit in which disk space is freed. One spare segment is
+    /// filled with zeros in advance, so that a flush allocates no blocks. The log therefore uses at
+    /// least twice this size. Recommended: 1 MiB to 1 GiB. Default 16 MiB.
     pub segment_bytes: u64,
-    /// How many bytes may wait for the disk, of all groups together; above it appends are refused
-    /// with [`AppendError::Busy`]. Default 16 MiB.
+    /// The limit on bytes queued for writing, across all groups. Appends beyond it are refused with
+    /// [`AppendError::Busy`]. Default 16 MiB.
     pub waiting_bytes_max: usize,
-    /// How many bytes of the newest entries are kept in memory for readers, of all groups together;
-    /// a group that stops writing may keep its share, so at most twice as many. Default 32 MiB.
+    /// The size in bytes of the cache of recent entries, across all groups. A group that stops
+    /// writing may keep its share, so the cache can reach twice this size. Default 32 MiB.
     pub cached_bytes_max: usize,
-    /// How many bytes a second are at most carried forward, so that segments can go. Too few for
-    /// what is written and purged, and the log grows. Default 32 MiB.
+    /// The rate limit for copying live entries out of old segments so that those can be removed. If
+    /// it is too low for the rate of appends and purges, the log grows. Default 32 MiB.
     pub carried_bytes_per_second: u64,
 }
 
@@ -85,26 +85,26 @@ impl Default for SharedLogConfig {
     }
 }
 
-/// Why a shared log was not opened. Nothing was changed on disk.
+/// Why a shared log could not be opened. No valid record was changed on disk.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SharedOpenError {
-    /// The log under it could not be opened.
+    /// The underlying log could not be opened.
     #[error("{error}; `purlin raft log verify {dir}` lists what is hurt")]
     Log {
         /// The directory of the log.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         error: OpenError,
     },
-    /// A record is none of this release's.
+    /// This release cannot decode a record.
     #[error("{path}: {error} at byte {offset}")]
     Op {
         /// The segment.
         path: PathBuf,
         /// Where the record begins.
         offset: u64,
-        /// What is wrong with it.
+        /// Why decoding failed.
         error: OpError,
     },
     /// Entries of a group are missing.
@@ -116,23 +116,23 @@ pub enum SharedOpenError {
     Hole {
         /// The directory of the log.
         dir: PathBuf,
-        /// Whose.
+        /// The affected group.
         group: GroupId,
-        /// The first that is missing.
+        /// The first missing index.
         from: u64,
-        /// The last that is missing.
+        /// The last missing index.
         last: u64,
     },
 }
 
-/// One log for all groups of a node, in a directory of its own. Clones share it; the last one, of
-/// it and its [`GroupLog`]s, closes it.
+/// One log for all groups of a node, in its own directory. Clones share the log. It closes when all
+/// clones and all of its [`GroupLog`]s are dropped.
 ///
 /// # Guarantees
-/// What a `done` was told of is read back after any crash, in the order of the calls. What was
-/// refused is not in the log, nor is any of it seen by readers. After a failed flush nothing more
-/// is taken until the node is restarted, and what was told
-/// [`AppendError::Flush`] may be there.
+/// A change whose `done` callback received `Ok` survives any crash, and changes are recovered in
+/// call order. A refused change is neither in the log nor visible to readers. After a failed flush
+/// the log refuses all changes until the node is restarted. A change that failed with
+/// [`AppendError::Flush`] may be in the log.
 #[derive(Clone)]
 pub struct SharedLog {
     handle: Arc<Handle>,
@@ -149,7 +149,7 @@ struct Inner {
     recovered: Recovered,
 }
 
-/// Tells whether a log takes more, without keeping it open. Cheap to clone.
+/// Reports whether a log can accept more writes, without keeping it open. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Room(Arc<Common>);
 
@@ -160,16 +160,16 @@ impl Room {
         self.0.has_room()
     }
 
-    /// Whether a flush has failed: then the log takes nothing more until the node is restarted.
+    /// Whether a flush has failed. If so, the log refuses all writes until the node is restarted.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.0.has_failed()
     }
 }
 
-/// What is dropped last by who uses the log.
+/// Shared by all users of the log. Dropping it closes the log.
 struct Handle {
-    /// In front, so that it has ended when the log is closed.
+    /// Declared first, so that background maintenance stops before the log closes.
     #[expect(dead_code, reason = "it ends when it is dropped")]
     keeper: Keeper,
     inner: Arc<Inner>,
@@ -192,11 +192,11 @@ impl fmt::Debug for SharedLog {
 }
 
 impl SharedLog {
-    /// Opens the log in `dir`, making it if need be. What is read from it from now on is on disk.
+    /// Opens or creates the log in `dir`. All recovered records are durable on return.
     ///
     /// # Errors
-    /// [`SharedOpenError`] when the disk refuses, or acknowledged records are damaged or missing;
-    /// then nothing was changed.
+    /// [`SharedOpenError`] if a disk operation fails, or acknowledged records are corrupt or
+    /// missing. No valid record is changed in that case.
     ///
     /// # Panics
     /// Outside a tokio runtime, with a disk that [sleeps](crate::Pace::Sleeps).
@@ -260,7 +260,7 @@ impl SharedLog {
             recovered,
         });
         if inner.log.segments().is_empty() {
-            // So that the first records have their blocks, too. A full disk is met later.
+            // Preallocate the first segment too. If the disk is full, a later attempt reports it.
             drop(inner.log.prepare());
         }
         let keeper = Keeper::start(&inner, pace, summarized).map_err(|error| {
@@ -271,37 +271,37 @@ impl SharedLog {
         Ok(Self { handle: Arc::new(Handle { keeper, inner }) })
     }
 
-    /// Whether there is room for another segment. If not, the disk is full: what is under way still
-    /// finds the room that was set aside, so who can refuse work should begin to; purges are still
-    /// taken, and give room back.
+    /// Whether the disk has space for another segment. If not, callers should start refusing new
+    /// work. Writes in flight can still use the preallocated space. Purges are still accepted, and
+    /// they free space.
     ///
-    /// A file system that copies on write sets no room aside: on ZFS, and after a snapshot or a clone of the
-    /// directory on btrfs or XFS, also what is under way may be refused on a full disk. Nothing that was
-    /// confirmed is lost then either. Keep room free there, by a quota or a reservation.
+    /// Preallocation reserves no space on a copy-on-write file system: ZFS, or btrfs and XFS after
+    /// a snapshot or clone of the directory. There, a full disk may also fail writes in flight, but
+    /// acknowledged writes are never lost. Keep space free with a quota or a reservation.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.handle.inner.common.has_room()
     }
 
-    /// The same for who asks often or later.
+    /// Returns a handle for checking later or repeatedly whether the disk has space.
     #[must_use]
     pub fn room(&self) -> Room {
         Room(Arc::clone(&self.handle.inner.common))
     }
 
-    /// What was found when it was opened.
+    /// Returns the result of recovery when the log was opened.
     #[must_use]
     pub fn recovered(&self) -> Recovered {
         self.handle.inner.recovered
     }
 
-    /// The groups with something in the log, and those asked for since it was opened, in order.
+    /// Returns the groups that have data in the log or were requested since it was opened, sorted.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
         self.handle.inner.groups.lock().keys().copied().collect()
     }
 
-    /// The part of the group `id`, empty if it has none yet. Nothing is written.
+    /// Returns the log of the group `id`, which is empty for a new group. Writes nothing.
     #[must_use]
     pub fn group(&self, id: GroupId) -> GroupLog {
         let mut groups = self.handle.inner.groups.lock();
@@ -311,11 +311,11 @@ impl SharedLog {
         GroupLog { handle: Arc::clone(&self.handle), group: Arc::clone(group) }
     }
 
-    /// Removes the group `id` with all it has. From this call on nothing is appended to it; once
-    /// `done` was told so, [`SharedLog::group`] begins a new one.
+    /// Removes the group `id` and all its data. Appends to the group fail from this call on. After
+    /// `done` receives `Ok`, [`SharedLog::group`] creates a new, empty group for `id`.
     ///
     /// # Errors
-    /// `done` hears [`AppendError`]; after [`AppendError::Write`] the group is as it was.
+    /// `done` receives [`AppendError`]. After [`AppendError::Write`] the group is unchanged.
     pub fn remove(&self, id: GroupId, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
         let group = self.handle.inner.groups.lock().get(&id).cloned();
         let Some(group) = group else { return done(Ok(())) };
@@ -328,11 +328,11 @@ impl SharedLog {
     }
 }
 
-/// Removes what a crash left behind: summaries of segments that are gone, or half written.
+/// Removes the orphaned and partly written summaries that a crash can leave.
 fn tidy(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
     let mut segments: Vec<&String> = names.iter().filter(|name| name.ends_with(".seg")).collect();
-    // It is the last, perhaps again: it will go on.
+    // The last segment can still grow, so remove any summary that it had before a crash.
     segments.pop();
     for name in &names {
         let path = dir.join(name);
@@ -345,7 +345,7 @@ fn tidy(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What the records of all groups say.
+/// The index of each group, built by replaying the records.
 #[derive(Debug, Default)]
 struct Indexes(BTreeMap<GroupId, Index>);
 
@@ -372,7 +372,8 @@ impl Drop for Inner {
 }
 
 impl Op {
-    /// What the record says, without the entries in it; [`Fact::at`] adds where it is.
+    /// Returns the record's effect on the index, without entry data. [`Fact::at`] adds the
+    /// location.
     fn fact(&self, span: u64) -> Fact {
         let run = |first: u64, entries: &[Bytes], carried| Run {
             first,
@@ -410,7 +411,7 @@ impl Fact {
         self
     }
 
-    /// What the record at `place` says.
+    /// Decodes the record at `place` into its group and its effect on the index.
     fn read(place: Place, payload: &[u8]) -> Result<(GroupId, Self), OpError> {
         let (group, op) = Op::decode(Bytes::copy_from_slice(payload))?;
         Ok((group, op.fact(record::size_of(payload.len()) as u64).at(place)))

@@ -1,4 +1,4 @@
-//! What a log promises, under crashes, full disks, failed flushes and damage.
+//! Tests the log's guarantees under crashes, full disks, failed flushes and corruption.
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
@@ -30,11 +30,11 @@ fn open_with(disk: &FaultyDisk, config: LogConfig) -> Result<(Log, Recovered, Re
     Ok((log, recovered, records))
 }
 
-/// The steps of the jobs that a log does besides appending.
+/// The steps of the log's background jobs.
 const STEPS: [Step; 3] = [Step::SegmentNamed, Step::SegmentBegun, Step::SegmentRemoved];
 
-/// One life after the other on one disk: whatever was acknowledged is there in the next, nothing
-/// that was refused is, and the numbers have no gaps. Returns what background jobs did.
+/// Crashes and reopens a log repeatedly on one disk. Checks that acknowledged records survive,
+/// refused records never appear, and LSNs have no gaps. Returns the step counts of background jobs.
 async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut rng = Rng::from_seed(seed);
     let disk = FaultyDisk::new(rng.next_u64());
@@ -58,7 +58,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
         let numbers: Vec<u64> = records.keys().map(|lsn| lsn.0).collect();
         let expected: Vec<u64> = (recovered.first.0..=recovered.last.0).collect();
         assert_eq!(numbers, expected, "seed {seed} life {life}: gaps");
-        // What was unknown and is here stays.
+        // A recovered record must survive from now on, even if its outcome was unknown.
         acked.clone_from(&records);
         let styles = [CrashStyle::Killed, CrashStyle::Kept, CrashStyle::Lost, CrashStyle::Torn];
         let crashes = disk.faults().crashes;
@@ -87,7 +87,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
                 })
                 .collect();
             for (bytes, sent) in waiting {
-                // The log is stopped when its disk is gone.
+                // After a disk crash the log stops and refuses appends immediately.
                 let sent = match sent {
                     Ok(sent) => sent.await.unwrap(),
                     Err(error) => Err(error),
@@ -105,7 +105,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
         if is_over() {
             continue;
         }
-        // The last write is under way when the end comes.
+        // Crash while the last write is in flight.
         payload += 1;
         let bytes = payload.to_le_bytes().to_vec();
         let mut last = log.append_later(bytes.clone()).unwrap();
@@ -118,7 +118,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
         let lingers = rng.chance(0.7).then(|| log.clone());
         drop(log);
         disk.crash(styles[rng.below(4)]);
-        // What is left of the old life must not touch the new one.
+        // A handle left over from the old incarnation must not affect the new one.
         drop(lingers);
         if let Ok(Ok(lsn)) = last.try_recv() {
             acked.insert(lsn, bytes);
@@ -167,7 +167,7 @@ async fn what_only_the_cache_held_after_a_failed_flush_does_not_become_a_hole() 
     disk.fail_syncs(1);
     log.append(b"two".to_vec()).await.unwrap_err();
     drop(log);
-    // The next life reads the second record from the system's cache, which takes it for clean.
+    // The next incarnation reads the second record from the page cache, where it is marked clean.
     disk.crash(CrashStyle::Killed);
     let (log, _, records) = open(&disk).unwrap();
     log.append(b"three".to_vec()).await.unwrap();
@@ -318,12 +318,12 @@ async fn a_segment_made_again_after_a_refused_write_is_not_forgotten_for_its_eld
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     log.append(vec![1; 300]).await.unwrap();
-    // It needs a segment, which is there when the record is refused.
+    // The next record needs a new segment. Creating it succeeds, but writing the record fails.
     disk.limit(disk.bytes() + 24 + 50);
     let error = log.append(vec![2; 100]).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::NotDone, "{error}");
     disk.limit(u64::MAX);
-    // Too large for it, so another is made for the same number.
+    // This record is too large for that segment, so the segment is recreated with the same LSN.
     log.append(vec![3; 390]).await.unwrap();
     log.forget_before(Lsn(2));
     log.append(vec![4; 10]).await.unwrap();
@@ -340,7 +340,7 @@ async fn nothing_is_written_to_a_segment_that_could_not_be_made_again() {
     log.append(vec![1; 300]).await.unwrap();
     disk.limit(disk.bytes() + 24 + 50);
     log.append(vec![2; 100]).await.unwrap_err();
-    // Too large for the segment that is there now, and no room for another.
+    // The next record is too large for the current segment, and the disk is too full for another.
     disk.limit(disk.bytes() - 24 + 10);
     let error = log.append(vec![3; 390]).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::NotDone, "{error}");
@@ -376,7 +376,7 @@ fn a_file_replaced_whole_is_the_old_or_the_new_one_after_any_crash() {
         let disk = FaultyDisk::new(seed);
         let mut rng = Rng::from_seed(seed);
         disk::replace(&disk, path, b"old").unwrap();
-        // It stops anywhere: at a full disk, at a failed flush, or behind the rename.
+        // Interrupt the replacement with a full disk, a failed flush, or a crash after the rename.
         let done = match rng.below(4) {
             0 => {
                 disk.limit(disk.bytes() + rng.next_u64() % 3);

@@ -1,4 +1,4 @@
-//! What a shared log promises to its groups, under crashes, full disks, failed flushes and damage.
+//! Tests the shared log's guarantees under crashes, full disks, failed flushes and corruption.
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
 use std::{
@@ -39,7 +39,8 @@ fn open(disk: &FaultyDisk) -> Result<SharedLog, SharedOpenError> {
     SharedLog::open(disk.mount(), Path::new(DIR), small())
 }
 
-/// The first `count`; `PURLIN_STORE_SEED=7` replays one, `PURLIN_STORE_SEED=0..9000` sweeps.
+/// Returns the first `count` seeds by default. `PURLIN_STORE_SEED=7` replays one seed, and
+/// `PURLIN_STORE_SEED=0..9000` runs a range.
 fn seeds(count: u64) -> Range<u64> {
     let Ok(wanted) = std::env::var("PURLIN_STORE_SEED") else { return 0..count };
     match wanted.split_once("..") {
@@ -48,7 +49,7 @@ fn seeds(count: u64) -> Range<u64> {
     }
 }
 
-/// What a group has, as plain as can be.
+/// A naive model of a group's state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Model {
     first: u64,
@@ -103,7 +104,7 @@ impl Model {
 
 type Results = Arc<Mutex<VecDeque<Result<(), AppendError>>>>;
 
-/// One group of a world: what was flushed, what is under way, and what callers should see.
+/// A simulated group: its flushed state, in-flight operations and expected visible state.
 #[derive(Default)]
 struct Group {
     flushed: Model,
@@ -149,14 +150,15 @@ impl Group {
         }
     }
 
-    /// Takes in what has become known. What was refused must be as if it had never been.
+    /// Applies the results received so far. A refused operation must have no effect.
     fn settle(&mut self, is_over: bool) {
         let results = std::mem::take(&mut *self.results.lock().unwrap());
         for result in results {
             let op = self.under_way.pop_front().unwrap();
             match result {
                 Ok(()) => self.flushed.apply(&op),
-                // The disk is gone: it has some of what was under way, and all behind it is as unknown.
+                // The disk crashed, so this and all later in-flight operations have an unknown
+                // outcome.
                 Err(error) if is_over && error.outcome() == Outcome::Unknown => {
                     self.under_way.push_front(op);
                     return;
@@ -172,7 +174,8 @@ impl Group {
         }
     }
 
-    /// What the disk kept must be what was flushed and the first so many of what was under way.
+    /// Checks that the recovered state is the flushed state plus a prefix of the in-flight
+    /// operations.
     fn recover(&mut self, found: Model, context: &str) {
         let mut expected = vec![self.flushed.clone()];
         for op in self.under_way.drain(..) {
@@ -186,7 +189,7 @@ impl Group {
     }
 }
 
-/// The steps of the jobs that the log does besides appending.
+/// The steps of the log's background jobs.
 const STEPS: [Step; 7] = [
     Step::SegmentZeroed,
     Step::SegmentNamed,
@@ -197,7 +200,7 @@ const STEPS: [Step; 7] = [
     Step::RemovalWitnessed,
 ];
 
-/// Returns what background jobs did.
+/// Runs random operations across repeated crashes. Returns the step counts of background jobs.
 async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut rng = Rng::from_seed(seed);
     let config = SharedLogConfig {
@@ -267,7 +270,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
         if !is_over() {
             disk.crash(styles[rng.below(4)]);
         }
-        // What is left of the old life must not touch the new one.
+        // A handle left over from the old incarnation must not affect the new one.
         drop(lingers);
     }
     disk.steps()
@@ -287,7 +290,7 @@ async fn groups_keep_what_was_acknowledged_in_order_over_crashes_and_full_disks(
     assert!(is_covered || !is_sweep, "{interrupted:?}");
 }
 
-/// Waits for what `call` is told.
+/// Passes a callback to `call` and waits for the value that the callback receives.
 async fn told<F>(call: impl FnOnce(Box<dyn FnOnce(F) + Send>)) -> F
 where
     F: Send + 'static,
@@ -310,7 +313,7 @@ async fn purge(group: &GroupLog, through: u64) {
     told(|done| group.purge_through(through, Bytes::from_static(b"mark"), done)).await.unwrap();
 }
 
-/// Long enough, in virtual time, for everything that goes on in the background.
+/// Sleeps in virtual time until background maintenance has finished.
 async fn upkeep() {
     tokio::time::sleep(Duration::from_secs(60)).await;
 }
@@ -320,7 +323,7 @@ fn segments(disk: &FaultyDisk) -> Vec<String> {
     names.into_iter().filter(|name| name.ends_with(".seg")).collect()
 }
 
-/// A disk that counts what is read from it.
+/// A disk that counts the bytes read from it.
 #[derive(Debug)]
 struct Counting {
     disk: Arc<dyn Disk>,
@@ -416,7 +419,7 @@ async fn a_restart_on_a_big_log_reads_summaries_and_one_segment() {
     assert_eq!(entries.len(), 1_000);
     assert!(entries.iter().all(|(index, entry)| entry[..] == vec![index.to_le_bytes()[0]; 3_000]));
     drop(log);
-    // Without them it takes longer, and that is all.
+    // Corrupt summaries only make opening slower.
     for name in disk.list(path).unwrap().iter().filter(|name| name.ends_with(".idx")) {
         disk.flip_bit(&path.join(name), 9, 1);
     }
@@ -476,7 +479,7 @@ async fn carrying_entries_forward_never_keeps_a_writer_waiting() {
         purge(&fast, n).await;
     }
     assert!(!segments(&disk).contains(&oldest), "nothing was carried forward meanwhile");
-    // One flush that is under way, and its own.
+    // An append waits at most for the flush in progress and for its own flush.
     assert!(worst <= 2 * flush, "an append took {worst:?}");
     assert_eq!(slow.read(0..200, usize::MAX).unwrap().len(), 200);
 }
@@ -491,7 +494,8 @@ async fn a_crash_loop_does_not_fill_the_disk() {
     for life in 0..100_u64 {
         let log = open(&disk).unwrap();
         let group = log.group(GroupId(2));
-        // It starts, writes a vote and a little, and dies at some point of its upkeep.
+        // Each incarnation writes a vote and one entry, then crashes at some point during
+        // maintenance.
         let vote = Bytes::from(life.to_le_bytes().to_vec());
         told(|done| group.put_meta(VOTE, vote, done)).await.unwrap();
         append(&group, &[60]).await.unwrap();
@@ -505,7 +509,7 @@ async fn a_crash_loop_does_not_fill_the_disk() {
     }
     let log = open(&disk).unwrap();
     assert_eq!(log.group(GroupId(1)).read(0..10, usize::MAX).unwrap().len(), 10);
-    // Twice what lives, four segments, the one ahead and the summaries.
+    // The bound allows for twice the live data, four segments, the spare and the summaries.
     assert!(most <= 2 * 1_100 + 6 * 1_100 + 2_000, "{most} bytes");
 }
 
@@ -520,7 +524,7 @@ async fn a_full_disk_refuses_whole_appends_and_the_log_goes_on_when_there_is_roo
     disk.limit(disk.bytes() + 100);
     let mut kept = 3;
     let error = loop {
-        // What is there already was set aside before the disk was full.
+        // Appends succeed until the preallocated space is used up.
         match append(&group, &[40, 40]).await {
             Ok(()) => kept += 2,
             Err(error) => break error,
@@ -613,7 +617,7 @@ async fn what_is_out_of_turn_is_refused_by_name() {
     let large = told(|done| group.append(vec![(4, vec![0; 17 << 20].into())], done)).await;
     assert!(matches!(large, Err(AppendError::Size(_))));
     assert_eq!(group.bounds(), 3..4);
-    // Behind the end of the log, as after a snapshot.
+    // Purge past the end of the log, as after installing a snapshot.
     purge(&group, 9).await;
     append(&group, &[10]).await.unwrap();
     assert_eq!((group.bounds(), group.read(0..99, 1).unwrap().len()), (10..11, 1));
@@ -684,7 +688,7 @@ async fn many_groups_share_a_real_disk_and_all_is_read_back() {
     }
 }
 
-/// A log that was hurt somewhere, and the states each group went through.
+/// Builds a log and corrupts it at random. Returns its disk and each group's history of states.
 async fn hurt(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
     let mut rng = Rng::from_seed(seed);
     let disk = FaultyDisk::new(seed);
@@ -710,7 +714,8 @@ async fn hurt(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
     }
     drop(log);
     let names = segments(&disk);
-    // Not the last record, which nothing behind it bears witness to.
+    // Pick any segment. Corruption of the last record is undetectable, because no later record
+    // proves that it was flushed.
     let victim = Path::new(DIR).join(&names[rng.below(names.len())]);
     let length = disk::read(&disk, &victim).unwrap().unwrap();
     let written = length.iter().rposition(|&byte| byte != 0).unwrap();
@@ -759,20 +764,20 @@ async fn repaired(seed: u64) -> bool {
             };
             assert_eq!(now.first..now.next(), kept, "{context}");
         }
-        // It was like this once, whatever it purged since.
+        // The remaining entries must all belong to one earlier state, ignoring later purges.
         let was = states.iter().any(|state| {
             now.entries.iter().all(|(index, entry)| state.entries.get(index) == Some(entry))
         });
         assert!(was, "{context}");
         if !found.is_whole() && group.is_none_or(|group| group.in_doubt) {
-            // Its owner is told that it may have forgotten something.
+            // The group must be flagged, so that its owner can detect the possible data loss.
             let is_told = log.group(*id).meta(REPAIRED).is_some_and(|told| *told == [1]);
             let is_there = now.first < now.next() || group.is_some_and(|it| it.lost.is_empty());
             assert!(is_told || !is_there, "{context}");
             continue;
         }
-        // Records at the very end have nothing behind them to bear witness: they may pass for a torn
-        // write, or be gone, as many as 64 bytes touch.
+        // No later record proves that the last records were flushed. Those that overlap the 64
+        // corrupted bytes may look like a torn write or disappear.
         let mut possible = states.iter().rev().take(4);
         assert!(possible.any(|state| now == *state), "{context}");
     }
@@ -825,7 +830,7 @@ async fn a_segment_that_is_the_last_again_after_a_crash_is_read_to_its_new_end()
     append(&group, &[60, 60]).await.unwrap();
     upkeep().await;
     disk.slow_down(Duration::from_secs(1));
-    // The next segment is begun and what the first one says written down; then the power goes.
+    // Cut the power after the second segment is created and the first one is summarized.
     group.purge_through(0, Bytes::new(), drop);
     tokio::time::sleep(Duration::from_millis(500)).await;
     group.append(vec![(2, vec![1; 500].into())], drop);
@@ -836,14 +841,16 @@ async fn a_segment_that_is_the_last_again_after_a_crash_is_read_to_its_new_end()
     disk.crash(CrashStyle::Lost);
     drop((group, log));
     disk.slow_down(Duration::ZERO);
-    // It removes the unfinished segment; only the life after it writes to the first one again.
+    // This open removes the unfinished segment. Only the next one appends to the first segment
+    // again.
     drop(open(&disk).unwrap());
     for expected in [1..3, 1..3] {
         let log = open(&disk).unwrap();
         let group = log.group(GroupId(1));
         if group.bounds() == (1..2) {
             append(&group, &[60]).await.unwrap();
-            // Written when the log is closed, when nobody writes down any more what segments say.
+            // This record is written while the log closes, after summaries have stopped being
+            // written.
             log.group(GroupId(2)).append(vec![(0, vec![1; 600].into())], drop);
         }
         assert_eq!(group.bounds(), expected);
@@ -860,7 +867,7 @@ async fn what_is_written_after_an_unfinished_segment_comes_behind_all_that_was_s
     }
     upkeep().await;
     drop(log);
-    // The first segment has to be read, those behind it not, and the last was just being made.
+    // The first segment has no summary, the following ones do, and the last one is unfinished.
     let names = segments(&disk);
     disk.remove(&Path::new(DIR).join(&names[0]).with_extension("idx")).unwrap();
     let last = disk.open(&Path::new(DIR).join(&names[names.len() - 1]), false).unwrap();
@@ -885,7 +892,8 @@ async fn a_callback_that_panics_ends_the_log_and_leaves_nobody_waiting() {
     let log = SharedLog::open(RealDisk::shared(), dir.path(), config.clone()).unwrap();
     let group = log.group(GroupId(1));
     group.append(vec![(0, Bytes::from_static(b"kept"))], |_| panic!("on purpose"));
-    // What comes behind it is flushed with it, dropped with the writer or refused, but always told.
+    // A later append never hangs: it is flushed in the same batch, dropped with the writer, or
+    // refused.
     let closed = loop {
         let next = group.bounds().end;
         let (sender, told) = tokio::sync::oneshot::channel();

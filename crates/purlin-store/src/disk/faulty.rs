@@ -1,4 +1,4 @@
-//! A disk in memory that fails as real ones do, from a seed.
+//! An in-memory disk with seeded fault injection.
 
 use std::{
     collections::BTreeMap,
@@ -13,25 +13,26 @@ use purlin_core::Rng;
 
 use super::{Disk, DiskFile, DiskLock, LockError, Pace, Step, StepCount};
 
-/// What is torn is kept or lost in pieces of this size: small, so that small writes are torn, too.
+/// The unit in which a torn write is kept or lost. It is small so that small writes tear too.
 const SECTOR_BYTES: usize = 64;
 
-/// What a crash leaves of writes that were not flushed.
+/// How a crash affects unflushed writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashStyle {
-    /// The process ends and the machine stays: the next life reads everything that was written,
-    /// and what was not flushed may still be lost when the power goes later.
+    /// The process is killed but the machine keeps running. The next incarnation reads every write,
+    /// but a later power failure can still lose the unflushed ones.
     Killed,
-    /// The power goes when all of them happen to have reached the platter: the kindest crash.
+    /// A power failure that all unflushed writes survive.
     Kept,
-    /// The power goes and takes all of them.
+    /// A power failure that loses all unflushed writes.
     Lost,
-    /// The power goes; each is kept, lost or torn, in the middle or sector by sector, as the seed
-    /// decides, and of the files made, renamed and removed in a directory the first few are.
+    /// A power failure in which the seed decides whether each unflushed write is kept, lost, cut
+    /// short or torn sector by sector. In each directory, a prefix of the unflushed creations,
+    /// renames and removals survives.
     Torn,
 }
 
-/// How often a disk failed so far, so that a test can tell that it did.
+/// Counts of injected faults, so that a test can check that they occurred.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskFaults {
@@ -39,29 +40,29 @@ pub struct DiskFaults {
     pub writes_refused: u64,
     /// Flushes that reported an error.
     pub flushes_failed: u64,
-    /// Crashes of either kind.
+    /// Process kills and power failures.
     pub crashes: u64,
-    /// Writes that a crash took.
+    /// Writes lost in a crash.
     pub writes_lost: u64,
-    /// Writes of which a crash left a part.
+    /// Writes torn by a crash.
     pub writes_torn: u64,
 }
 
-/// A disk in memory with faults. Clones share it: what one holds, the other sees, also after
-/// [`FaultyDisk::crash`]. It never waits: a log on it is written by a task.
+/// An in-memory disk that injects faults. Clones share the same contents, also after
+/// [`FaultyDisk::crash`]. It never blocks, so a log on it uses a task as its writer.
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
     shared: Arc<Mutex<State>>,
-    /// The life of the machine it is mounted in; `None` serves every life.
+    /// The incarnation in which this handle was mounted. With `None`, it stays valid after crashes.
     life: Option<u64>,
 }
 
 #[derive(Debug)]
 struct State {
     files: BTreeMap<PathBuf, Shared>,
-    /// The names a crash leaves: as of the last flush of their directory.
+    /// The directory entries that survive a crash, as of the last flush of each directory.
     flushed_names: BTreeMap<PathBuf, Shared>,
-    /// What was done to names since, in order.
+    /// Unflushed directory changes, in order.
     pending_names: Vec<NameChange>,
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
@@ -74,9 +75,9 @@ struct State {
     faults: DiskFaults,
     changes: u64,
     steps: BTreeMap<Step, StepCount>,
-    /// The step behind which a crash is to come, and how.
+    /// The step after which to crash, and the style of that crash.
     planned: Option<(Step, CrashStyle)>,
-    /// The step behind which one came, in this life.
+    /// The step that triggered the latest crash, if that crash was planned.
     interrupted: Option<Step>,
 }
 
@@ -97,7 +98,7 @@ struct Contents {
     pending: Vec<Change>,
 }
 
-/// A file's bytes. Those from the last one written on are zeros and take no room.
+/// A file's contents. The bytes after the last written one read as zeros and use no space.
 #[derive(Debug, Default, Clone)]
 struct Image {
     written: Vec<u8>,
@@ -125,7 +126,7 @@ struct FaultyLock {
 }
 
 impl FaultyDisk {
-    /// An empty disk that fails by itself only in crashes.
+    /// Creates an empty disk. Until faults are configured, it fails only in crashes.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let state = State {
@@ -149,27 +150,26 @@ impl FaultyDisk {
         Self { shared: Arc::new(Mutex::new(state)), life: None }
     }
 
-    /// The disk as the machine sees it in its present life: after the next crash everything done
-    /// through this is refused, so that what is left of the old life cannot touch the new one.
+    /// Returns a handle for the current incarnation. After the next crash all operations on it
+    /// fail, so that leftover tasks of the old incarnation cannot affect the new one.
     #[must_use]
     pub fn mount(&self) -> Arc<dyn Disk> {
         let life = self.shared.lock().life;
         Arc::new(Self { shared: Arc::clone(&self.shared), life: Some(life) })
     }
 
-    /// From now on the disk holds at most `bytes_max` bytes in all; a write gets as far as there is
-    /// room.
+    /// Limits the disk's capacity to `bytes_max` bytes. A write that exceeds it stores the bytes
+    /// that fit and then fails.
     pub fn limit(&self, bytes_max: u64) {
         self.shared.lock().bytes_max = bytes_max;
     }
 
-    /// From now on a flush takes so long, on the clock of the runtime.
+    /// Sets how long each flush takes on the runtime's clock.
     pub fn slow_down(&self, flush_takes: Duration) {
         self.shared.lock().flush_takes = flush_takes;
     }
 
-    /// The next `count` flushes of files fail, and what they were to flush stays unflushed for
-    /// good.
+    /// Makes the next `count` file flushes fail. Later flushes do not persist the affected writes.
     pub fn fail_syncs(&self, count: u32) {
         self.shared.lock().fail_syncs = count;
     }
@@ -185,40 +185,42 @@ impl FaultyDisk {
         self.shared.lock().bytes()
     }
 
-    /// The next time a background job has done `step`, process or machine ends right there, as with
-    /// [`FaultyDisk::crash`]: whatever code still runs is refused. `None` takes the plan back.
+    /// Plans a crash, as with [`FaultyDisk::crash`], right after a background job next completes
+    /// the given step. Disk operations of code that is still running then fail. `None` cancels the
+    /// plan.
     pub fn interrupt_behind(&self, planned: Option<(Step, CrashStyle)>) {
         self.shared.lock().planned = planned;
     }
 
-    /// Behind which step the planned crash came; asked once, for whoever has to end the rest of the process.
+    /// Returns and clears the step that triggered the planned crash, so that the caller can stop
+    /// the rest of the simulated process.
     #[must_use]
     pub fn take_interruption(&self) -> Option<Step> {
         self.shared.lock().interrupted.take()
     }
 
-    /// The steps that background jobs have done on it so far.
+    /// Returns the counts of the steps that background jobs have completed on this disk.
     #[must_use]
     pub fn steps(&self) -> BTreeMap<Step, StepCount> {
         self.shared.lock().steps.clone()
     }
 
-    /// How often anything on it was changed so far: contents and names of files, whether flushed or not.
+    /// Returns the number of changes to file contents and names so far, flushed or not.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.shared.lock().changes
     }
 
-    /// How often it failed so far.
+    /// Returns the counts of the faults injected so far.
     #[must_use]
     pub fn faults(&self) -> DiskFaults {
         self.shared.lock().faults
     }
 
-    /// Turns the bit `bit` of the byte at `offset` of `path`, on the platter.
+    /// Flips bit `bit` of the byte at `offset` in `path`, in both the cached and the durable copy.
     ///
     /// # Panics
-    /// When no such byte was ever written: a test that damages nothing proves nothing.
+    /// If that byte was never written, because the test would otherwise corrupt nothing.
     pub fn flip_bit(&self, path: &Path, offset: usize, bit: u8) {
         let state = self.shared.lock();
         let mut contents = state.files[path].lock();
@@ -226,8 +228,8 @@ impl FaultyDisk {
         contents.flushed.written[offset] ^= 1 << bit;
     }
 
-    /// Process or machine ends, as `style` says. Locks are gone; files opened and disks mounted
-    /// before are refused from now on.
+    /// Simulates a process kill or a power failure, depending on `style`. Releases all locks.
+    /// Operations on previously opened files and mounted handles fail from now on.
     pub fn crash(&self, style: CrashStyle) {
         let mut state = self.shared.lock();
         state.life += 1;
@@ -241,7 +243,7 @@ impl FaultyDisk {
         }
     }
 
-    /// The state, if this is the life it was mounted in.
+    /// Locks the state. Fails if the disk has crashed since this handle was mounted.
     fn live(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.shared.lock();
         match self.life {
@@ -261,7 +263,7 @@ impl State {
             self.flush_names(|_| true);
             return;
         }
-        // A journal keeps what was done in a directory in order, up to some point.
+        // A journaling file system preserves a prefix of each directory's changes.
         let mut left = BTreeMap::<PathBuf, usize>::new();
         for change in &self.pending_names {
             *left.entry(change.dir().to_owned()).or_default() += 1;
@@ -319,7 +321,7 @@ impl State {
                         faults.writes_torn += 1;
                         flushed.write(offset, &bytes[..rng.below(bytes.len() + 1)]);
                     }
-                    // In any order, too.
+                    // Sectors can also reach the disk in any order.
                     (Change::Write(offset, bytes), _) => {
                         faults.writes_torn += 1;
                         for (n, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
@@ -490,7 +492,7 @@ impl DiskLock for FaultyLock {}
 impl Drop for FaultyLock {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
-        // After a crash the path may be locked by the next life.
+        // After a crash the next incarnation may hold the lock on this path.
         if state.locks.get(&self.path) == Some(&self.number) {
             state.locks.remove(&self.path);
         }
@@ -522,7 +524,7 @@ impl DiskFile for FaultyFile {
             fits = fits.min(bytes.len() / 2);
         }
         state.changes += 1;
-        // A part of it is there all the same.
+        // The bytes that fit are stored even if the write fails.
         contents.change(Change::Write(offset, bytes[..fits].to_vec()));
         if fits < bytes.len() {
             state.faults.writes_refused += 1;
@@ -537,7 +539,7 @@ impl DiskFile for FaultyFile {
         if state.fail_syncs > 0 {
             state.fail_syncs -= 1;
             state.faults.flushes_failed += 1;
-            // As Linux does: the pages count as clean from now on, and nobody writes them again.
+            // Like Linux, mark the pages clean, so that no later flush writes them.
             pending.clear();
             return Err(io::Error::other("input/output error"));
         }

@@ -1,9 +1,8 @@
-//! A disk that can be closed for good: what a node writes to ends with the node.
+//! A disk wrapper that permanently rejects writes once its node has stopped.
 //!
-//! A node has many writers: logs, snapshots, marks, each with threads and tasks of its own that end a
-//! little after they were told to. Whoever ended the node wants to remove or copy its directory. So
-//! everything goes through one gate, and once that is closed nothing is changed any more, whoever still
-//! tries.
+//! A node writes logs, snapshots and marker files from threads and tasks that can run briefly after
+//! a stop request. The caller that stopped the node may want to remove or copy its directory right
+//! away. All writes therefore pass through one gate, and closing it prevents any further change.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -11,21 +10,21 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 use super::{Disk, DiskFile, DiskLock, LockError, Pace, Step};
 
-/// A disk until it is closed. Clones share the gate. Reading goes on afterwards.
+/// A disk that becomes read-only when it is closed. Clones share the gate.
 #[derive(Debug, Clone)]
 pub struct Gate {
     disk: Arc<dyn Disk>,
-    /// Read by whoever changes something, for as long as that takes.
+    /// Each modifying operation holds the read lock while it runs.
     is_closed: Arc<RwLock<bool>>,
 }
 
-/// The error inside an [`io::Error`] when something was to be changed behind a closed [`Gate`].
+/// The error inside the [`io::Error`] that a closed [`Gate`] returns for a modifying operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the node has ended and writes nothing more")]
 pub struct Closed;
 
 impl Closed {
-    /// Whether `error` means that the gate is closed: no fault of the disk, and nothing to report.
+    /// Whether `error` came from a closed gate. That is not a disk fault and need not be reported.
     #[must_use]
     pub fn is(error: &io::Error) -> bool {
         error.get_ref().is_some_and(|inner| inner.is::<Self>())
@@ -39,13 +38,13 @@ impl Gate {
         Self { disk, is_closed: Arc::default() }
     }
 
-    /// Waits until no change is under way, and lets none begin from then on. Keeps the calling thread
-    /// waiting for as long as the disk takes.
+    /// Closes the gate, so that all later changes fail. Blocks the calling thread until the changes
+    /// in progress have finished.
     pub fn close(&self) {
         *self.is_closed.write() = true;
     }
 
-    /// Whether it was closed.
+    /// Whether the gate is closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         *self.is_closed.read()

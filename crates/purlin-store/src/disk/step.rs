@@ -1,43 +1,46 @@
 //! Steps of background jobs, reported to the disk so that a test can crash between any two of them.
 //!
-//! A crash at a random moment hits a job that runs once a minute for a millisecond about never. So each
-//! job says to its disk where it is ([`Disk::reached`](super::Disk::reached)); a real disk ignores it, and
-//! [`FaultyDisk`](super::FaultyDisk) counts, and crashes where it was told to.
+//! A randomly timed crash almost never hits a job that runs for a millisecond once a minute. Each
+//! job therefore reports its progress with [`Disk::reached`](super::Disk::reached). A real disk
+//! ignores the reports. [`FaultyDisk`](super::FaultyDisk) counts them and crashes after the
+//! configured step.
 
-/// A step of a background job that has just been done.
+/// A step that a background job has just completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Step {
     /// A part of the next segment was filled with zeros.
     SegmentZeroed,
-    /// The next segment has its header and its name; the name is not flushed.
+    /// The next segment has its header and file name. The directory is not flushed yet.
     SegmentNamed,
-    /// The name of the next segment is flushed; no record is in it.
+    /// The next segment's directory entry is flushed. The segment has no records yet.
     SegmentBegun,
     /// An old segment was removed; others may follow.
     SegmentRemoved,
-    /// A replica has written what it had seen; its entries are to follow.
+    /// A replica has written its causal context, but not yet its entries.
     CompactionBegun,
     /// A replica has written a part of its entries; more are to follow.
     CompactionPart,
-    /// A replica has written all of its entries; the records before them are still there.
+    /// A replica has written all of its entries. The older records are not removed yet.
     CompactionWhole,
-    /// A snapshot was written beside the one that is kept.
+    /// A new snapshot was written next to the current one.
     SnapshotWritten,
-    /// The snapshot that was kept is set aside; the new one is not in its place.
+    /// The old snapshot was moved aside. The new one has not replaced it yet.
     SnapshotMoved,
-    /// The new snapshot is in its place; the log still has the entries that are in it.
+    /// The new snapshot has replaced the old one. The log still holds the entries that it covers.
     SnapshotKept,
     /// The summary of a finished segment was written.
     SegmentSummarized,
-    /// Entries of a slow group were handed to the log again, so that the oldest segment can go.
+    /// A slow group's entries were resubmitted to the log, so that the oldest segment can be
+    /// removed.
     EntriesCarried,
-    /// Records were handed to the log that bear witness that the oldest segments may go.
+    /// Witness records were submitted to the log. They prove to recovery that the earlier records
+    /// were flushed, so that the oldest segments can be removed safely.
     RemovalWitnessed,
 }
 
 impl Step {
-    /// Every step, job by job.
+    /// All steps, grouped by job.
     pub const ALL: [Self; 13] = [
         Self::SegmentZeroed,
         Self::SegmentNamed,
@@ -54,7 +57,7 @@ impl Step {
         Self::RemovalWitnessed,
     ];
 
-    /// The job that it belongs to.
+    /// Returns the name of the job that this step belongs to.
     #[must_use]
     pub fn job(self) -> &'static str {
         match self {
@@ -68,7 +71,7 @@ impl Step {
         }
     }
 
-    /// What has been done.
+    /// Returns a short description of the step.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -89,12 +92,12 @@ impl Step {
     }
 }
 
-/// How often a step was done, and how often a crash came right behind it.
+/// How often a step was completed, and how often a crash followed it immediately.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StepCount {
-    /// How often it was done.
+    /// How often the step was completed.
     pub reached: u64,
-    /// How often a crash came before the next one.
+    /// How often the disk crashed right after the step.
     pub interrupted: u64,
 }

@@ -1,4 +1,4 @@
-//! One group's part of the log: what is flushed, and in front of it what callers already see.
+//! One group's view of the log: its durable state, plus unflushed changes that callers already see.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -25,21 +25,21 @@ use crate::{
     record::{self, Lsn, RECORD_BYTES_MAX},
 };
 
-/// Called once it is known what became of a change.
+/// A callback that receives the result of a change.
 pub(super) type Done = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
 
-/// How often a read begins anew because the segment it wanted was removed meanwhile, its entries
-/// carried forward.
+/// How many times a read is retried when its entries were concurrently carried forward and their
+/// old segment was removed.
 const READ_ATTEMPTS: usize = 8;
 
-/// What the groups of a log have in common.
+/// State shared by all groups of a log.
 #[derive(Debug)]
 pub(super) struct Common {
     cached_bytes: AtomicUsize,
     groups: AtomicUsize,
-    /// The segment that records landed in last.
+    /// The segment of the most recently flushed record.
     segment: AtomicU64,
-    /// Whether another segment was made ahead, or can be.
+    /// Whether a spare segment exists or can be created.
     room: AtomicBool,
     /// Whether a flush has failed.
     has_failed: AtomicBool,
@@ -66,7 +66,7 @@ impl Common {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    /// Says whether that is news.
+    /// Records whether the disk has space. Returns whether the value changed.
     pub(super) fn set_room(&self, room: bool) -> bool {
         self.room.swap(room, Ordering::Relaxed) != room
     }
@@ -79,7 +79,7 @@ impl Common {
     }
 }
 
-/// A group, shared by its handles and by what is under way to the disk.
+/// A group, shared by its handles and by the callbacks of its in-flight records.
 pub(super) struct Group {
     pub(super) id: GroupId,
     common: Arc<Common>,
@@ -88,35 +88,35 @@ pub(super) struct Group {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The fold of what is flushed.
+    /// The index of the flushed records.
     pub(super) durable: Index,
-    /// What callers see: all that was taken, flushed or not.
+    /// This and the next three fields are the visible state, which includes unflushed changes.
     pub(super) first: u64,
     pub(super) next: u64,
     pub(super) mark: Option<Bytes>,
     pub(super) meta: BTreeMap<u8, Bytes>,
-    /// Values that go with the next record.
+    /// Metadata values to write with the next append or metadata record.
     noted: BTreeMap<u8, Bytes>,
-    /// The newest entries, up to `next`. All that are not flushed are among them.
+    /// The newest entries, up to `next`. Includes all unflushed entries.
     tail: VecDeque<Bytes>,
     tail_bytes: usize,
     /// The entries below this are flushed.
     flushed_to: u64,
     /// How often entries were dropped from the end.
     pub(super) truncations: u64,
-    /// How often what was taken was taken back.
+    /// The number of rollbacks to the durable state.
     generation: u64,
-    /// How many records are on their way, and their bytes.
+    /// The number of in-flight records. The next field is their size in bytes.
     under_way: usize,
     under_way_bytes: usize,
-    /// How many records the log had refused when these were taken.
+    /// The log's refusal count when the in-flight records were queued.
     taken_at: u64,
     pub(super) gone: bool,
     damage_told: bool,
 }
 
 impl State {
-    /// Whether damage is to be told of: the first time only.
+    /// Returns `true` on the first call only, so that corruption is logged once.
     pub(super) fn damage_told(&mut self) -> bool {
         !std::mem::replace(&mut self.damage_told, true)
     }
@@ -125,7 +125,7 @@ impl State {
         self.next - self.tail.len() as u64
     }
 
-    /// Says what the disk says: nothing that was not flushed was ever there.
+    /// Rolls the visible state back to the durable state, discarding all in-flight changes.
     fn take_back(&mut self) {
         self.first = self.durable.first();
         self.next = self.durable.next();
@@ -171,7 +171,7 @@ impl State {
     }
 }
 
-/// What a record does to what callers see, once it is taken.
+/// A record's effect on the visible state, applied when the log queues the record.
 enum Change {
     Append(Vec<Bytes>),
     Truncate(u64),
@@ -181,7 +181,7 @@ enum Change {
     Nothing,
 }
 
-/// What of a record is needed when it has been flushed.
+/// The data needed to update the group after a record is flushed.
 struct Landing {
     fact: Fact,
     generation: u64,
@@ -201,8 +201,8 @@ impl Group {
         self.state.lock()
     }
 
-    /// Hands a record to the log and shows callers what it does; `done` hears what became of it.
-    /// Says how many bytes it has.
+    /// Queues a record and applies `change` to the visible state. `done` receives the result.
+    /// Returns the payload size in bytes.
     fn submit(
         self: &Arc<Self>,
         log: &Log,
@@ -235,7 +235,7 @@ impl Group {
                 self.show(&mut state, change);
             }
             Err((error, landed)) => {
-                // It was never under way, and what it took with it is noted again.
+                // The record was never queued, so restore the pending metadata that it included.
                 if let Op::Entries { notes, .. } | Op::Noted(notes) = op {
                     let given = match &change {
                         Change::Note(key, _) => Some(*key),
@@ -252,7 +252,7 @@ impl Group {
         bytes as u64
     }
 
-    /// Drops the group with all it has.
+    /// Removes the group and all its data.
     pub(super) fn remove(
         self: &Arc<Self>,
         log: &Log,
@@ -266,18 +266,18 @@ impl Group {
         self.submit(log, state, &Op::Removed, Change::Remove, Box::new(done));
     }
 
-    /// Writes the values that wait for a record to go with.
+    /// Writes the pending metadata values in a record of their own.
     pub(super) fn write_noted(self: &Arc<Self>, log: &Log) {
         let mut state = self.lock();
         let notes = state.take_noted();
         if !notes.is_empty() && !state.gone {
-            // They are hints: who closes the log does not wait for them.
+            // The values are only hints, so closing the log ignores the result.
             self.submit(log, state, &Op::Noted(notes), Change::Nothing, Box::new(drop));
         }
     }
 
-    /// Writes what is known besides the entries again, if nothing from segment `from` on says it.
-    /// Says how many bytes that took.
+    /// Rewrites the purge mark and metadata if any of them is stored only in segments before
+    /// `from`. Returns the number of bytes submitted.
     pub(super) fn carry_state<L: FnOnce(bool) + Send + 'static>(
         self: &Arc<Self>,
         log: &Log,
@@ -295,8 +295,8 @@ impl Group {
         self.submit(log, state, &op, Change::Nothing, done)
     }
 
-    /// Writes the first entries that are in `segment` again, up to about `bytes_max`. Says how many
-    /// bytes that took.
+    /// Copies the group's first entries in `segment` to the end of the log, up to about `bytes_max`
+    /// bytes. Returns the number of bytes submitted.
     pub(super) fn carry_entries<L: FnOnce(bool) + Send + 'static>(
         self: &Arc<Self>,
         log: &Log,
@@ -308,14 +308,15 @@ impl Group {
         let (run, end, truncations) = {
             let state = self.lock();
             let run = state.durable.runs().find(|run| run.segment == segment).copied();
-            // What a truncation on its way drops is flushed still, and must not come back.
+            // The durable index still has the entries that an in-flight truncation drops. Stop at
+            // `flushed_to`, so that copying does not restore them.
             (run, state.flushed_to, state.truncations)
         };
         let Some(run) = run.filter(|run| run.first < end) else { return Ok(0) };
         let entries = reader.read(self.id, &run, &(run.first..run.next.min(end)))?;
         let state = self.lock();
         if state.gone || state.truncations != truncations {
-            // What was read may be there no longer; the next step looks again.
+            // The entries may have been dropped during the read. The next step retries.
             return Ok(0);
         }
         let mut bytes = 0;
@@ -366,8 +367,8 @@ impl Group {
         }
     }
 
-    /// Drops the oldest entries from memory while all groups hold more than `max` bytes and this
-    /// one more than its share.
+    /// Evicts the oldest flushed entries while the cache of all groups exceeds `max` bytes and this
+    /// group exceeds its share.
     fn shed(&self, state: &mut State, max: usize) {
         let share = max / self.common.groups.load(Ordering::Relaxed).max(1);
         let held = state.tail_bytes;
@@ -401,19 +402,19 @@ impl Group {
                     }
                     state.durable.apply(place.segment, &fact);
                     if state.truncations == truncations {
-                        // All behind it that is not flushed was appended since.
+                        // No truncation followed this record, so all durable entries are current.
                         state.flushed_to = state.flushed_to.max(state.durable.next());
                     }
                     state.under_way -= 1;
                     state.under_way_bytes -= bytes;
                 }
                 Err(AppendError::Write(_)) if state.under_way > 0 => {
-                    // Whatever else is under way comes behind it, and is refused with it.
+                    // All other in-flight records follow this one and are refused with it.
                     let held = state.tail_bytes;
                     state.take_back();
                     self.count(held, 0);
                 }
-                // Refused before it was under way, or nothing is known any more.
+                // The record was never queued, or a flush failed and the outcome is unknown.
                 Err(_) => {}
             }
         }
@@ -429,16 +430,17 @@ impl Drop for Group {
     }
 }
 
-/// The part of one group in a [`SharedLog`](super::SharedLog). Clones share it.
+/// One group's part of a [`SharedLog`](super::SharedLog). Clones share it.
 ///
-/// Entries are numbered without gaps. What is called here is in the log in the order of the calls,
-/// and its `done` is called in that order: by the writer when it is flushed, or by the caller when
-/// it is refused at once. It must be quick and must not wait; it may call this log again.
+/// Entries are numbered without gaps. Changes are written in call order, and the writer runs their
+/// `done` callbacks in that order after the flush. If a change is refused immediately, `done` runs
+/// on the calling thread. A callback must return quickly and must not block. It may call this log
+/// again.
 ///
 /// # Guarantees
-/// What was taken is seen by readers at once and durable when its `done` is told so. After
-/// [`AppendError::Write`] it is as if the call had never been made, nor any later one of this
-/// group that was under way; the next may succeed.
+/// An accepted change is visible to readers immediately, and durable when its `done` receives `Ok`.
+/// After [`AppendError::Write`], the change and all later in-flight changes of this group are
+/// rolled back. The next call may succeed.
 #[derive(Clone)]
 pub struct GroupLog {
     pub(super) handle: Arc<Handle>,
@@ -455,28 +457,28 @@ impl fmt::Debug for GroupLog {
 }
 
 impl GroupLog {
-    /// Which group this is.
+    /// Returns the group's id.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.group.id
     }
 
-    /// Whether the log this is a part of has room, for who asks often: see
+    /// Returns a handle for checking repeatedly whether the disk has space. See
     /// [`SharedLog::has_room`](super::SharedLog::has_room).
     #[must_use]
     pub fn room(&self) -> Room {
         Room(Arc::clone(&self.handle.inner.common))
     }
 
-    /// Appends `entries`, all or none of them. The first index must be the end of
-    /// [`GroupLog::bounds`], and the others must follow.
+    /// Appends `entries` atomically. Their indexes must be consecutive and start at the end of
+    /// [`GroupLog::bounds`].
     ///
     /// # Units and limits
-    /// Together at most 16 MiB; `done` hears [`AppendError::Size`] above. One group may keep half
-    /// of what may wait for the disk; above it `done` hears [`AppendError::Busy`].
+    /// If the entries total more than 16 MiB, `done` receives [`AppendError::Size`]. One group may
+    /// use half of the write queue's limit. Beyond that, `done` receives [`AppendError::Busy`].
     ///
     /// # Errors
-    /// `done` hears [`AppendError`], which says whether the entries may be in the log.
+    /// `done` receives [`AppendError`], which indicates whether the entries may be in the log.
     pub fn append(
         &self,
         entries: Vec<(u64, Bytes)>,
@@ -526,7 +528,7 @@ impl GroupLog {
     /// Drops the entries from `index` on.
     ///
     /// # Errors
-    /// `done` hears [`AppendError`]: [`AppendError::Index`] when `index` is purged.
+    /// `done` receives [`AppendError`], which is [`AppendError::Index`] if `index` is purged.
     pub fn truncate_from(
         &self,
         index: u64,
@@ -550,12 +552,13 @@ impl GroupLog {
         self.group.submit(&self.handle.inner.log, state, &op, change, Box::new(done));
     }
 
-    /// Drops the entries up to and including `index`, or all when they end before. `mark` says in
-    /// the caller's words which was the last, for [`GroupLog::mark`]. The next entry is the one
-    /// behind `index` if there were none behind it. Does nothing when they are purged already.
+    /// Drops all entries up to and including `index`, which may be past the last entry. If no
+    /// entries remain, the next entry gets `index + 1`. `mark` is a caller-defined description of
+    /// the last purged entry, returned by [`GroupLog::mark`]. Has no effect if `index` is already
+    /// purged.
     ///
     /// # Errors
-    /// `done` hears [`AppendError`].
+    /// `done` receives [`AppendError`].
     pub fn purge_through(
         &self,
         index: u64,
@@ -576,10 +579,11 @@ impl GroupLog {
         self.group.submit(&self.handle.inner.log, state, &op, change, Box::new(done));
     }
 
-    /// Sets the value of `key`, which survives whatever happens to the entries: a vote.
+    /// Durably sets the metadata value of `key`, such as a vote. It survives truncations and
+    /// purges.
     ///
     /// # Errors
-    /// `done` hears [`AppendError`].
+    /// `done` receives [`AppendError`].
     pub fn put_meta(
         &self,
         key: u8,
@@ -598,9 +602,9 @@ impl GroupLog {
         self.group.submit(&self.handle.inner.log, state, &Op::Noted(notes), change, Box::new(done));
     }
 
-    /// Sets the value of `key` some time: with the next record of this group, or when the log is
-    /// closed. Costs no flush. A crash may bring an older value back: for what is only a hint, such
-    /// as how far entries are committed.
+    /// Sets the metadata value of `key` without a flush. The value is written with the group's next
+    /// append or metadata record, or when the log closes. A crash may restore an older value, so
+    /// use this only for hints such as the commit index.
     pub fn note_meta(&self, key: u8, value: Bytes) {
         let mut state = self.group.lock();
         state.meta.insert(key, value.clone());
@@ -613,25 +617,25 @@ impl GroupLog {
         self.group.lock().meta.get(&key).cloned()
     }
 
-    /// What [`GroupLog::purge_through`] was told of the last entry purged.
+    /// Returns the mark that [`GroupLog::purge_through`] stored for the last purged entry.
     #[must_use]
     pub fn mark(&self) -> Option<Bytes> {
         self.group.lock().mark.clone()
     }
 
-    /// The indexes there are: from the first that is not purged to the one the next entry gets.
+    /// Returns the range from the first unpurged index to the index of the next entry to append.
     #[must_use]
     pub fn bounds(&self) -> Range<u64> {
         let state = self.group.lock();
         state.first..state.next
     }
 
-    /// The entries of `range` that are there, from its start on, until together they have
-    /// `bytes_max` bytes or more; at least one. The newest come from memory; older ones are read
-    /// from the disk, which keeps the caller waiting, and checked.
+    /// Reads the existing entries of `range` in order, until they total at least `bytes_max` bytes.
+    /// Returns at least one entry if any exists. Recent entries come from memory. Older entries are
+    /// read from disk and verified, which blocks the caller.
     ///
     /// # Errors
-    /// [`ReadError`] when the disk refuses or what it gives does not check.
+    /// [`ReadError`] if a disk read fails or the data is corrupt.
     pub fn read(
         &self,
         range: Range<u64>,
@@ -659,8 +663,8 @@ impl GroupLog {
         }
     }
 
-    /// Where the entries of `range` are: which are on disk and in which runs, and those that are in
-    /// memory.
+    /// Locates the entries of `range`. Returns the indexes to read from disk, the runs that hold
+    /// them, and the cached entries.
     fn find(
         &self,
         range: &Range<u64>,
@@ -672,14 +676,14 @@ impl GroupLog {
             return (range, Vec::new(), Vec::new());
         }
         let tail_first = state.tail_first();
-        // A run may go on with what a truncation on its way drops.
+        // A run may end with entries that an in-flight truncation drops, so stop at the cache.
         let on_disk = range.start..range.end.min(tail_first);
         let mut bytes = 0;
         let mut runs = Vec::new();
         if !on_disk.is_empty() {
             for run in state.durable.runs_of(&on_disk) {
                 runs.push(*run);
-                // The first may hold little that is wanted.
+                // Do not count the first run: most of it may precede the range.
                 bytes += if runs.len() > 1 { run.bytes } else { 0 };
                 if bytes >= bytes_max as u64 {
                     break;
@@ -719,7 +723,7 @@ impl GroupLog {
     }
 }
 
-/// How much was read, so that it stays contiguous and bounded.
+/// Counts the bytes of a read and keeps its result contiguous and bounded.
 struct Taken {
     bytes: usize,
     max: usize,

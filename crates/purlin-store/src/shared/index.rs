@@ -1,10 +1,9 @@
-//! Where the entries of a group are, and what else is known of it: the fold of its records.
+//! A group's entry locations, purge mark and metadata, built by applying its records in order.
 //!
-//! The same fold runs over the records of a segment when the log is opened and over every record
-//! when it has been flushed. It may begin in the middle of the log, at a segment whose elders are
-//! gone: what they held was dropped or carried forward, and so stands further on. Until the fold is
-//! at its end, entries may therefore be missing in the middle; [`Index::hole`] says whether they
-//! are after it.
+//! The same code applies records during recovery and after each flush. Replay may start in the
+//! middle of the log's history, because older segments were removed. Their entries were either
+//! dropped or carried forward by later records. The index may therefore have gaps during replay.
+//! [`Index::hole`] reports a gap that remains at the end.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -13,27 +12,27 @@ use bytes::Bytes;
 use super::op::Notes;
 use crate::record::Lsn;
 
-/// How long a [`Run`] may be in the file, and how many bytes of entries it may have: what is read in
-/// vain for a single entry, against memory for the index. Of a segment there are at most as many runs
-/// as this allows for one group alone, and one for each of this many bytes and group.
+/// The bounds on a [`Run`]: its span in the file and, below, the size of its entries. They trade
+/// the extra bytes read for a single entry against index memory. A segment has at most one run per
+/// `RUN_ENTRIES_BYTES` of entries, plus one per group and `RUN_SPAN_BYTES`.
 const RUN_SPAN_BYTES: u64 = 1 << 20;
 const RUN_ENTRIES_BYTES: u64 = 64 << 10;
 
-/// Entries with consecutive indexes in one stretch of a segment, records of other groups in
-/// between.
+/// Entries with consecutive indexes in one byte range of a segment, possibly interleaved with
+/// records of other groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) first: u64,
-    /// Behind the last.
+    /// One past the last index.
     pub(crate) next: u64,
     pub(crate) segment: Lsn,
     /// Where the first record begins.
     pub(crate) offset: u64,
-    /// From there to the end of the last record.
+    /// The number of bytes from `offset` to the end of the last record.
     pub(crate) span: u64,
-    /// The sizes of the entries together, as in a record; a part of a run is taken for its share.
+    /// The total encoded size of the entries. For a partial run, this is a proportional estimate.
     pub(crate) bytes: u64,
-    /// Whether they were carried forward.
+    /// Whether the entries were copied from an older segment.
     pub(crate) carried: bool,
 }
 
@@ -45,7 +44,8 @@ impl Run {
         self
     }
 
-    /// Takes `later` in, if it goes on where this ends.
+    /// Merges `later` into this run if it continues the run within the bounds. Returns whether it
+    /// did.
     pub(super) fn extend(&mut self, later: &Self) -> bool {
         let end = later.offset + later.span;
         let goes_on = later.first == self.next
@@ -62,7 +62,7 @@ impl Run {
     }
 }
 
-/// A record, told without the entries in it.
+/// A record's effect on the index, without the entry data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fact {
     Entries(Run, Notes),
@@ -77,7 +77,7 @@ pub(crate) enum Fact {
     },
     Noted(Notes),
     Removed,
-    /// Of no group.
+    /// A no-op record that belongs to no group.
     Blank,
 }
 
@@ -94,10 +94,10 @@ struct Live {
     bytes: u64,
 }
 
-/// What is known of a group.
+/// A group's entry locations, purge mark and metadata.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Index {
-    /// By first index; they do not overlap.
+    /// Non-overlapping runs, keyed by their first index.
     runs: BTreeMap<u64, Run>,
     /// How many runs are in a segment, and their bytes.
     live: BTreeMap<Lsn, Live>,
@@ -107,7 +107,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Takes in what a record in `segment` says.
+    /// Applies a record that is stored in `segment`.
     pub(crate) fn apply(&mut self, segment: Lsn, fact: &Fact) {
         match fact {
             Fact::Entries(run, notes) => {
@@ -135,17 +135,17 @@ impl Index {
         self.first
     }
 
-    /// Behind the last entry.
+    /// One past the index of the last entry.
     pub(crate) fn next(&self) -> u64 {
         self.runs.last_key_value().map_or(self.first, |(_, run)| run.next.max(self.first))
     }
 
-    /// What the owner said of the last entry purged.
+    /// The caller-defined mark of the last purged entry.
     pub(crate) fn mark(&self) -> Option<&Bytes> {
         self.mark.as_ref()?.value.as_ref()
     }
 
-    /// The values set.
+    /// The metadata values, by key.
     pub(crate) fn notes(&self) -> impl Iterator<Item = (u8, &Bytes)> {
         self.notes.iter().map(|(key, kept)| (*key, &kept.value))
     }
@@ -157,19 +157,18 @@ impl Index {
         self.runs.range(from..end).map(|(_, run)| run).filter(move |run| run.next > start)
     }
 
-    /// All runs.
     pub(crate) fn runs(&self) -> impl Iterator<Item = &Run> {
         self.runs.values()
     }
 
-    /// Whether a value or the mark is in no segment but those below `from`.
+    /// Whether the mark or any metadata value is stored only in segments before `from`.
     pub(crate) fn has_state_before(&self, from: Lsn) -> bool {
         self.mark.as_ref().is_some_and(|kept| kept.segment < from)
             || self.notes.values().any(|kept| kept.segment < from)
     }
 
-    /// Whether an entry is missing: where one is expected, and the next there is. Entries below the
-    /// first count, too: what dropped them is missing then.
+    /// Returns the first range of missing indexes, if any. Entries below `first` also count as a
+    /// gap, because the record that dropped them must be missing.
     pub(crate) fn hole(&self) -> Option<Range<u64>> {
         let mut expected = self.first;
         for run in self.runs.values() {
@@ -195,7 +194,7 @@ impl Index {
         [entries, mark, notes].into_iter().flatten().min()
     }
 
-    /// The bytes of all entries, and of what comes with each in a record.
+    /// The total size of all entries, including their length prefixes.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live.values().map(|live| live.bytes).sum()
     }
@@ -219,7 +218,7 @@ impl Index {
         Some(run)
     }
 
-    /// Adds `run`, as a part of `before` if it goes on where that ends.
+    /// Adds `run`, merging it into the run that starts at `before` if possible.
     fn add(&mut self, before: Option<u64>, run: &Run) {
         if run.first == run.next {
             return;
@@ -263,7 +262,7 @@ impl Index {
         }
     }
 
-    /// The entries of `run` are there from now on, wherever they were.
+    /// Makes `run` the location of its entries, replacing their previous locations.
     fn replace(&mut self, run: &Run) {
         let touched: Vec<u64> = self.runs_of(&(run.first..run.next)).map(|run| run.first).collect();
         for first in touched {

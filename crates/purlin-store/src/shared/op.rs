@@ -1,17 +1,17 @@
-//! What a record of the shared log says: something that happened to one group.
+//! The payload format of the shared log. Each record is one operation on one group.
 //!
 //! ```text
 //! 0      1         9
 //! | kind | group   | what the kind says ...
 //! ```
-//! Little endian. A kind that is not known was written by a later release; the log then refuses to
-//! open, because leaving it out could leave out a truncation.
+//! Integers are little endian. An unknown kind means that a later release wrote the record. The log
+//! then refuses to open, because skipping the record could skip a truncation.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-/// A group of the log: one Raft group of the node.
+/// Identifies one of the node's Raft groups in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 
@@ -21,30 +21,29 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Values by key, small and few: a vote, what is committed.
+/// A few small metadata values by key, such as the vote and the commit index.
 pub(crate) type Notes = Vec<(u8, Bytes)>;
 
-/// What happened to a group.
+/// An operation on a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Op {
-    /// Entries from `first` on were appended, and values set. What was there from `first` on is no
-    /// longer.
+    /// Entries were appended at `first`, replacing all entries from that index on, and metadata
+    /// values were set.
     Entries { first: u64, notes: Notes, entries: Vec<Bytes> },
-    /// Entries from `first` on, which are in the log already, were written again so that the
-    /// segment they were in can go.
+    /// Existing entries, starting at `first`, were copied so that their old segment can be removed.
     Carried { first: u64, entries: Vec<Bytes> },
     /// The entries from `from` on were dropped.
     Truncated { from: u64 },
-    /// The entries below `first` were dropped; `mark` says in the owner's words which was the last.
+    /// The entries below `first` were dropped. `mark` is the caller's description of the last one.
     Purged { first: u64, mark: Bytes },
-    /// Values were set.
+    /// Metadata values were set.
     Noted(Notes),
-    /// All that is known besides the entries, written again so that a segment can go.
+    /// The first index, purge mark and metadata were copied so that an old segment can be removed.
     State { first: u64, mark: Option<Bytes>, notes: Notes },
-    /// The group is gone with all it had.
+    /// The group and all its data were removed.
     Removed,
-    /// Nothing, of no group: what was flushed before it is witnessed by it, and a repair puts it
-    /// where a record was lost.
+    /// A no-op that belongs to no group. It serves as a witness, proving that earlier records were
+    /// flushed, or as the filler with which a repair replaces a lost record.
     Blank,
 }
 
@@ -60,10 +59,10 @@ const BLANK: u8 = 8;
 /// Why a record could not be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OpError {
-    /// It was written by a later release.
+    /// The record has an unknown kind, so a later release wrote it.
     #[error("it holds a record of kind {0}, which this release does not know")]
     Kind(u8),
-    /// It ends too soon.
+    /// The record is truncated.
     #[error("it holds a record that ends too soon")]
     Short,
 }
@@ -129,7 +128,7 @@ impl Op {
             Self::State { first, mark, notes } => {
                 head(into, STATE, group);
                 into.extend_from_slice(&first.to_le_bytes());
-                // Marks are told apart from none as values under the one key they have.
+                // Encode the optional mark as a list of zero or one notes with key 0.
                 put_notes(into, mark.iter().map(|mark| (0, mark)));
                 notes_of(notes, into);
             }
@@ -138,7 +137,7 @@ impl Op {
         }
     }
 
-    /// Of which group the record is.
+    /// Returns the record's group without decoding the rest.
     pub(crate) fn group_of(payload: &[u8]) -> Option<GroupId> {
         let (group, _) = payload.get(1..)?.split_first_chunk()?;
         Some(GroupId(u64::from_le_bytes(*group)))
@@ -183,7 +182,7 @@ fn put_entries(into: &mut Vec<u8>, entries: &[Bytes]) {
     }
 }
 
-/// What is left to read.
+/// The bytes that remain to be decoded.
 pub(super) struct Rest(pub(super) Bytes);
 
 impl Rest {

@@ -1,4 +1,4 @@
-//! Reads entries back from the segments, and believes nothing that does not check.
+//! Reads entries from the segments and verifies their checksums.
 
 use std::{
     collections::VecDeque,
@@ -28,16 +28,16 @@ const OPEN_FILES_MAX: usize = 32;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("{path}: {error}")]
     Io {
         /// The segment.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// What is there is not what was written. The entries are lost on this node, and only here:
-    /// stop the member, and let it fetch them from another one.
+    /// The data on disk is corrupt. The entries are lost on this node only. Stop the member and let
+    /// it fetch them from another member.
     #[error(
         "{path} is damaged between bytes {from} and {to}: group {group} cannot read its entry \
          {index}; `purlin raft log verify {dir}` lists what is hurt, and `purlin raft log repair {dir}` \
@@ -48,11 +48,11 @@ pub enum ReadError {
         path: PathBuf,
         /// The directory of the log.
         dir: PathBuf,
-        /// Where the damage begins at the earliest, in bytes from the start of the file.
+        /// The start of the byte range in the file that contains the corruption.
         from: u64,
-        /// Where it ends at the latest.
+        /// The end of that byte range.
         to: u64,
-        /// Whose entries.
+        /// The affected group.
         group: GroupId,
         /// The first entry that cannot be read.
         index: u64,
@@ -69,7 +69,7 @@ impl From<ReadError> for io::Error {
     }
 }
 
-/// The segments, open for reading.
+/// Reads segments through a cache of open files.
 #[derive(Debug)]
 pub(crate) struct Reader {
     disk: Arc<dyn Disk>,
@@ -99,12 +99,12 @@ impl Reader {
         Ok(file)
     }
 
-    /// Lets go of segments before `first`, which are removed.
+    /// Closes the cached files of the removed segments before `first`.
     pub(crate) fn forget_before(&self, first: Lsn) {
         self.open.lock().retain(|(segment, _)| *segment >= first);
     }
 
-    /// The entries of `range` from `run`, which holds them.
+    /// Reads the entries of `run` whose indexes are in `range`.
     pub(crate) fn read(
         &self,
         group: GroupId,
@@ -126,7 +126,7 @@ impl Reader {
         })
     }
 
-    /// All of a segment.
+    /// Reads a whole segment.
     pub(crate) fn whole(&self, segment: Lsn) -> io::Result<Vec<u8>> {
         let file = self.file(segment)?;
         let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
@@ -150,7 +150,7 @@ impl Reader {
     }
 }
 
-/// The entries `wanted` among the records in `bytes`; the first that is missing if one is.
+/// Extracts the `wanted` entries from the records in `bytes`. Fails with the first missing index.
 fn pick(
     group: GroupId,
     run: &Run,
@@ -166,12 +166,12 @@ fn pick(
         if Op::group_of(payload) != Some(group) {
             continue;
         }
-        // What does not check ends it: the entries in it, and behind it, are missing.
+        // Stop at an invalid record. Its entries and all later ones count as missing.
         let Found::Record { payload, .. } = record::read(here) else { break };
         let Ok((of, op)) = Op::decode(bytes.slice_ref(payload)) else { break };
         let (first, entries) = match op {
             Op::Entries { first, entries, .. } if of == group && !run.carried => {
-                // These took the place of whatever was there.
+                // This append replaced all earlier entries from `first` on.
                 let from = first.saturating_sub(wanted.start);
                 found.iter_mut().skip(usize::try_from(from).unwrap_or(usize::MAX)).for_each(|it| {
                     *it = None;

@@ -1,9 +1,9 @@
-//! What a finished segment says, in a small file beside it.
+//! Segment summaries: a small index file next to each finished segment.
 //!
-//! Opening a log by reading all of it takes as long as the log is large. A segment that is finished
-//! never changes, so what its records say is written down once, without the entries: opening then
-//! reads these and the last segment. A summary that is missing or does not check costs time only:
-//! the segment is read instead.
+//! Reading the whole log would make the time to open it proportional to its size. A finished
+//! segment never changes, so the effects of its records are saved once, without the entry data.
+//! Opening then reads only the summaries and the last segment. If a summary is missing or invalid,
+//! the segment is read instead, which only costs time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,25 +26,25 @@ use crate::{
 
 const MAGIC: &[u8; 4] = b"PLNS";
 
-/// The format this release writes. One of another release does not check.
+/// The format version that this release writes. A summary with another version is ignored.
 const FORMAT: u32 = 1;
 
-/// How the name of a summary ends.
+/// The file extension of a summary.
 pub(super) const EXTENSION: &str = "idx";
 
-/// What a segment says.
+/// The effects of a segment's records on the group indexes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) first: Lsn,
-    /// Behind its last record.
+    /// The LSN after the segment's last record.
     pub(super) next: Lsn,
-    /// Behind its last record in the file.
+    /// The byte offset after the segment's last record.
     pub(super) end: u64,
-    /// In an order in which they can be applied.
+    /// The effects, in a valid order for replay.
     pub(super) facts: Vec<(GroupId, Fact)>,
 }
 
-/// What a segment says of one group.
+/// The combined effect of a segment's records on one group.
 #[derive(Debug, Default)]
 struct Digest {
     removed: bool,
@@ -107,7 +107,7 @@ impl Summary {
         path.with_extension(EXTENSION)
     }
 
-    /// What the segment in `bytes` says; `None` when not all of it checks.
+    /// Summarizes the segment in `bytes`. Returns `None` if any part of it is invalid.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         let first = segment::read_header(bytes).ok()?;
         let mut digests = BTreeMap::<GroupId, Digest>::new();
@@ -128,20 +128,20 @@ impl Summary {
         Some(Self { first, next, end: end as u64, facts: facts.collect() })
     }
 
-    /// Reads the summary of the segment in `path`, which begins with `first`; `None` when there is
-    /// none, or it does not check.
+    /// Reads the summary of the segment in `path`, whose first LSN is `first`. Returns `None` if
+    /// the summary is missing or invalid.
     pub(super) fn load(disk: &dyn Disk, path: &Path, first: Lsn) -> Option<Self> {
         let bytes = disk::read(disk, &Self::path(path)).ok()??;
         Self::decode(&bytes).filter(|summary| summary.first == first)
     }
 
-    /// The groups it speaks of.
+    /// The groups that appear in the summary.
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
         self.facts.iter().map(|(group, _)| *group).collect()
     }
 
-    /// Whether the segment in `path` ends where the summary says. It may go on: a segment behind it
-    /// that a crash left unfinished was removed, and then this one was the last again.
+    /// Whether the summary covers the whole segment in `path`. A summarized segment can grow: it
+    /// becomes the tail again if recovery removes an unfinished segment after it.
     pub(super) fn is_all(&self, disk: &dyn Disk, path: &Path) -> bool {
         let look = || -> io::Result<bool> {
             let file = disk.open(path, false)?;
@@ -170,7 +170,7 @@ impl Summary {
         bytes
     }
 
-    /// Reads a summary; `None` when it does not check.
+    /// Decodes a summary. Returns `None` if it is invalid.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, sum) = bytes.split_last_chunk::<4>()?;
         if crc32c::crc32c(body) != u32::from_le_bytes(*sum) {
@@ -280,7 +280,7 @@ mod tests {
         shared::{index::Index, op::Op},
     };
 
-    /// Records as a group writes them: each follows from those before it.
+    /// Generates sequences of records in which each is valid after the preceding ones.
     fn ops() -> impl Strategy<Value = Vec<(GroupId, Op)>> {
         vec((0..3_u64, 0..9_u8, 0..6_u64, vec(any::<u8>(), 0..9)), 0..60).prop_map(|draws| {
             let mut bounds = [(0_u64, 0_u64); 3];
@@ -351,7 +351,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_summary_says_what_the_segment_says(before in ops(), within in ops()) {
-            // The same elders, and the segment once record by record and once by its summary.
+            // From the same earlier state, apply the segment once record by record and once from
+            // its summary.
             let mut expected = BTreeMap::new();
             whole(1, &before, &mut expected);
             let mut found = expected.clone();

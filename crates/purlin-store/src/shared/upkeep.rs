@@ -1,16 +1,16 @@
-//! What a shared log does besides appending: the next segment made ahead, and old ones let go.
+//! Background maintenance of a shared log: preallocates the next segment and removes old ones.
 //!
-//! A segment can go when nobody needs anything in it and in those before it. One slow group would
-//! keep all of them, so when more than half of the log is dead, what lives in the oldest segment is
-//! carried forward: written again at the end, a little at a time, like any other append. Writers
-//! never wait for this; they share the disk with it.
+//! A segment can be removed when neither it nor any older segment holds live data. One slow group
+//! could prevent all removals. So when more than half of the log is obsolete, the live data in the
+//! oldest segment is carried forward: copied to the end of the log in small, ordinary appends. This
+//! never blocks writers, but it shares the disk with them.
 //!
-//! The decisions are in [`Upkeep::step`], which never waits for the log; a thread, or on a disk in
-//! virtual time a task, calls it again when something has happened or some time has passed.
+//! [`Upkeep::step`] makes the decisions and never waits for the log. A thread calls it after each
+//! wake-up or pause. On a disk in virtual time, a task does so instead.
 //!
 //! # Source
-//! Rosenblum and Ousterhout 1991; we clean in the order of the log only, because recovery then
-//! reads one stretch without holes.
+//! Rosenblum and Ousterhout 1991. We clean segments only in log order, so that recovery reads one
+//! contiguous sequence of records.
 
 use std::{
     collections::BTreeSet,
@@ -32,19 +32,20 @@ use crate::{
     record::Lsn,
 };
 
-/// How much is carried forward at a time: what an append may have to wait for at the disk.
+/// The number of bytes carried forward per step. This bounds the extra I/O that delays an append.
 const STEP_BYTES: u64 = 64 << 10;
 
-/// How far a witness is from what it bears witness to: more than what a disk damages at once.
+/// The padding between a witness record and the records that it proves were flushed. It exceeds the
+/// size that a single disk fault corrupts.
 const WITNESS_AWAY_BYTES: u64 = 8 << 10;
 
-/// How long after a full disk it is tried again.
+/// The delay before retrying when the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The log may be this many segments longer than twice what lives in it.
+/// The log may exceed twice the size of its live data by this many segments.
 const SPARE_SEGMENTS: u64 = 4;
 
-/// What wakes the upkeep.
+/// Wakes the maintenance thread or task.
 #[derive(Debug, Default)]
 pub(super) struct Bell {
     state: Mutex<Rung>,
@@ -75,12 +76,12 @@ impl Bell {
         self.state.lock().stopped
     }
 
-    /// Keeps the thread waiting as `next` says.
+    /// Blocks the thread until `next` is due or maintenance is stopped.
     fn wait(&self, next: Next) {
         let mut state = self.state.lock();
         match next {
             Next::Pause(pause) => {
-                // A ring does not shorten it.
+                // A wake-up does not shorten the pause.
                 let mut timed_out = false;
                 while !state.stopped && !timed_out {
                     timed_out = self.thread.wait_for(&mut state, pause).timed_out();
@@ -103,7 +104,7 @@ impl Bell {
                         self.task.notified().await;
                     }
                 };
-                // The end of either is the end of the wait.
+                // Both a timeout and a stop end the wait, so ignore the result.
                 drop(tokio::time::timeout(pause, stopped).await);
             }
             Next::Idle => loop {
@@ -119,25 +120,25 @@ impl Bell {
     }
 }
 
-/// When to go on.
+/// When to run the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// When the bell was rung.
+    /// At the next wake-up.
     Idle,
-    /// After so long, whatever rings.
+    /// After this delay, regardless of wake-ups.
     Pause(Duration),
 }
 
-/// What is done, and how far it has come.
+/// The progress of background maintenance.
 #[derive(Debug, Default)]
 struct Upkeep {
     /// The segments that have a summary, or cannot have one.
     summarized: BTreeSet<Lsn>,
-    /// Records of the upkeep that have not landed.
+    /// The number of maintenance records in flight.
     carrying: Arc<AtomicUsize>,
-    /// Those of them that were refused.
+    /// The number of maintenance records that failed since the last check.
     refused: Arc<AtomicUsize>,
-    /// The segment before which all go, once that nobody needs them is witnessed.
+    /// The segments before this one are removed once the witness records are flushed.
     going: Option<Lsn>,
 }
 
@@ -177,7 +178,7 @@ impl Upkeep {
         }
     }
 
-    /// Writes down what the segments say that are finished.
+    /// Writes a summary for each finished segment that has none.
     fn summarize(&mut self, inner: &Inner) {
         let mut segments = inner.log.segments();
         segments.pop();
@@ -198,15 +199,17 @@ impl Upkeep {
             if let Err(error) = written
                 && !Closed::is(&error)
             {
-                // Whoever opens the log next reads the segment instead.
+                // The next recovery reads the segment instead.
                 tracing::warn!(path = %path.display(), %error, "cannot write down what a segment says");
             }
         }
     }
 
-    /// Removes the segments in front that nobody needs, in two steps: damage in what was written
-    /// last looks like a torn write, and must not take with it what the removed segments had. So
-    /// something is written behind it first, and a page away. Whether that is on its way.
+    /// Removes the oldest segments that hold no live data, in two steps. Recovery mistakes
+    /// corruption in the last batch for a torn write, and that batch may supersede data in those
+    /// segments. So the first step appends a witness record, a page away, which proves that the
+    /// batch was flushed. The next call removes the segments. Returns whether a witness record was
+    /// submitted.
     fn let_go(&mut self, inner: &Inner) -> bool {
         if let Some(from) = self.going.take() {
             self.remove_before(inner, from);
@@ -245,13 +248,13 @@ impl Upkeep {
         let kept = inner.log.segments();
         for segment in segments.iter().filter(|segment| !kept.contains(segment)) {
             self.summarized.remove(segment);
-            // It may have none; if it stays, whoever opens the log next removes it.
+            // The summary may not exist. If removing it fails, the next recovery removes it.
             drop(inner.disk.remove(&Summary::path(&segment_path(&inner.dir, *segment))));
         }
     }
 
-    /// Counts a record that is about to be on its way, and says what to do when it has landed, with
-    /// whether it was refused.
+    /// Counts a record as in flight and returns its completion callback. The callback's argument is
+    /// `true` if the record failed.
     fn landing(&self, inner: &Inner) -> impl FnOnce(bool) + Send + 'static + use<> {
         let (carrying, refused) = (Arc::clone(&self.carrying), Arc::clone(&self.refused));
         let common = Arc::clone(&inner.common);
@@ -263,8 +266,8 @@ impl Upkeep {
         }
     }
 
-    /// Carries some of the oldest segment forward, if the log has become too long for what lives in
-    /// it. Says how many bytes.
+    /// Carries part of the oldest segment forward if the log is too large relative to its live
+    /// data. Returns the number of bytes submitted.
     fn carry(&self, inner: &Inner) -> u64 {
         let segments = inner.log.segments();
         let [oldest, next, ..] = segments[..] else { return 0 };
@@ -301,7 +304,7 @@ impl Upkeep {
         match entries {
             Ok(entries) => state + entries,
             Err(error) => {
-                // The segment stays. Its reader will be told the same; here it is said once.
+                // The segment is kept. Readers will get the same error, so log it only once here.
                 if group.lock().damage_told() {
                     tracing::error!(%error, "cannot carry entries forward");
                 }
@@ -311,13 +314,13 @@ impl Upkeep {
     }
 }
 
-/// How long `bytes` take at the pace the config allows.
+/// Returns the time needed to carry `bytes` forward at the configured rate.
 fn pause_for(bytes: u64, config: &SharedLogConfig) -> Duration {
     let rate = config.carried_bytes_per_second.max(1);
     Duration::from_nanos((bytes.saturating_mul(1_000_000_000) / rate).max(1))
 }
 
-/// Who calls the steps.
+/// The thread or task that runs the maintenance steps.
 pub(super) enum Keeper {
     Thread(Option<thread::JoinHandle<()>>, Arc<Bell>),
     Task(Arc<Bell>),
@@ -351,9 +354,10 @@ impl Drop for Keeper {
         match self {
             Self::Thread(thread, bell) => {
                 bell.stop();
-                // It may itself drop the last handle, with a callback that held it.
+                // A callback may drop the last handle on the maintenance thread, which must not
+                // join itself.
                 let other = thread.take().filter(|it| it.thread().id() != thread::current().id());
-                // It panicked, or it is done.
+                // Ignore the result: the thread has exited, even if it panicked.
                 drop(other.map(thread::JoinHandle::join));
             }
             Self::Task(bell) => bell.stop(),

@@ -1,13 +1,13 @@
-//! Looks at a log without opening it, says what is hurt, and makes what is left usable again.
+//! Offline verification and repair of a shared log.
 //!
-//! A log with a damaged record does not open: whatever it would serve could contradict what it
-//! promised. Somebody has to decide, and for that must know what is lost. [`verify`] reads every
-//! record and changes nothing. [`repair`] puts fillers where records were lost, and takes every
-//! group that may have had something there back to what it had in front of the damage: a state it
-//! was in once, without anything newer that could rest on what is lost.
+//! A log with a corrupt record does not open, because its contents could contradict what it
+//! acknowledged. An operator must decide how to proceed and needs to know what is lost. [`verify`]
+//! reads every record and changes nothing. [`repair`] replaces lost records with fillers and rolls
+//! every possibly affected group back to before the corruption. The result is an earlier state of
+//! the group, without newer entries that could depend on the lost records.
 //!
-//! A group taken back has forgotten entries and possibly a vote that others count on. So it must
-//! not simply go on: have it removed from its group by a healthy member first, and added again.
+//! A rolled-back replica has lost entries, and possibly a vote, that other members rely on. It must
+//! not simply resume. First have a healthy member remove it from its Raft group, then add it again.
 //!
 //! # Source
 //! Alagappan et al. 2018, "Protocol-Aware Recovery for Consensus-Based Storage" (a replica that
@@ -35,22 +35,22 @@ use crate::{
     segment::{self, HeaderError, SEGMENT_HEADER_BYTES},
 };
 
-/// The smallest record, which one that was lost had at least.
+/// The size of the smallest record. Every lost record was at least this large.
 const FILLER_BYTES: usize = HEADER_BYTES + 16;
 
-/// Why a log could not be looked at, or not be repaired.
+/// Why a log could not be verified or repaired.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("{path}: {error}")]
     Io {
-        /// Which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// It was written by another release: use that release.
+    /// Another release wrote the segment. Use that release.
     #[error("{path}: {error}")]
     Header {
         /// The segment.
@@ -58,14 +58,14 @@ pub enum VerifyError {
         /// What is wrong with its header.
         error: HeaderError,
     },
-    /// It was written by another release: use that release.
+    /// Another release wrote the record. Use that release.
     #[error("{path}: {error} at byte {offset}")]
     Op {
         /// The segment.
         path: PathBuf,
         /// Where the record begins.
         offset: u64,
-        /// What is wrong with it.
+        /// Why decoding failed.
         error: OpError,
     },
     /// Two segments hold the same record: files of two logs are mixed here.
@@ -73,75 +73,76 @@ pub enum VerifyError {
     Overlap {
         /// The later segment.
         path: PathBuf,
-        /// Its first record.
+        /// The LSN of that segment's first record.
         found: Lsn,
     },
 }
 
-/// A part of a log that is not what was written.
+/// A corrupt or missing part of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// The segment; one that is missing altogether, if it has no bytes.
+    /// The segment file. If `bytes` is empty, the whole file is missing.
     pub path: PathBuf,
-    /// Where in the file.
+    /// The corrupt byte range in the file.
     pub bytes: Range<u64>,
-    /// The numbers of the records that were there.
+    /// The LSNs of the lost records.
     pub records: Range<u64>,
-    /// The groups that had something there; `None` when any may have.
+    /// The groups that may have lost records here. `None` means that any group may have.
     pub groups: Option<BTreeSet<GroupId>>,
 }
 
-/// What a log has of a group.
+/// The verification result for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundGroup {
-    /// Which.
+    /// The group's id.
     pub id: GroupId,
-    /// From the first index that is not purged to behind the last that was seen.
+    /// The range from the first unpurged index to one past the last index found.
     pub bounds: Range<u64>,
-    /// Which of them are missing or cannot be trusted, and go in a repair. If it begins below the
-    /// bounds, all there is of the group goes.
+    /// The indexes that are missing or cannot be trusted, which a repair drops. If the range starts
+    /// below `bounds`, a repair removes the whole group.
     pub lost: Range<u64>,
-    /// Whether it may have had something in a damaged part: entries, and values such as a vote.
+    /// Whether the group may have lost entries, or metadata such as a vote.
     pub in_doubt: bool,
 }
 
-/// What a log has.
+/// The verification result for a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verified {
     /// How many segments there are.
     pub segments: usize,
-    /// How many bytes they have.
+    /// The total size of the segments in bytes.
     pub bytes: u64,
-    /// How many whole records.
+    /// The number of intact records.
     pub records: u64,
-    /// How many bytes of a write that a crash cut off; never acknowledged, and no damage.
+    /// The size in bytes of a torn final write. It was never acknowledged and is not corruption.
     pub torn_bytes: u64,
-    /// What is damaged, in order.
+    /// The corrupt or missing parts, in log order.
     pub damage: Vec<Damage>,
     /// The groups, in order.
     pub groups: Vec<FoundGroup>,
 }
 
 impl Verified {
-    /// Whether everything is there.
+    /// Whether the log has no corruption and no missing entries.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.damage.is_empty() && self.groups.iter().all(|group| group.lost.is_empty())
     }
 }
 
-/// Reads all of the log in `dir` and says what there is and what is hurt. Changes nothing; the node
-/// must not run.
+/// Reads the whole log in `dir` and reports its contents and any corruption. Changes nothing. The
+/// node must be stopped.
 ///
 /// # Errors
-/// [`VerifyError`] when it cannot be read, or is of another release.
+/// [`VerifyError`] if the log cannot be read or was written by another release.
 pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     Ok(Examined::of(disk, dir)?.found)
 }
 
-/// Makes the log in `dir` open again after damage, giving up what [`verify`] says is lost. The node
-/// must not run. Returns what was given up; a log that is whole stays as it is. When it fails or is
-/// interrupted, the damage is still known, and it can be repeated.
+/// Repairs the log in `dir` so that it opens again, discarding the data that [`verify`] reports as
+/// lost. The node must be stopped. Returns the report of what was discarded. An intact log is left
+/// unchanged. If a repair fails or is interrupted, the corruption remains detectable and the repair
+/// can be repeated.
 ///
 /// # Errors
 /// [`VerifyError`].
@@ -156,7 +157,7 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     if let Some(path) = &unfinished {
         disk.remove(path).map_err(io_error(path))?;
     }
-    // What groups forget comes first: without it the fillers would only hide the damage.
+    // Write the rollbacks first. Without them, the fillers would only hide the corruption.
     let path = segment_path(dir, next);
     disk::replace(disk, &path, &cuts(&found.groups, next)).map_err(io_error(&path))?;
     for wipe in &wipes {
@@ -175,11 +176,12 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> VerifyError + use<> {
     move |error| VerifyError::Io { path, error }
 }
 
-/// Under this key [`GroupLog::meta`](super::GroupLog::meta) says `1` when a repair took the group back to
-/// something older, until its owner sets it to nothing: it may have forgotten what others count on.
+/// The [`GroupLog::meta`](super::GroupLog::meta) key that a repair sets to `1` when it rolls a
+/// group back. The group may have lost data that other members rely on. The value stays until the
+/// group's owner replaces it with an empty one.
 pub const REPAIRED: u8 = u8::MAX;
 
-/// A segment that says what groups forget.
+/// Builds a segment whose records roll back the affected groups.
 fn cuts(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
     let mut bytes = segment::header(first).to_vec();
     let mut lsn = first;
@@ -191,7 +193,8 @@ fn cuts(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
     };
     for group in groups.iter().filter(|group| group.in_doubt) {
         if !group.lost.is_empty() && group.lost.start < group.bounds.start {
-            // A removal was lost, and it is a group of two lives.
+            // A removal record was lost, so the data of a removed group is mixed with that of its
+            // successor.
             put(group.id, &Op::Removed);
             continue;
         }
@@ -203,7 +206,7 @@ fn cuts(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
     bytes
 }
 
-/// Removes what was written down of a segment that is about to change.
+/// Removes the summary of a segment that is about to change.
 fn forget_summary(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
     match disk.remove(&Summary::path(segment)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -211,7 +214,7 @@ fn forget_summary(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
     }
 }
 
-/// Bytes that are to become zeros: what stands behind the last record of a segment.
+/// A byte range after a segment's last record, to be overwritten with zeros.
 #[derive(Debug)]
 struct Wipe {
     path: PathBuf,
@@ -230,11 +233,11 @@ impl Wipe {
     }
 }
 
-/// Records that are to stand where others were lost.
+/// Filler records that replace lost records.
 #[derive(Debug)]
 struct Fill {
     segment: Lsn,
-    /// Where; without bytes, in a segment of their own.
+    /// The byte range to fill. If it is empty and `header` is false, the fillers get a new segment.
     bytes: Range<u64>,
     records: Range<u64>,
     /// Whether the header of the segment was lost, too.
@@ -264,7 +267,7 @@ impl Fill {
         write().map_err(io_error(&path))
     }
 
-    /// As many fillers as records were lost, together `room` bytes if that is more than they need.
+    /// Encodes one filler per lost record, padded to a total of `room` bytes if they need less.
     fn records(&self, into: &mut Vec<u8>, room: usize) {
         let end = into.len() + room;
         for lsn in self.records.clone() {
@@ -279,18 +282,18 @@ impl Fill {
     }
 }
 
-/// What was found, and what a repair has to do.
+/// The verification result and the repair plan.
 #[derive(Debug)]
 struct Examined {
     found: Verified,
     fills: Vec<Fill>,
     wipes: Vec<Wipe>,
-    /// The same for a write that a crash cut off.
+    /// The range to zero at the end of the last segment, where a torn write may be.
     torn: Option<Wipe>,
-    /// A segment that was being made when the crash came.
+    /// A segment whose creation was interrupted by a crash.
     unfinished: Option<PathBuf>,
-    /// What is behind the last record of the segment looked at last, and what was written down of
-    /// it.
+    /// The range after the last record of the previously scanned segment, and that segment's
+    /// summary.
     front: Option<(Wipe, Option<Summary>)>,
     /// The number of the next record.
     next: Lsn,
@@ -298,16 +301,16 @@ struct Examined {
     doubt: Doubt,
 }
 
-/// From where on groups cannot be trusted.
+/// For each affected group, the first index that cannot be trusted.
 #[derive(Debug, Default)]
 struct Doubt {
     cuts: BTreeMap<GroupId, u64>,
-    /// Whether any group may have had something in a damaged part.
+    /// Whether the corruption may affect every group.
     all: bool,
 }
 
 impl Doubt {
-    /// Groups may have had something here, where they are as `indexes` says.
+    /// Marks `groups` (all groups if `None`) as untrusted from their next index in `indexes`.
     fn begin(&mut self, groups: Option<&BTreeSet<GroupId>>, indexes: &Indexes) {
         let doubted: Vec<GroupId> = match groups {
             Some(groups) => groups.iter().copied().collect(),
@@ -320,7 +323,7 @@ impl Doubt {
         }
     }
 
-    /// What a group in doubt did later rests on what may be lost.
+    /// Extends a group's untrusted range over a later record, which may depend on lost records.
     fn go_on(&mut self, group: GroupId, fact: &Fact) {
         if self.all {
             self.cuts.entry(group).or_insert(0);
@@ -443,7 +446,7 @@ impl Examined {
         }
     }
 
-    /// Whether records are missing in front of the segment that begins with `first`.
+    /// Reports any records that are missing before the segment that begins with `first`.
     fn missing(
         &mut self,
         disk: &dyn Disk,
@@ -459,7 +462,7 @@ impl Examined {
         }
         if first > self.next {
             let missing = segment_path(dir, self.next);
-            // They were a segment of their own, or the end of the one in front.
+            // The missing records were either a whole segment or the end of the previous segment.
             let own = Summary::load(disk, &missing, self.next);
             let (wipe, front) = self.front.take().unzip();
             self.wipes.extend(wipe);
@@ -480,8 +483,8 @@ impl Examined {
         Ok(())
     }
 
-    /// Nothing stands behind the last record, as far as can be seen: a repair that was interrupted
-    /// may have wiped it and not flushed, so the next one wipes it again.
+    /// Handles a segment with only zeros after its last record. An interrupted repair may have
+    /// written those zeros without flushing them, so the next repair writes them again.
     fn clean(
         &mut self,
         path: &Path,
@@ -498,7 +501,7 @@ impl Examined {
         }
     }
 
-    /// What stands behind the last whole record of a segment is none.
+    /// Handles invalid data after the last intact record of a segment.
     fn tail(
         &mut self,
         path: &Path,
@@ -514,7 +517,7 @@ impl Examined {
             let last = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1);
             self.found.torn_bytes += last.saturating_sub(offset) as u64;
         } else {
-            // How many records were lost here shows at the next segment.
+            // The next segment's first LSN will show how many records were lost here.
             self.wipes.push(wipe);
             let records = self.next.0..self.next.0;
             let written = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1);
@@ -529,7 +532,7 @@ impl Examined {
         records: Range<u64>,
         summary: Option<&Summary>,
     ) {
-        // It names groups, not records: all that had anything in this segment may have had it here.
+        // A summary lists groups, not records, so every group in this segment may be affected.
         let groups = summary.filter(|it| bytes.end <= it.end).map(Summary::groups);
         self.doubt.begin(groups.as_ref(), &self.indexes);
         self.found.damage.push(Damage { path: path.to_owned(), bytes, records, groups });
@@ -555,7 +558,7 @@ impl Examined {
             && self.found.torn_bytes > 0
             && let Some(Wipe { path, bytes }) = &self.torn
         {
-            // What is missing stood there, and was acknowledged.
+            // The apparent torn tail held the missing data, which had been acknowledged.
             let (path, bytes) = (path.clone(), bytes.clone());
             let records = self.next.0..self.next.0;
             self.doubt.begin(None, &self.indexes);
@@ -574,8 +577,8 @@ impl Examined {
     }
 }
 
-/// The whole records at or behind `offset`, wherever they begin: where, their numbers, and what had
-/// been flushed before them.
+/// Finds the intact records at any aligned position from `offset` on. Yields the offset, LSN and
+/// `flushed` field of each.
 fn records_behind(
     bytes: &[u8],
     offset: usize,
