@@ -1,5 +1,5 @@
-//! Measures local calls and casts beside bare tokio channels, and what a process costs to start and
-//! to have, in one run.
+//! Compares local calls and casts with plain tokio channels, and measures the spawn time and memory
+//! use of a process, in one run.
 //!
 //! `cargo run --release -p purlin-process --example local_messages [-- rounds]`
 
@@ -118,7 +118,7 @@ fn resident_bytes() -> u64 {
     pages.unwrap_or(0) * 4_096
 }
 
-/// Nanoseconds to start a process, and bytes it occupies.
+/// Returns the average spawn time and resident bytes per process.
 async fn purlin_spawn(processes: Processes) -> (Duration, u64) {
     let before = resident_bytes();
     let start = Instant::now();

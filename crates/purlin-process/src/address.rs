@@ -1,4 +1,4 @@
-//! A process, here or on another node: the same methods, the same errors.
+//! An address of a local or remote process, with the same methods and errors for both.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -7,10 +7,10 @@ use crate::{
     RemoteRef, Server, Unwatch, call::CALL_WITHIN,
 };
 
-/// Where a process is: on this node, or on another.
+/// A reference to a process on this node or on another node.
 ///
-/// Code written against an address does not change when the process moves to another node; its
-/// promises do: see [`RemoteRef`] for what a network adds to what can go wrong.
+/// Code that uses an address need not change when the process moves to another node, but the
+/// guarantees do. See [`RemoteRef`] for the additional failure modes of the network.
 pub enum Address<S: Server> {
     /// On this node.
     Local(ProcessRef<S>),
@@ -49,7 +49,7 @@ impl<S: Server> From<RemoteRef<S>> for Address<S> {
 }
 
 impl<S: Server> Address<S> {
-    /// Its identity.
+    /// Returns the cluster-wide id of the process.
     #[must_use]
     pub fn pid(&self) -> &Pid {
         match self {
@@ -58,7 +58,7 @@ impl<S: Server> Address<S> {
         }
     }
 
-    /// The local reference, if it is on this node.
+    /// Returns the local reference if the process is on this node.
     #[must_use]
     pub fn local(&self) -> Option<&ProcessRef<S>> {
         match self {
@@ -67,13 +67,13 @@ impl<S: Server> Address<S> {
         }
     }
 
-    /// Sends `message` and waits for its reply, 5 s at most.
+    /// Sends `message` and waits up to 5 s for the reply.
     ///
     /// # Errors
     /// As [`ProcessRef::call_within`] and [`RemoteRef::call_within`].
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the reply; the work may be done all the same.
+    /// Dropping the future abandons the reply. The message may still be handled.
     pub async fn call<M: RemoteMessage>(&self, message: M) -> Result<M::Reply, CallError>
     where
         S: Handle<M>,
@@ -81,13 +81,13 @@ impl<S: Server> Address<S> {
         self.call_within(message, CALL_WITHIN).await
     }
 
-    /// Sends `message` and waits for its reply, `within` at most.
+    /// Sends `message` and waits up to `within` for the reply.
     ///
     /// # Errors
     /// As [`ProcessRef::call_within`] and [`RemoteRef::call_within`].
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the reply; the work may be done all the same.
+    /// Dropping the future abandons the reply. The message may still be handled.
     pub async fn call_within<M: RemoteMessage>(
         &self,
         message: M,
@@ -102,7 +102,7 @@ impl<S: Server> Address<S> {
         }
     }
 
-    /// Sends `message` without waiting for it to be handled; waits for room if need be.
+    /// Sends `message` without waiting for it to be handled. May wait for queue capacity.
     ///
     /// # Errors
     /// As [`ProcessRef::cast`] and [`RemoteRef::cast`].
@@ -119,7 +119,7 @@ impl<S: Server> Address<S> {
         }
     }
 
-    /// Sends `message` now or not at all.
+    /// Sends `message` if that is possible without waiting.
     ///
     /// # Errors
     /// As [`ProcessRef::try_cast`] and [`RemoteRef::try_cast`].

@@ -1,8 +1,8 @@
-//! One local call: the message on its way in, the reply on its way out, in one allocation.
+//! A local call, whose request and reply share one allocation.
 //!
-//! The cell is shared by the caller's future and the mailbox. It is taken out of the queue, not
-//! merely marked, when the caller gives up or the deadline passes while the message still waits:
-//! then the message provably never runs, and the caller is told "not done" instead of "unknown".
+//! The caller's future and the mailbox share a cell. If the caller cancels or the deadline passes
+//! while the message is still queued, the message is removed from the cell. It can then never run,
+//! so the outcome is "not done" instead of "unknown".
 
 use std::{
     fmt,
@@ -23,14 +23,14 @@ use crate::{
     remote::current_trace,
 };
 
-/// How long a call waits unless told otherwise.
+/// The default timeout of a call.
 pub const CALL_WITHIN: Duration = Duration::from_secs(5);
 
 enum State<M: Message> {
     Waiting(M),
     Handling,
     Answered(Result<M::Reply, CallError>),
-    /// The caller has its answer, or has gone.
+    /// The caller has taken the reply or dropped the call.
     Finished,
 }
 
@@ -55,10 +55,10 @@ impl<M: Message> Cell<M> {
                 if let Some(caller) = caller {
                     caller.wake();
                 }
-                // The message of a refused call may own anything; dropped without the lock.
+                // Drop the message outside the lock, because its destructor can run arbitrary code.
                 drop(old);
             }
-            // Late: the caller was told "unknown" and must not get two answers.
+            // Discard a late reply: the call has already completed or was dropped.
             State::Answered(_) | State::Finished => {}
         }
     }
@@ -108,8 +108,8 @@ impl<S: Handle<M>, M: Message> Asked<S> for Cell<M> {
 
     fn expire(&self) {
         let started = matches!(self.slot.lock().state, State::Handling);
-        // Between the look and the answer the process may have started on it: then "unknown" is
-        // the honest answer, so take the message out first.
+        // The process may start handling the message after the check above, which makes the outcome
+        // unknown. Report "not done" only after taking the message out of the cell.
         let error = if !started && self.start().is_some() {
             CallError::Expired(self.within)
         } else {
@@ -123,11 +123,11 @@ impl<S: Handle<M>, M: Message> Asked<S> for Cell<M> {
     }
 }
 
-/// A call on its way: the future of [`ProcessRef::call`].
+/// The future returned by [`ProcessRef::call`].
 ///
 /// # Cancel safety
-/// Dropping it withdraws the request if the process has not begun with it; otherwise the work
-/// goes on and its reply is dropped: treat it as unknown.
+/// Dropping it withdraws the request if the process has not started handling it. Otherwise the
+/// handler continues and its reply is discarded. Treat the outcome as unknown.
 #[must_use = "a call does nothing unless awaited"]
 pub struct Call<'a, S: Handle<M>, M: Message> {
     to: &'a ProcessRef<S>,
@@ -244,7 +244,7 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
                     let Some(timer) = timer else { return Poll::Pending };
                     ready!(timer.as_mut().poll(cx));
                     Asked::<S>::expire(&**cell);
-                    // Answered now, or already before: the next round takes it out.
+                    // The cell now holds a result, which the next iteration returns.
                     *timer = Box::pin(tokio::time::sleep(Duration::MAX));
                 }
                 Stage::Done(_) => panic!("a call was polled after it had its answer"),
@@ -253,7 +253,7 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
     }
 }
 
-/// The caller's hold on its cell; letting go abandons the call.
+/// The caller's reference to the cell. Dropping it abandons the call.
 struct Waiting<M: Message>(Arc<Cell<M>>);
 
 impl<M: Message> Drop for Waiting<M> {

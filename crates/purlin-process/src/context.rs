@@ -1,4 +1,4 @@
-//! What a callback can do beyond its own state.
+//! The context through which a callback controls its process.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, task::Poll, time::Duration};
 
@@ -12,17 +12,17 @@ use crate::{
     timer::Timers,
 };
 
-/// The process a callback runs in: its identity, timers, links, monitors and end.
+/// Gives a callback access to its process: identity, timers, links, monitors and stopping.
 ///
-/// Lent to each callback; it cannot be kept.
+/// Each callback borrows the context and cannot keep it.
 pub struct Context<S: Server> {
     process: Arc<Process<S>>,
     timers: Timers,
     watching: BTreeMap<MonitorId, Unwatch>,
     pub(crate) stopping: Option<ExitReason>,
-    /// Who is told that the process is up; gone once told.
+    /// The recipient of the start notification. `None` after it was sent.
     ready: Option<Ready>,
-    /// Whether the end of `init` is not yet the end of the start.
+    /// Whether the start notification is deferred beyond the end of `init`.
     holds_ready: bool,
     pub(crate) deadline: Option<Deadline>,
     pub(crate) trace: Option<TraceContext>,
@@ -59,7 +59,7 @@ impl<S: Server> Context<S> {
         ProcessRef(Arc::clone(&self.process))
     }
 
-    /// This process's number on its node.
+    /// Returns the node-local id of this process.
     #[must_use]
     pub fn id(&self) -> ProcessId {
         self.pid().process
@@ -71,7 +71,7 @@ impl<S: Server> Context<S> {
         &self.process.core.pid
     }
 
-    /// How often a supervisor started this child again before this life of it.
+    /// Returns how many times a supervisor has restarted this child.
     #[must_use]
     pub fn restarts(&self) -> u32 {
         self.process.core.restarts
@@ -83,17 +83,16 @@ impl<S: Server> Context<S> {
         Processes::of(&self.process.core.system)
     }
 
-    /// The trace the message being handled belongs to: that of its sender's task
-    /// ([`with_trace`](crate::with_trace)), here or on another node. What the callback sends goes
-    /// on with it.
+    /// Returns the trace of the current message, taken from the local or remote sender's task
+    /// ([`with_trace`](crate::with_trace)). Messages that the callback sends propagate it.
     #[must_use]
     pub fn trace(&self) -> Option<&TraceContext> {
         self.trace.as_ref()
     }
 
-    /// When the caller of the call being handled stops waiting; `None` for what nobody waits for.
+    /// Returns the deadline of the current call, or `None` if no caller is waiting.
     ///
-    /// Work that cannot be done by then is better refused than begun.
+    /// Prefer refusing work that cannot finish by the deadline.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         self.deadline
@@ -105,11 +104,11 @@ impl<S: Server> Context<S> {
         self.stopping.get_or_insert(reason);
     }
 
-    /// Whether exits of linked processes arrive as [`Info::Exit`](crate::Info::Exit) from now on,
-    /// instead of ending this process. Returns what held before.
+    /// Sets whether exits of linked processes arrive as [`Info::Exit`](crate::Info::Exit) instead
+    /// of stopping this process. Returns the previous setting.
     ///
-    /// The exit of the process that started this one linked, such as its supervisor, cannot be
-    /// trapped: it ends this process in order, whatever its reason.
+    /// The exit of a linked parent, such as a supervisor, cannot be trapped. A process that traps
+    /// exits runs `terminate` and exits when its parent exits for any reason.
     pub fn trap_exit(&mut self, trap: bool) -> bool {
         let before = self.process.core.traps_exit();
         self.process.core.set_traps_exit(trap);
@@ -118,21 +117,21 @@ impl<S: Server> Context<S> {
 
     /// Fires [`Info::Timer`](crate::Info::Timer) with `key` once, `after` from now.
     ///
-    /// Never early; late by what is being handled. A timer already running under `key` is
-    /// replaced. Timers end with the process.
+    /// The timer never fires early, but message handling can delay it. It replaces any timer with
+    /// the same `key`. Timers are cancelled when the process exits.
     pub fn timer_once(&mut self, key: &'static str, after: Duration) {
         let due = self.process.core.system.clock.now() + after;
         self.timers.once(key, due);
     }
 
-    /// Fires [`Info::Timer`](crate::Info::Timer) with `key` every `every`, at least 1 ms, from
-    /// now on. Turns missed while the process was busy are fired once, not one by one.
+    /// Fires [`Info::Timer`](crate::Info::Timer) with `key` at the interval `every` (at least 1
+    /// ms), counted from now. Ticks missed while the process was busy are merged into one.
     pub fn timer_every(&mut self, key: &'static str, every: Duration) {
         let now = self.process.core.system.clock.now();
         self.timers.every(key, now, every);
     }
 
-    /// Cancels the timer under `key`; whether there was one. Once cancelled it does not fire.
+    /// Cancels the timer `key` and returns whether it existed. A cancelled timer never fires.
     pub fn timer_cancel(&mut self, key: &str) -> bool {
         self.timers.cancel(key)
     }
@@ -144,13 +143,13 @@ impl<S: Server> Context<S> {
         link::link(&self.me().untyped(), &other.into());
     }
 
-    /// Ends the link with `other`, if there is one. An exit already on its way still arrives.
+    /// Removes the link with `other`, if any. An exit signal that was already sent still arrives.
     pub fn unlink(&self, other: impl Into<AnyProcess>) {
         link::unlink(&self.me().untyped(), &other.into());
     }
 
-    /// Watches `target`: one [`Info::Down`](crate::Info::Down) with the returned id arrives when
-    /// it ends; at once if it has ended.
+    /// Monitors `target`. One [`Info::Down`](crate::Info::Down) with the returned id arrives when
+    /// the target exits, or immediately if it has already exited.
     pub fn monitor(&mut self, target: &impl Monitored) -> MonitorId {
         let monitor = self.process.core.system.next_monitor();
         let sink = Arc::new(DownToProcess(self.me().untyped()));
@@ -159,8 +158,8 @@ impl<S: Server> Context<S> {
         monitor
     }
 
-    /// Stops watching; whether it still watched. Afterwards no `Down` of this monitor arrives,
-    /// not even one already on its way.
+    /// Cancels a monitor and returns whether it was active. No `Down` from this monitor is
+    /// delivered afterwards, even if one is already queued.
     pub fn demonitor(&mut self, monitor: MonitorId) -> bool {
         self.end_watching(monitor)
     }
@@ -168,8 +167,8 @@ impl<S: Server> Context<S> {
     /// Starts a process linked to this one and waits for its `init`.
     ///
     /// # Errors
-    /// [`SpawnError`]; nothing is left running then. If `init` fails, the link carries its exit
-    /// too.
+    /// [`SpawnError`]. No process is left running. If `init` fails, its exit also propagates
+    /// through the link.
     ///
     /// # Cancel safety
     /// Dropping the future kills a process whose `init` has not ended.
@@ -186,7 +185,7 @@ impl<S: Server> Context<S> {
         self.process.core.system.clock.now()
     }
 
-    /// Leaves it to [`Context::tell_ready`] to say that the process is up.
+    /// Defers the start notification until [`Context::tell_ready`] is called.
     pub(crate) fn hold_ready(&mut self) {
         self.holds_ready = true;
     }
@@ -203,7 +202,7 @@ impl<S: Server> Context<S> {
         }
     }
 
-    /// Who waits to hear that the process is up, and must hear now that it is not.
+    /// Takes the recipient of the start notification, so that a failed start can be reported to it.
     pub(crate) fn take_ready(&mut self) -> Option<Ready> {
         self.ready.take()
     }
@@ -212,7 +211,7 @@ impl<S: Server> Context<S> {
         self.timers.once(key, due);
     }
 
-    /// Waits for the next timer and takes it; for ever if there is none.
+    /// Waits for the next timer and consumes it. Never completes if no timer is set.
     pub(crate) async fn timer_due(&mut self) {
         while self.take_due_timer().is_none() {
             std::future::poll_fn(|cx| self.poll_timers(cx)).await;

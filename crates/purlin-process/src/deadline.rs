@@ -1,10 +1,9 @@
 //! Deadlines of calls without a timer per call.
 //!
-//! Every call has a deadline, and nearly none is ever reached. Registering each with the runtime's
-//! timer and taking it out again would be a good part of what a local call costs. Instead, the
-//! mailboxes that hold calls are visited every
-//! [`TICK`]; each knows a lower bound of its deadlines, so a visit is one comparison until one is
-//! due. Nobody is visited while nothing is called, and then the sweeper sleeps.
+//! Every call has a deadline, but almost none expires. Registering and cancelling a runtime timer
+//! would be a large share of the cost of a local call. Instead, a sweeper task checks the mailboxes
+//! that hold calls every [`TICK`]. Each mailbox keeps a lower bound of its deadlines, so a check is
+//! one comparison until a deadline is due. The sweeper sleeps while no calls are pending.
 
 use std::{
     sync::{
@@ -18,19 +17,19 @@ use parking_lot::Mutex;
 use purlin_core::{Clock, Instant};
 use tokio::sync::Notify;
 
-/// How late a deadline may be noticed, at most, beyond what the scheduler adds. Calls with less
-/// than [`PRECISE_BELOW`] get a timer of their own.
+/// The sweep interval, which bounds how late a deadline is detected, apart from scheduler delay. A
+/// call with a timeout below [`PRECISE_BELOW`] gets its own timer.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
-/// Below this the tick would be a large part of the deadline.
+/// For timeouts below this, one tick of delay would be too inaccurate.
 pub(crate) const PRECISE_BELOW: Duration = Duration::from_millis(100);
 
-/// From this on, a reading of the clock that is one tick old is good enough.
+/// Timeouts of at least this length may use a clock reading that is one tick old.
 const COARSE_FROM: Duration = Duration::from_secs(1);
 
 /// Something that holds calls with deadlines.
 pub trait Swept: Send + Sync {
-    /// Expires what is due at `now`; whether to come back at the next tick.
+    /// Expires the calls that are due at `now`. Returns whether to sweep again at the next tick.
     fn sweep(&self, now: Instant) -> bool;
 }
 
@@ -50,7 +49,7 @@ struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // The sweeper holds a weak reference only: woken now, it finds nothing and ends.
+        // Wake the sweeper, so that it fails to upgrade its weak reference and exits.
         self.wake.notify_one();
     }
 }
@@ -74,8 +73,9 @@ impl Deadlines {
         }
     }
 
-    /// The moment `within` from now. `fresh` asks for a new reading of the clock; otherwise the
-    /// sweeper's last is used and a tick added, so that the deadline is never early by it.
+    /// Returns the deadline `within` from now. Reads the clock if `fresh` is set or the timeout is
+    /// short. Otherwise uses the sweeper's last reading and adds one tick to compensate for its
+    /// age.
     pub(crate) fn deadline(&self, within: Duration, fresh: bool) -> Instant {
         if fresh || within < COARSE_FROM {
             let now = self.clock.now();
@@ -89,15 +89,15 @@ impl Deadlines {
         }
     }
 
-    /// Visits nobody any more. What is visited may own the process system, and would keep it for ever when
-    /// the sweeper is gone with its runtime.
+    /// Drops all watched objects. They may own the process system, and that reference cycle would
+    /// leak once the sweeper has been dropped with its runtime.
     pub(crate) fn forget(&self) {
-        // Not dropped under the lock: it may be all that keeps the process system.
+        // Drop them outside the lock: they may hold the last reference to the process system.
         let watched = std::mem::take(&mut *self.shared.watched.lock());
         drop(watched);
     }
 
-    /// Visits `swept` at every tick until its [`Swept::sweep`] says no.
+    /// Sweeps `swept` at every tick until its [`Swept::sweep`] returns `false`.
     pub(crate) fn watch(&self, swept: Arc<dyn Swept>) {
         let mut watched = self.shared.watched.lock();
         let first = watched.is_empty();

@@ -1,4 +1,4 @@
-//! What can go wrong when talking to a process, each with its outcome and what to do.
+//! Errors of calls, casts and spawns, each with its outcome and retry advice.
 
 use std::time::Duration;
 
@@ -6,33 +6,33 @@ use purlin_core::{Advice, NodeId, Outcome};
 
 use crate::{ExitReason, MessageKind, ProcessId};
 
-/// Why a call has no answer.
+/// Why a call returned no reply.
 ///
-/// [`CallError::outcome`] tells whether the callee may have acted, [`CallError::advice`] what the
-/// caller may do now.
+/// [`CallError::outcome`] reports whether the callee may have acted. [`CallError::advice`] reports
+/// whether and how to retry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// No such process: it has exited or never was. Nothing ran. Look it up again by name.
+    /// The process has exited or never existed. Nothing ran. Look it up again by name.
     #[error("no process {0}")]
     NoProcess(Callee),
-    /// The callee is to run and does not, and was not started in time. Nothing ran. The reason says what
-    /// keeps it from running and when it is tried again.
+    /// The callee should be running but did not start in time. Nothing ran. `why` gives the cause
+    /// and the time of the next start attempt.
     #[error("process {callee} is not running: {why}")]
     NotRunning {
         /// The process that was addressed.
         callee: Callee,
-        /// What keeps it from running: `quarantined: exit status 1, tried again in 2 min`.
+        /// The cause, for example `quarantined: exit status 1, tried again in 2 min`.
         why: Box<str>,
     },
-    /// The callee belonged to an earlier life of its node. Nothing ran. Look it up again.
+    /// The callee belonged to an earlier incarnation of its node. Nothing ran. Look it up again.
     #[error("process {process} belonged to {asked}, which is now {now}")]
     Stale {
         /// The process that was addressed.
         process: ProcessId,
-        /// The life of the node it belonged to.
+        /// The node incarnation that the process belonged to.
         asked: NodeId,
-        /// The node's present life.
+        /// The node's current incarnation.
         now: NodeId,
     },
     /// The callee's mailbox is full. Nothing ran. Slow down or retry later.
@@ -40,32 +40,32 @@ pub enum CallError {
         "mailbox full: {messages} messages and {bytes} bytes wait (limits {messages_max} and {bytes_max})"
     )]
     Overloaded {
-        /// Messages waiting.
+        /// The number of queued messages.
         messages: usize,
-        /// Their bytes.
+        /// The total size of the queued messages in bytes.
         bytes: usize,
-        /// How many messages may wait.
+        /// The limit on queued messages.
         messages_max: usize,
-        /// How many bytes may wait.
+        /// The limit on queued bytes.
         bytes_max: usize,
     },
-    /// The connection or this node's window to the remote process is full. Nothing was sent.
+    /// The connection or this node's send window for the remote process is full. Nothing was sent.
     #[error("the way to node {0} is full")]
     Full(NodeId),
-    /// The deadline passed before the callee looked at the request. It will never run.
+    /// The deadline passed before the callee started handling the request. It will never run.
     #[error("not handled within {0:?}; the request was withdrawn")]
     Expired(Duration),
-    /// The deadline passed while the callee was at it, or after the request left this node: it
-    /// may have run, or may still. Repeat only what can be told apart from the first try.
+    /// The deadline passed while the callee was handling the request, or after the request left
+    /// this node. It may have run or may still run. Retry only if the callee can detect duplicates.
     #[error("no answer within {0:?}")]
     NoReply(Duration),
     /// The callee exited with the request still waiting in its mailbox. It never ran.
     #[error("the process exited ({0}) before it looked at the request")]
     ExitedBefore(ExitReason),
-    /// The callee exited while it was at the request: it may have acted in part.
+    /// The callee exited while handling the request, which may have partly taken effect.
     #[error("the process exited ({0}) while it handled the request")]
     ExitedDuring(ExitReason),
-    /// The callee was asked to call itself; waiting for the answer would never end. Nothing ran.
+    /// A process called itself, which would deadlock. Nothing ran.
     #[error("a process cannot call itself: it would wait for itself for ever")]
     CallsItself,
     /// The callee does not handle messages of this kind (another version, or not spawned for
@@ -74,7 +74,7 @@ pub enum CallError {
     UnknownMessage {
         /// The kind that was sent.
         kind: MessageKind,
-        /// What kind of server the callee is.
+        /// The callee's server kind.
         server: String,
     },
     /// The callee's node could not decode the request. Nothing ran.
@@ -82,7 +82,7 @@ pub enum CallError {
     Undecodable {
         /// The kind that was sent.
         kind: MessageKind,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
     /// The request could not be encoded. Nothing was sent.
@@ -91,12 +91,12 @@ pub enum CallError {
     /// The encoded request exceeds the transport's limit. Nothing was sent.
     #[error("message of {bytes} bytes exceeds limit {bytes_max}")]
     TooLarge {
-        /// Its size.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// The most there may be.
+        /// The configured limit.
         bytes_max: usize,
     },
-    /// The answer came but could not be decoded: the callee did run.
+    /// The callee handled the request, but its reply could not be decoded.
     #[error("the answer cannot be decoded: {0}")]
     ReplyUndecodable(String),
     /// This node has no connection to the callee's node. Nothing was sent.
@@ -105,7 +105,7 @@ pub enum CallError {
     /// The connection broke after the request was sent: it may have run.
     #[error("the connection to node {0} broke before an answer came")]
     Disconnected(NodeId),
-    /// The callee's node takes no new work: it drains or shuts down. Nothing ran.
+    /// The callee's node is draining or shutting down and accepts no new work. Nothing ran.
     #[error("the node takes no new work: it is draining")]
     Draining,
 }
@@ -136,7 +136,7 @@ impl CallError {
         }
     }
 
-    /// What the caller may do now.
+    /// Returns whether and how the caller may retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -162,10 +162,10 @@ impl CallError {
     }
 }
 
-/// Whom a message was meant for: a number or a registered name.
+/// The intended recipient of a message: a process id or a registered name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Callee {
-    /// A process by its number on the node.
+    /// A process, identified by its node-local id.
     Id(ProcessId),
     /// A process by its registered name.
     Name(Box<str>),
@@ -182,31 +182,30 @@ impl std::fmt::Display for Callee {
 
 /// Why a cast was not accepted. Its outcome is always [`Outcome::NotDone`].
 ///
-/// A cast that was accepted may still be lost: with the callee, with its node, or with the
-/// connection to it.
+/// An accepted cast may still be lost if the callee, its node or the connection fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CastError {
-    /// No such process: it has exited or never was.
+    /// The process has exited or never existed.
     #[error("no process {0}")]
     NoProcess(Callee),
-    /// The target is to run and does not. The reason says what keeps it from running and when it is tried
-    /// again.
+    /// The target should be running but is not. `why` gives the cause and the time of the next
+    /// start attempt.
     #[error("process {callee} is not running: {why}")]
     NotRunning {
         /// The process that was addressed.
         callee: Callee,
-        /// What keeps it from running: `quarantined: exit status 1, tried again in 2 min`.
+        /// The cause, for example `quarantined: exit status 1, tried again in 2 min`.
         why: Box<str>,
     },
-    /// The target belonged to an earlier life of its node.
+    /// The target belonged to an earlier incarnation of its node.
     #[error("process {process} belonged to {asked}, which is now {now}")]
     Stale {
         /// The process that was addressed.
         process: ProcessId,
-        /// The life of the node it belonged to.
+        /// The node incarnation that the process belonged to.
         asked: NodeId,
-        /// The node's present life.
+        /// The node's current incarnation.
         now: NodeId,
     },
     /// The target's mailbox is full.
@@ -214,16 +213,16 @@ pub enum CastError {
         "mailbox full: {messages} messages and {bytes} bytes wait (limits {messages_max} and {bytes_max})"
     )]
     Overloaded {
-        /// Messages waiting.
+        /// The number of queued messages.
         messages: usize,
-        /// Their bytes.
+        /// The total size of the queued messages in bytes.
         bytes: usize,
-        /// How many messages may wait.
+        /// The limit on queued messages.
         messages_max: usize,
-        /// How many bytes may wait.
+        /// The limit on queued bytes.
         bytes_max: usize,
     },
-    /// The connection, or this node's window to the remote process, is full.
+    /// The connection or this node's send window for the remote process is full.
     #[error("the way to node {0} is full")]
     Full(NodeId),
     /// The message could not be encoded.
@@ -232,15 +231,15 @@ pub enum CastError {
     /// The encoded message exceeds the transport's limit.
     #[error("message of {bytes} bytes exceeds limit {bytes_max}")]
     TooLarge {
-        /// Its size.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// The most there may be.
+        /// The configured limit.
         bytes_max: usize,
     },
     /// This node has no connection to the target's node.
     #[error("node {0} cannot be reached")]
     Unreachable(NodeId),
-    /// The node takes no new work: it drains or shuts down.
+    /// The node is draining or shutting down and accepts no new work.
     #[error("the node takes no new work: it is draining")]
     Draining,
 }
@@ -252,7 +251,7 @@ impl CastError {
         Outcome::NotDone
     }
 
-    /// What the sender may do now.
+    /// Returns whether and how the sender may retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -290,20 +289,20 @@ impl From<CastError> for CallError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
-    /// A live process has the name. Choose another, or talk to that one.
+    /// Another process holds the name. Choose a different name, or use that process.
     #[error("name {name:?} is taken by process {by}")]
     NameTaken {
-        /// The name asked for.
+        /// The requested name.
         name: String,
-        /// Who has it.
+        /// The process that holds the name.
         by: ProcessId,
     },
     /// The name cannot be registered.
     #[error("name {name:?} cannot be registered: {reason}")]
     Name {
-        /// The name asked for.
+        /// The requested name.
         name: String,
-        /// Which bound it breaks.
+        /// The limit that the registration violates.
         reason: String,
     },
     /// `init` failed, panicked, or was interrupted.
@@ -315,18 +314,18 @@ pub enum SpawnError {
     /// The node already runs as many processes as its limits allow.
     #[error("{live} processes are alive; the limit is {processes_max}")]
     TooMany {
-        /// How many are alive.
+        /// The number of live processes.
         live: usize,
-        /// The most there may be.
+        /// The configured limit.
         processes_max: usize,
     },
-    /// The process system shuts down and starts nothing any more.
+    /// The process system is shutting down and starts no new processes.
     #[error("the process system is shutting down")]
     ShuttingDown,
 }
 
 impl SpawnError {
-    /// Whether something may have been left behind: `init` may have acted before it failed.
+    /// Returns unknown if `init` ran, because it may have had side effects, otherwise not done.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -338,7 +337,7 @@ impl SpawnError {
         }
     }
 
-    /// What to do now.
+    /// Returns whether and how the caller may retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {

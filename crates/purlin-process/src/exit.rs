@@ -7,28 +7,29 @@ use std::{any::Any, fmt, sync::Arc};
 
 use purlin_core::NodeId;
 
-/// Why a process ended, or why it is asked to.
+/// Why a process exited or is being asked to exit.
 ///
 /// # Source
 /// Erlang/OTP's exit reasons; a panic takes the place of an uncaught error.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ExitReason {
-    /// It had nothing left to do.
+    /// The process finished its work.
     Normal,
-    /// It was asked to stop: by its supervisor, or because the node shuts down.
+    /// The process was stopped by its supervisor or by a node shutdown.
     Shutdown,
-    /// It stopped on purpose and says why; as calm as [`ExitReason::Shutdown`].
+    /// The process stopped deliberately, with an explanation. Like [`ExitReason::Shutdown`], this
+    /// is a normal exit.
     Stopped(Arc<str>),
-    /// It was killed: nothing of it ran after that, not even `terminate`.
+    /// The process was killed. No further callback ran, not even `terminate`.
     Killed,
     /// A callback panicked. Holds the panic message.
     Panicked(Arc<str>),
-    /// It gave up with an error, in its own words.
+    /// The process failed. Holds the error message.
     Failed(Arc<str>),
-    /// There was no such process to begin with; seen by monitors and links made too late.
+    /// The process had already exited or did not exist when the monitor or link was created.
     NoProcess,
-    /// The node it ran on is down or unreachable; whether the process still runs is unknown.
+    /// The process's node is down or unreachable. Whether the process still runs is unknown.
     NodeDown(NodeId),
 }
 
@@ -39,7 +40,7 @@ impl ExitReason {
         Self::Failed(error.to_string().into())
     }
 
-    /// A stop on purpose, explained by `why`.
+    /// A deliberate stop, explained by `why`.
     #[must_use]
     pub fn stopped(why: impl fmt::Display) -> Self {
         Self::Stopped(why.to_string().into())
@@ -97,9 +98,9 @@ impl fmt::Display for ExitReason {
     }
 }
 
-/// Turns what an `init` may fail with into an [`ExitReason`]; used by `#[server]`.
+/// Converts the error of an `init` into an [`ExitReason`]. Used by `#[server]`.
 ///
-/// Every error that can be displayed becomes [`ExitReason::Failed`]; an [`ExitReason`] stays itself.
+/// Any `Display` error becomes [`ExitReason::Failed`]. An [`ExitReason`] is returned unchanged.
 pub trait IntoExitReason {
     /// The reason to exit with.
     fn into_exit_reason(self) -> ExitReason;

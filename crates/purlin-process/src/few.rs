@@ -1,22 +1,20 @@
-//! A map of which most processes have none or one entry, and some have a hundred thousand.
+//! A map optimized for zero or one entry that also scales to a hundred thousand.
 
 use std::collections::BTreeMap;
 
-/// A map that takes no allocation for its first entry: the node of a tree has room for eleven, and
-/// nearly every process has one link, one watcher, or neither.
+/// A map that does not allocate for its first entry. A B-tree node has capacity for eleven entries,
+/// but nearly every process has at most one link and one monitor.
 #[derive(Debug, Default)]
 pub(crate) enum Few<K, V> {
-    /// Nothing.
     #[default]
     None,
-    /// One entry.
     One(K, V),
-    /// Two entries at some time.
+    /// Used from the second entry on, even if the map shrinks again.
     Many(BTreeMap<K, V>),
 }
 
 impl<K: Ord, V> Few<K, V> {
-    /// Puts in `value`; what was under `key` before is dropped.
+    /// Inserts `value`, dropping any previous value of `key`.
     pub(crate) fn insert(&mut self, key: K, value: V) {
         *self = match std::mem::take(self) {
             Self::None => Self::One(key, value),
@@ -29,7 +27,6 @@ impl<K: Ord, V> Few<K, V> {
         };
     }
 
-    /// Takes out what is under `key`.
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         match self {
             Self::None => None,
@@ -42,7 +39,6 @@ impl<K: Ord, V> Few<K, V> {
         }
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::None => 0,
@@ -51,7 +47,7 @@ impl<K: Ord, V> Few<K, V> {
         }
     }
 
-    /// All of them, in the order of their keys.
+    /// Returns the entries in key order.
     pub(crate) fn into_entries(self) -> impl Iterator<Item = (K, V)> {
         let (one, many) = match self {
             Self::None => (None, BTreeMap::new()),

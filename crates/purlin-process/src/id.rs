@@ -1,13 +1,13 @@
-//! Which process: numbers that are never reused within one life of a node.
+//! Process identifiers, which are never reused within one incarnation of a node.
 
 use std::fmt;
 
 use purlin_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The number of a process on its node. Never reused within one life of the node.
+/// The node-local id of a process. Never reused within one incarnation of the node.
 ///
-/// Means nothing on another node; [`Pid`] is the identity that travels.
+/// It is meaningless on other nodes. Use [`Pid`] to identify a process across the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ProcessId(pub u64);
@@ -24,15 +24,15 @@ impl fmt::Debug for ProcessId {
     }
 }
 
-/// A process anywhere in the cluster: the life of its node, and its number there.
+/// The cluster-wide id of a process: its node's name and incarnation, and its node-local id.
 ///
-/// It carries the incarnation, so a message to a process of an earlier life of a node is refused
-/// as stale instead of reaching whoever has the number now.
+/// A message addressed to an earlier incarnation of a node is refused as stale, so it cannot reach
+/// an unrelated process that now has the same local id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Pid {
-    /// The life of the node it runs on.
+    /// The node incarnation that the process runs on.
     pub node: NodeId,
-    /// Its number there.
+    /// The id of the process on that node.
     pub process: ProcessId,
 }
 
@@ -48,7 +48,7 @@ impl fmt::Debug for Pid {
     }
 }
 
-/// One act of monitoring; names it in [`Info::Down`](crate::Info::Down) and when cancelling.
+/// Identifies a monitor in [`Info::Down`](crate::Info::Down) and when cancelling it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MonitorId(pub u64);

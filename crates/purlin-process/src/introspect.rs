@@ -1,4 +1,4 @@
-//! What runs here: a row per process, and a word from the process itself on request.
+//! Introspection: process listings, and state summaries that processes produce on request.
 
 use std::time::Duration;
 
@@ -6,37 +6,37 @@ use tokio::sync::oneshot;
 
 use crate::{AnyProcess, Phase, Pid, ProcessId, Processes, mailbox::Signal};
 
-/// One process as others see it, without disturbing it. Counts are a moment old.
+/// A snapshot of a process, taken without interrupting it. Counts may be slightly out of date.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProcessInfo {
-    /// Its identity.
+    /// The cluster-wide id of the process.
     pub pid: Pid,
-    /// What kind of server it is.
+    /// The server kind of the process.
     pub kind: &'static str,
     /// The unique name it was spawned with.
     pub name: Option<String>,
     /// The supervisor or process that started it.
     pub parent: Option<ProcessId>,
-    /// Where it is in its life.
+    /// The current lifecycle phase.
     pub phase: Phase,
-    /// The message it is at; none while it waits.
+    /// The name of the message being handled, or `None` while idle.
     pub handling: Option<&'static str>,
-    /// Messages waiting.
+    /// The number of queued messages.
     pub mailbox_messages: usize,
-    /// Their bytes.
+    /// The total size of the queued messages in bytes.
     pub mailbox_bytes: usize,
-    /// How many may wait.
+    /// The limit on queued messages.
     pub mailbox_messages_max: usize,
-    /// How many bytes may wait.
+    /// The limit on queued bytes.
     pub mailbox_bytes_max: usize,
     /// Messages taken out of the mailbox so far.
     pub handled: u64,
-    /// Messages dropped to make room for newer ones so far.
+    /// The number of messages evicted from the full mailbox so far.
     pub dropped: u64,
-    /// How often its supervisor started it again before this life.
+    /// How many times its supervisor has restarted it.
     pub restarts: u32,
-    /// How long it has lived.
+    /// The time since the process was spawned.
     pub age: Duration,
     /// Processes linked to it.
     pub links: usize,
@@ -50,24 +50,24 @@ pub struct ProcessInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SummaryError {
-    /// It has ended, or ended meanwhile.
+    /// The process exited before it could reply.
     #[error("no process {0}")]
     NoProcess(ProcessId),
-    /// It was busy for that long.
+    /// The process stayed busy until the timeout.
     #[error("process {process} gave no summary within {within:?}")]
     Busy {
         /// The process.
         process: ProcessId,
-        /// How long it was given.
+        /// The timeout.
         within: Duration,
     },
-    /// Too many summaries are asked for already.
+    /// Too many summary requests are already pending.
     #[error("too many summaries of process {0} are asked for already")]
     TooManyAsk(ProcessId),
 }
 
 impl AnyProcess {
-    /// What can be seen of it from outside.
+    /// Returns a snapshot of the process without sending it a message.
     #[must_use]
     pub fn info(&self) -> ProcessInfo {
         let control = self.control();
@@ -97,11 +97,11 @@ impl AnyProcess {
         }
     }
 
-    /// Its state in its own words ([`Server::summary`](crate::Server::summary)), between two
+    /// Requests the process's [`Server::summary`](crate::Server::summary), which runs between two
     /// messages.
     ///
     /// # Errors
-    /// [`SummaryError`]; it goes on undisturbed.
+    /// [`SummaryError`]. The process is unaffected.
     ///
     /// # Cancel safety
     /// Dropping the future drops the summary.
@@ -123,7 +123,7 @@ impl AnyProcess {
 }
 
 impl Processes {
-    /// A row per process, oldest first. Takes each process's locks for a moment, one at a time.
+    /// Lists all processes, oldest first. Briefly takes the locks of one process at a time.
     #[must_use]
     pub fn list(&self) -> Vec<ProcessInfo> {
         self.all().iter().map(AnyProcess::info).collect()

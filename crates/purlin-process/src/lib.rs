@@ -1,10 +1,9 @@
-//! Processes: state that answers messages, fails alone and is started again.
+//! Processes: stateful message handlers with fault isolation and supervised restarts.
 //!
-//! A task with a channel is easy; what is missing is everything around it. Who notices when it
-//! panics? Who tells the callers that wait? What happens when messages come faster than they are
-//! handled, when the caller has stopped waiting, when the node shuts down? Purlin's processes
-//! answer these once, in the manner of Erlang/OTP's `gen_server` and `supervisor`: typed messages,
-//! bounded mailboxes, deadlines, links, monitors, exit reasons and supervision trees.
+//! A plain task with a channel does not report panics to its supervisor or its waiting callers, and
+//! has no policy for overload, cancelled calls or node shutdown. Purlin's processes handle these
+//! cases in the style of Erlang/OTP's `gen_server` and `supervisor`, with typed messages, bounded
+//! mailboxes, deadlines, links, monitors, exit reasons and supervision trees.
 //!
 //! # How to use it
 //! ```
@@ -55,17 +54,17 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The trait form ([`Server`], [`Handle`]) underneath is public and sufficient.
+//! The macro is optional: you can implement [`Server`] and [`Handle`] directly.
 //!
 //! In reading order:
-//! - [`message`]: [`Message`], [`Server`], [`Handle`], [`Info`]; [`id`]: who is who
-//! - [`process`]: starting one, [`ProcessRef`], its task; [`context`]: what callbacks can do
-//! - [`mailbox`]: the bounded queue; [`call`]: a local call; [`deadline`]: no timer per call
-//! - [`exit`], [`link`], [`timer`]: ends, who hears of them, and time
-//! - [`system`]: all [`Processes`] of a node; [`registry`]: their names; [`introspect`]
-//! - [`supervisor`]: who starts them again
+//! - [`message`]: [`Message`], [`Server`], [`Handle`], [`Info`]; [`id`]: process identifiers
+//! - [`process`]: spawning, [`ProcessRef`] and the process task; [`context`]: the API for callbacks
+//! - [`mailbox`]: the bounded queue; [`call`]: local calls; [`deadline`]: call timeouts
+//! - [`exit`], [`link`], [`timer`]: exit reasons, links and monitors, and timers
+//! - [`system`]: all [`Processes`] of a node; [`registry`]: their names; [`introspect`]: listings
+//! - [`supervisor`]: restarting failed processes
 //! - [`visit`]: a closure as a message
-//! - [`remote`], [`address`]: the seam to other nodes
+//! - [`remote`], [`address`]: the interface to processes on other nodes
 
 pub mod address;
 pub mod call;
@@ -113,18 +112,18 @@ pub use supervisor::{
 pub use system::{InboundCounts, ProcessLimits, Processes, ShutdownReport};
 pub use visit::Visit;
 
-/// What `#[server]` writes refers to; not for use by hand.
+/// Support for the code that `#[server]` generates. Do not use it directly.
 #[doc(hidden)]
 pub mod __private {
     pub use serde;
 
-    /// How many bytes a field of a message owns elsewhere, as far as its type tells. Which trait
-    /// applies is settled by method lookup on `&&Heap`: as it is, then borrowed once more, then
-    /// with a reference less.
+    /// Estimates the heap bytes of a message field from its type, using autoref specialization.
+    /// Method lookup on `&&Heap` selects the trait: it tries the receiver as is, then with one more
+    /// reference, then with one fewer.
     #[derive(Debug)]
     pub struct Heap<'a, T>(pub &'a T);
 
-    /// Text and bytes.
+    /// The heap size of strings and byte buffers.
     pub trait HeapOfBytes {
         /// The bytes owned.
         fn heap_bytes(&self) -> usize;
@@ -136,7 +135,7 @@ pub mod __private {
         }
     }
 
-    /// Lists of values; what the values own in turn is not counted.
+    /// The heap size of vectors, excluding memory that their elements own.
     pub trait HeapOfItems {
         /// The bytes owned.
         fn heap_bytes(&self) -> usize;
@@ -148,9 +147,9 @@ pub mod __private {
         }
     }
 
-    /// Everything else.
+    /// The fallback for all other types.
     pub trait HeapUnknown {
-        /// Nothing is known to be owned.
+        /// Returns 0, because the heap size is unknown.
         fn heap_bytes(&self) -> usize {
             0
         }

@@ -1,8 +1,8 @@
-//! Links and monitors: how processes learn of each other's end.
+//! Links and monitors, which notify a process when another process exits.
 //!
-//! A link is mutual and contagious: when one end fails, the other fails with it, unless it traps
-//! exits. A monitor is one-way and harmless: its owner gets one [`Info::Down`]. Both fire at once
-//! on a process that is already gone, so there is no moment at which an end can be missed.
+//! A link is bidirectional: when one process fails, the other fails too, unless it traps exits. A
+//! monitor is one-way and only delivers one [`Info::Down`] to its owner. Both fire immediately if
+//! the target has already exited, so an exit cannot be missed.
 
 use std::{fmt, sync::Arc};
 
@@ -13,20 +13,21 @@ use crate::{
     registry::Registered,
 };
 
-/// Told once when a monitored process ends.
+/// Receives one notification when a monitored process exits.
 pub trait DownSink: Send + Sync {
-    /// `process`, watched under `monitor`, ended for `reason`. Must not block.
+    /// Reports that `process`, watched by `monitor`, exited with `reason`. Must not block.
     fn down(&self, monitor: MonitorId, process: &Pid, reason: &ExitReason);
 }
 
 /// Anything that can be monitored: local references, remote ones, and addresses that are either.
 pub trait Monitored {
-    /// Tells `sink` once when the process ends; at once if it has ended already. A remote process
-    /// also counts as ended, with [`ExitReason::NodeDown`], when its node is declared down.
+    /// Notifies `sink` once when the process exits, or immediately if it has already exited. A
+    /// remote process also counts as exited, with [`ExitReason::NodeDown`], when its node is
+    /// declared down.
     fn watch(&self, monitor: MonitorId, sink: Arc<dyn DownSink>) -> Unwatch;
 }
 
-/// Ends the watching it came from, if it still watches, when called or dropped.
+/// A guard that cancels its monitor when dropped.
 #[must_use = "dropping it ends the watching"]
 pub struct Unwatch(Option<Box<dyn FnOnce() + Send + Sync>>);
 
@@ -36,7 +37,7 @@ impl Unwatch {
         Self(Some(Box::new(end)))
     }
 
-    /// Keeps watching for as long as the process lives; it cannot be ended any more.
+    /// Detaches the guard. The monitor then stays active until the process exits.
     pub fn forever(mut self) {
         self.0 = None;
     }
@@ -56,27 +57,28 @@ impl fmt::Debug for Unwatch {
     }
 }
 
-/// What must be told or undone when a process ends.
+/// The links, monitors and registrations to notify or remove when a process exits.
 #[derive(Default)]
 pub(crate) struct Ties(Mutex<Tied>);
 
 #[derive(Default)]
 struct Tied {
-    /// Set once, at the end; nothing is tied to the process after that.
+    /// Set when the process exits. No link, monitor or registration is added afterwards.
     ended: bool,
     links: Few<ProcessId, AnyProcess>,
     watchers: Few<MonitorId, Arc<dyn DownSink>>,
     registered: Vec<Registered>,
 }
 
-/// What was tied to a process that has just ended.
+/// The links and monitors of a process that has just exited.
 pub(crate) struct Untied {
     links: Few<ProcessId, AnyProcess>,
     watchers: Few<MonitorId, Arc<dyn DownSink>>,
 }
 
 impl Ties {
-    /// Remembers a registration; false when the process has ended and it must be undone.
+    /// Records a registration. Returns `false` if the process has exited and must not be
+    /// registered.
     pub(crate) fn register(&self, registered: Registered) -> bool {
         let mut tied = self.0.lock();
         if !tied.ended {
@@ -121,7 +123,7 @@ impl Ties {
         self.0.lock().links.remove(&from).is_some()
     }
 
-    /// Marks the end; from now on every new tie fires at once.
+    /// Marks the process as exited. New links and monitors fire immediately from now on.
     pub(crate) fn end(&self) -> (Untied, Vec<Registered>) {
         let mut tied = self.0.lock();
         tied.ended = true;
@@ -134,7 +136,7 @@ impl Ties {
 }
 
 impl Untied {
-    /// Tells everybody that `pid` ended for `reason`.
+    /// Notifies all monitors and linked processes that `pid` exited with `reason`.
     pub(crate) fn tell(self, pid: &Pid, reason: &ExitReason) {
         for (monitor, sink) in self.watchers.into_entries() {
             sink.down(monitor, pid, reason);
@@ -147,7 +149,7 @@ impl Untied {
     }
 }
 
-/// Links two processes. If one has ended, the other is told so at once.
+/// Links two processes. If one has already exited, the other is notified immediately.
 pub(crate) fn link(a: &AnyProcess, b: &AnyProcess) {
     if a.id() == b.id() {
         return;
@@ -160,7 +162,7 @@ pub(crate) fn link(a: &AnyProcess, b: &AnyProcess) {
     }
 }
 
-/// Ends a link; afterwards the end of one is nothing to the other.
+/// Removes a link, so that the exit of one process no longer affects the other.
 pub(crate) fn unlink(a: &AnyProcess, b: &AnyProcess) {
     a.control().core().ties.unlink(b.id());
     b.control().core().ties.unlink(a.id());
@@ -170,7 +172,8 @@ fn carry_exit(to: &AnyProcess, from: &Pid, reason: &ExitReason) {
     let control = to.control();
     let core = control.core();
     if core.traps_exit() && core.parent == Some(from.process) {
-        // Nobody is left to end it in order; as with OTP's behaviours this cannot be trapped.
+        // An orphan has no parent to shut it down. As in OTP behaviours, this exit cannot be
+        // trapped.
         control.raise(Signal::Exit(reason.clone()));
     } else if core.traps_exit() {
         control.push_info(Info::Exit { from: from.clone(), reason: reason.clone() });
@@ -179,7 +182,7 @@ fn carry_exit(to: &AnyProcess, from: &Pid, reason: &ExitReason) {
     }
 }
 
-/// Delivers the end of a monitored process to the process that monitors it.
+/// Delivers the exit of a monitored process to the monitoring process.
 pub(crate) struct DownToProcess(pub(crate) AnyProcess);
 
 impl DownSink for DownToProcess {
@@ -192,13 +195,13 @@ impl DownSink for DownToProcess {
     }
 }
 
-/// Delivers the end of a monitored process to whoever awaits it.
+/// Delivers the exit of a monitored process to a waiting task.
 pub(crate) struct DownToWaiter(pub(crate) Mutex<Option<tokio::sync::oneshot::Sender<ExitReason>>>);
 
 impl DownSink for DownToWaiter {
     fn down(&self, _monitor: MonitorId, _process: &Pid, reason: &ExitReason) {
         if let Some(waiter) = self.0.lock().take() {
-            // The waiter may have gone; nobody is left to tell then.
+            // The receiver may have been dropped.
             drop(waiter.send(reason.clone()));
         }
     }

@@ -1,13 +1,12 @@
 //! The mailbox: a queue bounded in messages and bytes, emptied in batches.
 //!
-//! A channel per process would be the easy answer, but a channel cannot see its own contents:
-//! it could not drop the oldest message, withdraw a call whose deadline has passed, or tell how
-//! many bytes wait. So the queue is ours: senders push under a short lock, the process swaps the
-//! whole queue out at once and then works without touching the senders' lock. Only a parked
-//! process is woken, and once.
+//! An ordinary channel gives no access to its contents, so it cannot drop the oldest message,
+//! withdraw an expired call or count queued bytes. In this queue, senders push under a short lock.
+//! The process swaps out the whole queue as a batch and handles it without taking the senders'
+//! lock. A sender wakes the process only if it is parked, and only once.
 //!
-//! Two locks, always taken in this order: `queue` (senders, sweeper, swap), then `batch` (the
-//! process at each message, the sweeper and `DropOldest` rarely).
+//! Lock order: `queue`, then `batch`. Senders, the sweeper and the swap take `queue`. The process
+//! takes `batch` for each message, and the sweeper and `DropOldest` take it occasionally.
 
 use std::{
     collections::VecDeque,
@@ -31,24 +30,25 @@ use crate::{CallError, Context, ExitReason, Info, Server, deadline::Deadlines};
 /// What a full mailbox does with one more message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overload {
-    /// The sender waits for room, at most this long and never beyond its own deadline; then the
-    /// message is refused. What cannot wait (`try_cast`, messages from other nodes) is refused at
-    /// once.
+    /// The sender waits for capacity until this timeout or its own deadline, whichever is first,
+    /// and then the message is refused. `try_cast` and messages from other nodes cannot wait and
+    /// are refused immediately.
     Wait(Duration),
     /// The message is refused at once.
     Reject,
-    /// The oldest waiting message makes room; its caller, if it has one, is told.
+    /// The oldest queued message is evicted. If it is a call, its caller gets an error.
     DropOldest,
 }
 
 /// The bounds of one mailbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MailboxLimits {
-    /// How many messages may wait. More absorbs longer bursts, and adds as much latency under
-    /// overload. Sane: 16 to 100,000. Default 16,384 (guess): four nodes' windows of casts.
+    /// The limit on queued messages. A higher limit absorbs longer bursts but adds latency under
+    /// overload. Recommended: 16 to 100,000. Default 16,384 (guess), which holds the full send
+    /// windows of casts from four nodes.
     pub messages_max: usize,
-    /// How many bytes of messages may wait; a single larger message is accepted into an empty
-    /// mailbox. Sane: 64 KiB to 1 GiB. Default 16 MiB (guess).
+    /// The limit on queued bytes. An empty mailbox accepts a single larger message. Recommended: 64
+    /// KiB to 1 GiB. Default 16 MiB (guess).
     pub bytes_max: usize,
     /// What happens at either bound. Default: wait up to 5 s.
     pub overload: Overload,
@@ -69,32 +69,30 @@ pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// A call that waits in a mailbox or is being handled.
 pub(crate) trait Asked<S: Server>: Send + Sync {
-    /// Takes the message out and handles it; `None` when that is done, or the caller has gone.
+    /// Starts handling the message. Returns `None` if it finished synchronously or was withdrawn.
     fn handle<'a>(
         self: Arc<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
     ) -> Option<Handling<'a>>;
-    /// Answers `error`, unless an answer was given.
+    /// Fails the call with `error`, unless it has already completed.
     fn fail(&self, error: CallError);
-    /// Answers that the deadline passed; whether the message was withdrawn in time or is being
-    /// handled makes the difference between "not done" and "unknown".
+    /// Fails the call at its deadline. The outcome is "not done" if the message was withdrawn in
+    /// time, and "unknown" if it is being handled.
     fn expire(&self);
-    /// What the message is called.
     fn name(&self) -> &'static str;
 }
 
-/// A message nobody of this node waits for.
+/// A message without a local caller: a cast, or any message from another node.
 pub(crate) trait Told<S: Server>: Send {
-    /// Handles it; `None` when that is done.
+    /// Starts handling the message. Returns `None` if it finished synchronously.
     fn handle<'a>(
         self: Box<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
     ) -> Option<Handling<'a>>;
-    /// Tells a remote caller, if there is one, that it was not handled.
+    /// Notifies the remote caller, if any, that the message was not handled.
     fn fail(self: Box<Self>, error: CallError);
-    /// What the message is called.
     fn name(&self) -> &'static str;
 }
 
@@ -104,11 +102,12 @@ pub(crate) enum Body<S: Server> {
     Info(Info),
 }
 
-/// A typed message on its way into a mailbox; made by [`Inbound::decode`](crate::Inbound::decode).
+/// A typed message that is ready for a mailbox. Created by
+/// [`Inbound::decode`](crate::Inbound::decode).
 pub struct Envelope<S: Server> {
     pub(crate) body: Body<S>,
     pub(crate) bytes: usize,
-    /// When the caller stops waiting; [`far`] for what has no caller.
+    /// The caller's deadline, or [`far`] if there is no caller.
     pub(crate) deadline: Instant,
     /// The trace it belongs to; boxed, because most messages have none.
     pub(crate) trace: Option<Box<TraceContext>>,
@@ -142,42 +141,42 @@ impl<S: Server> Envelope<S> {
     }
 }
 
-/// The deadline of what has none.
+/// An instant in the far future, which stands for "no deadline".
 pub(crate) fn far() -> Instant {
     Instant::ZERO + Duration::MAX
 }
 
-/// A request that overtakes the messages waiting.
+/// A control request that takes priority over queued messages.
 #[derive(Debug)]
 pub(crate) enum Signal {
-    /// End at the next await point; run nothing more.
+    /// Exit at the next await point, without running any further callback.
     Kill,
     /// A linked process failed and this one does not trap exits.
     Exit(ExitReason),
-    /// Finish the current message, then end without handling the rest.
+    /// Finish the current message, then exit without handling the rest.
     Stop(ExitReason),
-    /// Take no more messages, handle those waiting, then end.
+    /// Accept no new messages, handle the queued ones, then exit.
     Drain(ExitReason),
-    /// Tell the state.
+    /// Reply with a summary of the state.
     Summarize(oneshot::Sender<String>),
 }
 
-/// No signal asks for the end.
+/// No exit was requested.
 const CALM: u8 = 0;
-/// The end can wait for the callback that runs.
+/// An exit was requested, but the running callback may finish.
 const POLITE: u8 = 1;
-/// The callback that runs is dropped; `terminate` still runs.
+/// The running callback is cancelled, but `terminate` still runs.
 const EXIT: u8 = 2;
-/// Everything is dropped.
+/// The running callback is cancelled, and `terminate` does not run.
 const KILL: u8 = 3;
 
-/// How many summary requests may wait; a stuck process must not collect them.
+/// The limit on pending summary requests, so that they cannot pile up in a stuck process.
 const SIGNALS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Gate {
     Open,
-    /// Takes nothing new; what waits is still handled.
+    /// New messages are refused. Queued messages are still handled.
     Draining,
     Closed,
 }
@@ -187,13 +186,13 @@ struct Queue<S: Server> {
     bytes: usize,
     gate: Gate,
     signals: VecDeque<Signal>,
-    /// Whom to wake: the process's task, parked for messages or waiting inside a callback.
+    /// The waker of the process's task, which is parked or waiting inside a callback.
     waker: Option<Waker>,
-    /// Whether a message (and not only a signal) may wake it.
+    /// Whether messages wake the task. Signals always do.
     parked: bool,
-    /// No call in queue, batch or hands has an earlier deadline.
+    /// A lower bound on the deadlines of all queued, batched and running calls.
     earliest: Instant,
-    /// Whether the deadline sweeper looks at this mailbox.
+    /// Whether this mailbox is registered with the deadline sweeper.
     watched: bool,
 }
 
@@ -208,12 +207,12 @@ pub(crate) struct Mailbox<S: Server> {
     pub(crate) limits: MailboxLimits,
     queue: Mutex<Queue<S>>,
     batch: Mutex<Batch<S>>,
-    /// Whether the gate is open, for those who only ask; written under the queue's lock.
+    /// Whether the gate is open, readable without a lock. Written under the queue lock.
     is_open: AtomicBool,
     signalled: AtomicBool,
-    /// How pressing the end is: [`CALM`], [`POLITE`], [`EXIT`] or [`KILL`]. Only grows.
+    /// The strongest exit request so far: [`CALM`], [`POLITE`], [`EXIT`] or [`KILL`].
     urgency: AtomicU8,
-    /// What the batch still holds; written under the batch lock only.
+    /// The messages and, below, bytes left in the batch. Written only under the batch lock.
     batch_messages: AtomicUsize,
     batch_bytes: AtomicUsize,
     handled: AtomicU64,
@@ -222,14 +221,14 @@ pub(crate) struct Mailbox<S: Server> {
     room: Notify,
 }
 
-/// Why a message did not get in; it comes back to the sender.
+/// Why a message was refused. Returns the message to the sender.
 pub(crate) enum Refused<S: Server> {
-    /// At a bound; the sender may wait for room.
+    /// The mailbox is full. The sender may wait for capacity.
     Full(Envelope<S>, Fill),
     Closed(Envelope<S>),
 }
 
-/// Whether the deadline sweeper has yet to be told to visit this mailbox.
+/// Whether the caller must register this mailbox with the deadline sweeper.
 #[must_use]
 pub(crate) struct Watch(pub(crate) bool);
 
@@ -274,10 +273,10 @@ impl<S: Server> Mailbox<S> {
         }
     }
 
-    /// Puts a message in, or says why not. Wakes the process if it is parked.
+    /// Enqueues a message or returns why it was refused. Wakes the process if it is parked.
     ///
-    /// A call passes how long its caller waits; its deadline is set here, where a recent reading
-    /// of the clock is at hand. The answer says whether the sweeper must be told about this mailbox.
+    /// For a call, `within` is the timeout. The deadline is computed here, where a recent clock
+    /// reading is available. Returns whether the mailbox must be registered with the sweeper.
     pub(crate) fn push(
         &self,
         mut envelope: Envelope<S>,
@@ -318,15 +317,15 @@ impl<S: Server> Mailbox<S> {
         if let Some(waker) = waker {
             waker.wake();
         }
-        // Without the lock: telling a caller on another node can lead anywhere, back here too.
+        // Fail them outside the lock, because notifying a remote caller can re-enter this mailbox.
         for envelope in evicted {
             envelope.fail(self.overloaded(fill));
         }
         Ok(watch)
     }
 
-    /// Puts an info in whatever the bounds say: their number is bounded by links, monitors and
-    /// timers, and losing one would break a promise. Dropped when the mailbox is closed.
+    /// Enqueues an `Info` even if the mailbox is full. Delivery is guaranteed, and the number of
+    /// links, monitors and timers bounds how many there can be. A closed mailbox drops it.
     pub(crate) fn push_info(&self, info: Info) {
         let mut queue = self.queue.lock();
         if queue.gate == Gate::Closed {
@@ -343,7 +342,8 @@ impl<S: Server> Mailbox<S> {
         }
     }
 
-    /// Raises a signal; false when there is nobody to raise it to.
+    /// Raises a signal. Returns `false` if it is refused because the mailbox is closed or too many
+    /// summary requests are pending.
     pub(crate) fn raise(&self, signal: Signal) -> bool {
         let mut queue = self.queue.lock();
         if queue.gate == Gate::Closed && !matches!(signal, Signal::Kill) {
@@ -395,17 +395,17 @@ impl<S: Server> Mailbox<S> {
         self.urgency.load(Ordering::Acquire) >= EXIT
     }
 
-    /// Whether the process was killed: nothing of it may run any more.
+    /// Whether the process was killed, so that no further callback may run.
     pub(crate) fn is_killed(&self) -> bool {
         self.urgency.load(Ordering::Acquire) >= KILL
     }
 
-    /// Whether any signal, however polite, asks the process to end.
+    /// Whether any signal, including a graceful one, has asked the process to exit.
     pub(crate) fn must_end(&self) -> bool {
         self.urgency.load(Ordering::Acquire) > CALM
     }
 
-    /// The most urgent signal that asks the process to end.
+    /// Takes the next exit signal. A kill comes before all others.
     pub(crate) fn next_end(&self) -> Option<Signal> {
         let mut queue = self.queue.lock();
         queue.signals.retain(|signal| !matches!(signal, Signal::Summarize(_)));
@@ -438,8 +438,8 @@ impl<S: Server> Mailbox<S> {
         Next::Message(envelope)
     }
 
-    /// Moves what waits into the batch, or parks the task. Ready(false) means: there is nothing
-    /// and there never will be, the mailbox drains.
+    /// Moves the queued messages into the batch, or parks the task. `Ready(false)` means that the
+    /// mailbox is fully drained and accepts no more messages.
     pub(crate) fn poll_batch(&self, cx: &mut std::task::Context<'_>) -> Poll<bool> {
         let mut queue = self.queue.lock();
         if !queue.items.is_empty() {
@@ -475,7 +475,7 @@ impl<S: Server> Mailbox<S> {
         }
     }
 
-    /// Whether new messages are taken. Takes no lock.
+    /// Whether the mailbox accepts new messages. Takes no lock.
     pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
     }
@@ -485,15 +485,15 @@ impl<S: Server> Mailbox<S> {
         self.is_open.store(false, Ordering::Release);
     }
 
-    /// Takes no more messages and answers all that wait: what was being handled with
-    /// [`CallError::ExitedDuring`], the rest with [`CallError::ExitedBefore`].
+    /// Closes the mailbox. Fails the current call with [`CallError::ExitedDuring`] and all queued
+    /// calls with [`CallError::ExitedBefore`].
     pub(crate) fn close(&self, reason: &ExitReason) {
         let mut queue = self.queue.lock();
         self.shut(&mut queue, Gate::Closed);
         queue.bytes = 0;
         queue.parked = false;
         let queued = std::mem::take(&mut queue.items);
-        // Who asked for a summary learns from the dropped sender that there will be none.
+        // Dropping a summary request closes its channel, which notifies the requester.
         queue.signals.retain(|signal| matches!(signal, Signal::Kill));
         let mut batch = self.batch.lock();
         let batched = std::mem::take(&mut batch.items);
@@ -509,7 +509,7 @@ impl<S: Server> Mailbox<S> {
         for envelope in batched.into_iter().chain(queued) {
             envelope.fail(CallError::ExitedBefore(reason.clone()));
         }
-        // Those who wait for room learn that there will be none.
+        // Wake the senders that wait for capacity, so that they see the closed mailbox.
         self.room.notify_waiters();
     }
 
@@ -523,19 +523,19 @@ impl<S: Server> Mailbox<S> {
         self.handled.load(Ordering::Relaxed)
     }
 
-    /// Messages dropped to make room for newer ones so far.
+    /// The number of messages evicted from the full mailbox so far.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// What the message being handled is called; empty between messages.
+    /// The name of the message being handled. Empty between messages.
     pub(crate) fn current_name(&self) -> &'static str {
         self.batch.lock().current_name
     }
 
-    /// Waits until there may be room. May return early; try again then.
+    /// Waits until the mailbox may have capacity. Can wake spuriously, so the caller must retry.
     pub(crate) async fn room(&self, seen: Fill) {
-        // Registered before the bounds are looked at again: room made in between is not missed.
+        // Register before rechecking the size, so that capacity freed in between is not missed.
         let notified = self.room.notified();
         tokio::pin!(notified);
         notified.as_mut().enable();
@@ -553,7 +553,7 @@ impl<S: Server> Mailbox<S> {
         notified.await;
     }
 
-    /// Passes on a wake-up that made room for more than one.
+    /// Wakes the next waiting sender if the mailbox still has capacity.
     pub(crate) fn pass_on_room(&self) {
         if self.waiting.load(Ordering::Acquire) > 0 {
             let fill = self.fill();
@@ -587,7 +587,7 @@ impl<S: Server> Mailbox<S> {
         let mut evicted = Vec::new();
         let (mut messages, mut left) = (fill.messages, fill.bytes);
         let mut batch = self.batch.lock();
-        // Infos carry promises (an exit, a timer) and stay; they are few.
+        // Infos, such as exits, must be delivered and are never evicted. They are few.
         let fits = |messages: usize, left: usize| {
             messages < self.limits.messages_max
                 && (messages == 0 || left.saturating_add(bytes) <= self.limits.bytes_max)
@@ -627,7 +627,7 @@ fn oldest_message<S: Server>(items: &VecDeque<Envelope<S>>) -> Option<usize> {
 }
 
 impl<S: Server> Mailbox<S> {
-    /// Expires the calls that are due; whether there may be more later.
+    /// Expires the calls that are due. Returns whether the mailbox needs further sweeps.
     pub(crate) fn sweep(&self, now: Instant) -> bool {
         let mut expired: Vec<Arc<dyn Asked<S>>> = Vec::new();
         let mut queue = self.queue.lock();

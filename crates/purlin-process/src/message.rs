@@ -1,4 +1,4 @@
-//! What processes say to each other, and the trait form of a server.
+//! Messages, and the traits that define a server.
 //!
 //! A server handles each message type with its own reply type, checked when the *caller* is
 //! compiled: `cart.call(AddItem { .. })` exists only if `Cart: Handle<AddItem>`.
@@ -43,12 +43,12 @@ impl fmt::Debug for MessageKind {
     }
 }
 
-/// Something that can be sent to a process, and what comes back.
+/// A message that can be sent to a process, with its reply type.
 pub trait Message: Send + Sized + 'static {
     /// What a call with this message returns. A cast drops it.
     type Reply: Send + 'static;
 
-    /// What the message is called on the wire and in introspection, such as `Cart.add_item`.
+    /// The message's name on the wire and in introspection, such as `Cart.add_item`.
     const NAME: &'static str;
 
     /// The message's kind on the wire.
@@ -63,13 +63,13 @@ pub trait Message: Send + Sized + 'static {
     }
 }
 
-/// A process's state and its life: the trait form underneath `#[server]`.
+/// The state and lifecycle callbacks of a process. `#[server]` implements this trait.
 ///
-/// One task runs all callbacks of one process, one after the other, so `&mut self` needs no lock.
-/// A panic in any callback ends the process with [`ExitReason::Panicked`]; it takes no task and
-/// no other process with it, except those linked to it.
+/// One task runs all callbacks of a process sequentially, so `&mut self` needs no lock. A panic in
+/// any callback makes the process exit with [`ExitReason::Panicked`]. It affects no other task or
+/// process, except linked processes.
 ///
-/// Not for grouping functions: a process exists for concurrency, isolation or a lifetime.
+/// Use a process for concurrency, fault isolation or lifetime management, not to group functions.
 ///
 /// ```
 /// use purlin_process::{Context, ExitReason, Handle, Message, Processes, Server, SpawnOptions};
@@ -105,22 +105,22 @@ pub trait Server: Send + Sized + 'static {
     /// What kind of server this is, for introspection, logs and metrics.
     const KIND: &'static str;
 
-    /// What [`Server::init`] needs. A supervisor makes a fresh one for every restart.
+    /// The arguments of [`Server::init`]. A supervisor creates new ones for every restart.
     type Args: Send + 'static;
 
-    /// Makes the state. The process takes messages from the moment it is spawned, and handles
-    /// them once this has returned.
+    /// Creates the state. The mailbox accepts messages as soon as the process is spawned, but they
+    /// are handled only after this returns.
     ///
     /// # Errors
-    /// The reason the process exits with instead of starting; whoever spawned it gets it as
+    /// The process exits with the returned reason, and the spawning caller receives it as
     /// [`SpawnError::Init`](crate::SpawnError::Init).
     fn init(
         args: Self::Args,
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = Result<Self, ExitReason>> + Send;
 
-    /// Handles what is not a message of its own type: timers, exits of linked processes, ends
-    /// of monitored ones. The default drops it.
+    /// Handles notifications, such as timers and exits of linked or monitored processes. The
+    /// default drops them.
     fn info(&mut self, info: Info, ctx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = ctx;
         tracing::trace!(server = Self::KIND, ?info, "info without a handler");
@@ -140,8 +140,8 @@ pub trait Server: Send + Sized + 'static {
         std::future::ready(())
     }
 
-    /// The state in a line or two for people, on request. Runs between two messages, so keep it
-    /// cheap, and keep secrets out of it.
+    /// Describes the state in one or two human-readable lines, on request. It runs between two
+    /// messages, so keep it cheap. Do not include secrets.
     fn summary(&self) -> String {
         String::new()
     }
@@ -149,7 +149,7 @@ pub trait Server: Send + Sized + 'static {
 
 /// A [`Server`] that handles messages of type `M`.
 pub trait Handle<M: Message>: Server {
-    /// Handles one message. Its value is the caller's answer; for a cast it is dropped.
+    /// Handles one message and returns the reply. The reply to a cast is dropped.
     ///
     /// The future may be dropped at an await point when the process is killed or a linked
     /// process fails: keep the state consistent across awaits.
@@ -159,38 +159,38 @@ pub trait Handle<M: Message>: Server {
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = M::Reply> + Send;
 
-    /// Handles one message without a future, or gives it back to be handled with one.
+    /// Handles one message synchronously, or returns it to be handled asynchronously.
     ///
-    /// For handlers that never wait: a future has to be put somewhere, and that allocation is a
-    /// good part of what a message costs. `#[server]` writes this for methods that are not
-    /// `async`. The default gives the message back.
+    /// This fast path for handlers that never await avoids boxing a future, which is a large share
+    /// of the cost of a message. `#[server]` generates it for methods that are not `async`. The
+    /// default returns the message.
     ///
     /// # Errors
-    /// The message itself, untouched: [`Handle::handle`] gets it next.
+    /// Returns the unchanged message, which is then passed to [`Handle::handle`].
     fn handle_now(&mut self, message: M, ctx: &mut Context<Self>) -> Result<M::Reply, M> {
         let _ = ctx;
         Err(message)
     }
 }
 
-/// What reaches a process without being a message of its own type.
+/// A notification that a process receives in addition to its typed messages.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Info {
     /// A linked process ended, and this one traps exits.
     Exit {
-        /// Who ended.
+        /// The process that exited.
         from: Pid,
-        /// Why.
+        /// The exit reason.
         reason: ExitReason,
     },
     /// A monitored process ended, or cannot be reached any more.
     Down {
         /// The monitor that fires; each fires once.
         monitor: MonitorId,
-        /// Who ended.
+        /// The process that exited.
         process: Pid,
-        /// Why.
+        /// The exit reason.
         reason: ExitReason,
     },
     /// A timer of this process fired; holds its key.

@@ -1,4 +1,4 @@
-//! One process: its task, its end, and the references others hold to it.
+//! A process's task, its exit handling, and references to it.
 
 use std::{
     any::Any,
@@ -34,9 +34,9 @@ use crate::{
 /// How to start a process.
 #[derive(Debug, Clone)]
 pub struct SpawnOptions {
-    /// The unique name to register it under before `init` runs; none by default.
+    /// A unique name under which the process is registered before `init` runs. None by default.
     pub name: Option<String>,
-    /// What lookups of the name find beside the process.
+    /// The metadata that a lookup of the name returns with the process.
     pub metadata: Metadata,
     /// The bounds of its mailbox.
     pub mailbox: MailboxLimits,
@@ -45,7 +45,7 @@ pub struct SpawnOptions {
     /// How long `terminate` may take before the process is killed; a supervisor's shutdown
     /// timeout bounds it too. Default 5 s, as in OTP.
     pub terminate_within: Duration,
-    /// How long a shutdown of the whole system waits for it to handle what waits and to
+    /// How long a system shutdown waits for the process to handle its queued messages and
     /// terminate. Default 5 s (guess).
     pub drain_within: Duration,
     /// Whether exits of linked processes arrive as [`Info::Exit`] instead of ending this one.
@@ -74,27 +74,27 @@ impl SpawnOptions {
         Self { name: Some(name.into()), ..Self::default() }
     }
 
-    /// The same with other mailbox bounds.
+    /// Sets the mailbox limits.
     #[must_use]
     pub fn mailbox(self, mailbox: MailboxLimits) -> Self {
         Self { mailbox, ..self }
     }
 
-    /// The same, trapping exits from the start.
+    /// Makes the process trap exits from the start.
     #[must_use]
     pub fn trap_exit(self) -> Self {
         Self { trap_exit: true, ..self }
     }
 }
 
-/// Where a process is in its life.
+/// The lifecycle phase of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
     /// `init` runs.
     Starting,
-    /// It handles messages or waits for them.
+    /// The process handles messages or waits for them.
     Running,
-    /// It takes nothing new and handles what waits.
+    /// The process refuses new messages and handles the queued ones.
     Draining,
     /// `terminate` runs.
     Terminating,
@@ -110,7 +110,7 @@ pub(crate) struct Core {
     pub(crate) kind: &'static str,
     pub(crate) name: Option<Arc<str>>,
     pub(crate) parent: Option<ProcessId>,
-    /// How often a supervisor had to start this child again before this life of it.
+    /// How many times a supervisor has restarted this child.
     pub(crate) restarts: u32,
     pub(crate) started_at: Instant,
     pub(crate) drain_within: Duration,
@@ -144,7 +144,7 @@ impl Core {
     }
 }
 
-/// How a remote message of a kind becomes an envelope; only for processes spawned for remote use.
+/// Decodes a remote message into an envelope. Only processes spawned for remote use have one.
 pub(crate) type Decode<S> = fn(MessageKind, &[u8], Inbound) -> Result<Envelope<S>, Undelivered>;
 
 pub(crate) struct Process<S: Server> {
@@ -167,7 +167,7 @@ impl<S: Server> Process<S> {
         Ok(())
     }
 
-    /// Pushes, waiting for room at most `at_most`.
+    /// Enqueues a message, waiting up to `at_most` for capacity.
     pub(crate) async fn push_within(
         self: &Arc<Self>,
         mut envelope: Envelope<S>,
@@ -216,7 +216,7 @@ impl<S: Server> Swept for Process<S> {
     }
 }
 
-/// A process of any type, behind the same few operations.
+/// The type-erased interface of a process.
 pub(crate) trait Control: Send + Sync {
     fn core(&self) -> &Core;
     fn raise(&self, signal: Signal) -> bool;
@@ -270,7 +270,7 @@ impl<S: Server> Control for Process<S> {
             Err(undelivered) => return Err(undelivered.refuse()),
         };
         envelope.bytes = envelope.bytes.max(payload.len());
-        // Without a deadline of its own here there is nothing to watch.
+        // No timeout is passed, so the mailbox need not be registered with the deadline sweeper.
         let (envelope, error) = match self.mailbox.push(envelope, None, &self.core.system.deadlines)
         {
             Ok(Watch(_)) => return Ok(()),
@@ -341,25 +341,25 @@ impl<S: Server> PartialEq for ProcessRef<S> {
 impl<S: Server> Eq for ProcessRef<S> {}
 
 impl<S: Server> ProcessRef<S> {
-    /// Its number on this node.
+    /// Returns the node-local id of the process.
     #[must_use]
     pub fn id(&self) -> ProcessId {
         self.0.core.pid.process
     }
 
-    /// Its identity in the cluster.
+    /// Returns the cluster-wide id of the process.
     #[must_use]
     pub fn pid(&self) -> &Pid {
         &self.0.core.pid
     }
 
-    /// Whether it still takes messages. It may stop doing so at any moment.
+    /// Whether the process still accepts messages. It may stop doing so at any moment.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.0.mailbox.is_open()
     }
 
-    /// Sends `message` and waits for its reply, 5 s at most.
+    /// Sends `message` and waits up to 5 s for the reply.
     ///
     /// See [`ProcessRef::call_within`].
     pub fn call<M: Message>(&self, message: M) -> Call<'_, S, M>
@@ -369,31 +369,32 @@ impl<S: Server> ProcessRef<S> {
         Call::new(self, message, CALL_WITHIN)
     }
 
-    /// Sends `message` and waits for its reply, `within` at most.
+    /// Sends `message` and waits up to `within` for the reply.
     ///
     /// # Units and limits
-    /// `within` counts from the first poll and includes waiting for room in the mailbox. It is
-    /// honoured whatever the process does, up to 10 ms late; below 100 ms it has its own timer.
+    /// `within` counts from the first poll and includes waiting for mailbox capacity. The timeout
+    /// fires even if the process is stuck, up to 10 ms late. A timeout below 100 ms uses a precise
+    /// timer, unless the call was queued after waiting for capacity.
     ///
     /// # Errors
-    /// Every [`CallError`] says whether the process may have acted. A request whose deadline
-    /// passes in the mailbox is withdrawn ([`CallError::Expired`], not done); one that is being
-    /// handled is not ([`CallError::NoReply`], unknown). A process that calls itself would wait
-    /// for itself for ever; it gets [`CallError::CallsItself`] instead. Two processes that call
-    /// each other at the same time do wait, until the deadline.
+    /// Every [`CallError`] indicates whether the process may have acted. A request that is still
+    /// queued at its deadline is withdrawn ([`CallError::Expired`], not done). A request that is
+    /// being handled keeps running ([`CallError::NoReply`], unknown). A process that calls itself
+    /// gets [`CallError::CallsItself`] instead of deadlocking. Two processes that call each other
+    /// at the same time block until the deadline.
     ///
     /// # Guarantees
     /// One task's messages to one process are handled in the order they were sent. A call is
-    /// handled at most once. Callee restarted: the reference stays with the old life and says
-    /// [`CallError::NoProcess`]; look the successor up by name.
+    /// handled at most once. After the callee restarts, this reference still points to the old
+    /// process and calls fail with [`CallError::NoProcess`]. Look up the new process by name.
     ///
     /// # Cancel safety
-    /// Dropping the future withdraws a request that still waits, and abandons the reply of one
-    /// that is being handled.
+    /// Dropping the future withdraws a queued request. If the request is already being handled,
+    /// only the reply is abandoned.
     ///
     /// # Source
-    /// Erlang/OTP `gen_server:call/3`; we differ by withdrawing what has not begun, and by having
-    /// no late replies to flush.
+    /// Erlang/OTP `gen_server:call/3`. Unlike OTP, we withdraw requests that have not started, and
+    /// callers never need to flush late replies.
     pub fn call_within<M: Message>(&self, message: M, within: Duration) -> Call<'_, S, M>
     where
         S: Handle<M>,
@@ -403,10 +404,10 @@ impl<S: Server> ProcessRef<S> {
 
     /// Sends `message` without waiting for it to be handled.
     ///
-    /// Waits for room if the mailbox is full and its policy is [`Overload::Wait`].
+    /// Waits for capacity if the mailbox is full and its policy is [`Overload::Wait`].
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then.
+    /// [`CastError`]. Nothing was sent.
     ///
     /// # Cancel safety
     /// Dropping the future before it is done sends nothing.
@@ -427,11 +428,11 @@ impl<S: Server> ProcessRef<S> {
         }
     }
 
-    /// Sends `message` now or not at all.
+    /// Sends `message` if that is possible without waiting.
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then. A full mailbox is [`CastError::Overloaded`] whatever
-    /// its policy, except [`Overload::DropOldest`], which makes room.
+    /// [`CastError`]. Nothing was sent. A full mailbox returns [`CastError::Overloaded`] under
+    /// every policy except [`Overload::DropOldest`], which evicts older messages.
     pub fn try_cast<M: Message>(&self, message: M) -> Result<(), CastError>
     where
         S: Handle<M>,
@@ -443,38 +444,39 @@ impl<S: Server> ProcessRef<S> {
         }
     }
 
-    /// Sends `value` as [`Info::Message`], now or not at all.
+    /// Sends `value` as [`Info::Message`] if that is possible without waiting.
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then.
+    /// [`CastError`]. Nothing was sent.
     pub fn send_info(&self, value: impl Any + Send) -> Result<(), CastError> {
         (Arc::clone(&self.0) as Arc<dyn Control>).send_info(Box::new(value))
     }
 
-    /// The same process without its type.
+    /// Returns a type-erased reference to the process.
     #[must_use]
     pub fn untyped(&self) -> AnyProcess {
         AnyProcess(Arc::clone(&self.0) as Arc<dyn Control>)
     }
 
-    /// Asks it to take nothing new, handle what waits, terminate and exit with
-    /// [`ExitReason::Shutdown`]. Returns at once; [`ProcessRef::exited`] waits for it.
+    /// Asks the process to refuse new messages, handle the queued ones, run `terminate` and exit
+    /// with [`ExitReason::Shutdown`]. Returns immediately. Use [`ProcessRef::exited`] to wait.
     pub fn drain(&self) {
         self.0.mailbox.raise(Signal::Drain(ExitReason::Shutdown));
     }
 
-    /// Asks it to finish the current message, terminate and exit with `reason`. What waits in
-    /// its mailbox is answered [`CallError::ExitedBefore`]. Returns at once.
+    /// Asks the process to finish the current message, run `terminate` and exit with `reason`.
+    /// Queued calls fail with [`CallError::ExitedBefore`]. Returns immediately.
     pub fn stop(&self, reason: ExitReason) {
         self.0.mailbox.raise(Signal::Stop(reason));
     }
 
-    /// Ends it at its next await point; nothing of it runs after that. Returns at once.
+    /// Kills the process at its next await point. No further callback runs. Returns immediately.
     pub fn kill(&self) {
         self.0.mailbox.raise(Signal::Kill);
     }
 
-    /// Waits for its end; at once, with [`ExitReason::NoProcess`], if it has ended already.
+    /// Waits for the process to exit. Returns [`ExitReason::NoProcess`] immediately if it already
+    /// has.
     ///
     /// # Cancel safety
     /// Dropping the future stops waiting and changes nothing.
@@ -495,7 +497,7 @@ impl<S: Server> From<&ProcessRef<S>> for AnyProcess {
     }
 }
 
-/// A reference to a process on this node whose type is not known here.
+/// A type-erased reference to a process on this node.
 #[derive(Clone)]
 pub struct AnyProcess(pub(crate) Arc<dyn Control>);
 
@@ -510,19 +512,19 @@ impl AnyProcess {
         &self.0
     }
 
-    /// Its number on this node.
+    /// Returns the node-local id of the process.
     #[must_use]
     pub fn id(&self) -> ProcessId {
         self.pid().process
     }
 
-    /// Its identity in the cluster.
+    /// Returns the cluster-wide id of the process.
     #[must_use]
     pub fn pid(&self) -> &Pid {
         &self.0.core().pid
     }
 
-    /// What kind of server it is.
+    /// The server kind of the process.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.0.core().kind
@@ -534,7 +536,7 @@ impl AnyProcess {
         self.0.core().name.as_deref()
     }
 
-    /// Whether it still takes messages.
+    /// Whether the process still accepts messages.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.0.is_open()
@@ -552,10 +554,10 @@ impl AnyProcess {
         Arc::clone(&self.0).into_any().downcast().ok().map(ProcessRef)
     }
 
-    /// Sends `value` as [`Info::Message`], now or not at all.
+    /// Sends `value` as [`Info::Message`] if that is possible without waiting.
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then.
+    /// [`CastError`]. Nothing was sent.
     pub fn send_info(&self, value: impl Any + Send) -> Result<(), CastError> {
         Arc::clone(&self.0).send_info(Box::new(value))
     }
@@ -624,7 +626,7 @@ fn told<S: Handle<M>, M: Message>(message: M) -> Envelope<S> {
     Envelope { body: Body::Cast(Box::new(CastOf(message))), bytes, deadline: far(), trace }
 }
 
-/// Who starts a process: what it is tied to before it runs.
+/// The relation of a new process to its parent, set up before the process runs.
 pub(crate) struct Birth {
     pub(crate) parent: Option<AnyProcess>,
     pub(crate) linked: bool,
@@ -632,11 +634,11 @@ pub(crate) struct Birth {
     pub(crate) ready: Ready,
 }
 
-/// Who is told that `init` has ended.
+/// The recipient of the notification that `init` has finished.
 pub(crate) enum Ready {
-    /// A task that waits for it.
+    /// A task that awaits the result.
     Waiter(oneshot::Sender<Result<(), SpawnError>>),
-    /// The supervisor, by an info; a failure reaches it as the child's exit.
+    /// A supervisor, which receives success as an `Info` and failure as the child's exit.
     Supervisor(AnyProcess),
 }
 
@@ -647,7 +649,7 @@ pub(crate) struct ChildStarted(pub(crate) ProcessId);
 impl Ready {
     pub(crate) fn tell(self, pid: &Pid, outcome: Result<(), SpawnError>) {
         match self {
-            // The waiter may have gone, and kills the process then.
+            // If the waiter was cancelled, it has already killed the process.
             Self::Waiter(waiter) => drop(waiter.send(outcome)),
             Self::Supervisor(supervisor) => {
                 if outcome.is_ok() {
@@ -689,8 +691,8 @@ impl<S: Server> Process<S> {
     }
 }
 
-/// Undoes and tells everything when the process's task ends, however it ends: also when the
-/// runtime drops it.
+/// Unregisters the process and notifies its callers, links and monitors when its task ends for any
+/// reason, including being dropped by the runtime.
 struct Ending<S: Server> {
     process: Arc<Process<S>>,
     reason: ExitReason,
@@ -707,11 +709,10 @@ impl<S: Server> Drop for Ending<S> {
     }
 }
 
-/// The task of one process, from `init` to the last word.
+/// The task of one process, from `init` to exit.
 ///
-/// What a process needs only while it starts or ends lies in futures of their own, which are gone
-/// for the rest of its life: of a million idle processes each pays for every byte held across the
-/// wait for a message.
+/// Startup and shutdown run in separate boxed futures that exist only during those phases. Every
+/// byte held while waiting for a message is paid for by each of up to a million idle processes.
 pub(crate) fn run<S: Server>(
     process: Arc<Process<S>>,
     args: S::Args,
@@ -731,7 +732,8 @@ pub(crate) fn run<S: Server>(
             Err(NotBegun { reason, error, ready }) => {
                 let pid = core.pid.clone();
                 ending.reason = reason;
-                // Told last: who hears of the failure finds the name free and the process gone.
+                // Clean up first, so that the process and its name are released when the failure is
+                // reported.
                 drop(ending);
                 if let Some(ready) = ready {
                     ready.tell(&pid, Err(error));
@@ -757,7 +759,7 @@ pub(crate) fn run<S: Server>(
     }
 }
 
-/// Why there is no process after all.
+/// Why a process failed to start.
 struct NotBegun {
     reason: ExitReason,
     error: SpawnError,
@@ -777,7 +779,7 @@ async fn come_up<S: Server>(
     }
 }
 
-/// The last callbacks of a process; returns why it ended.
+/// Runs `terminate` and drops the state. Returns the final exit reason.
 async fn end<S: Server>(
     process: &Process<S>,
     mut server: S,
@@ -787,14 +789,15 @@ async fn end<S: Server>(
 ) -> ExitReason {
     process.core.enter(Phase::Terminating);
     process.mailbox.close(&reason);
-    // Not the reason decides: a link can carry another's `Killed` to a process that may clean up.
+    // Check the kill flag, not the reason: a process that got `Killed` through a link may still
+    // clean up.
     let reason = if process.mailbox.is_killed() {
         ExitReason::Killed
     } else {
         terminate(process, &mut server, ctx, reason, terminate_within).await
     };
-    // The state goes before the end is told: what it owns (a port, a file) is free by then. Its
-    // drop is user code too.
+    // Drop the state before announcing the exit, so that its ports and files are free by then. Its
+    // destructor is user code and may panic.
     let dropped = std::panic::catch_unwind(AssertUnwindSafe(|| drop(server)));
     if let Err(panic) = dropped {
         tracing::error!(process = %process.core.pid, kind = S::KIND, reason = %ExitReason::from_panic(&*panic), "dropping the state panicked");
@@ -855,7 +858,8 @@ async fn terminate<S: Server>(
     }
 }
 
-/// Runs `callback`, dropping it (`None`) at an await point where `stop` says so. Signals wake it.
+/// Runs `callback`, but cancels it and returns `None` if `stop` is true at an await point. Signals
+/// wake the task.
 async fn until<S: Server, T>(
     process: &Process<S>,
     stop: impl Fn() -> bool,
@@ -867,13 +871,13 @@ async fn until<S: Server, T>(
             return Poll::Ready(Some(value));
         }
         process.mailbox.wake_on_signal(cx.waker());
-        // Looked at after the waker is in place: a signal in between is not missed.
+        // Check after registering the waker, so that a concurrent signal is not missed.
         if stop() { Poll::Ready(None) } else { Poll::Pending }
     })
     .await
 }
 
-/// After this many messages in one go other tasks of this worker get their turn.
+/// After this many consecutive messages, the process yields to other tasks.
 const STREAK_MAX: u32 = 128;
 
 async fn live<S: Server>(
@@ -893,7 +897,7 @@ async fn live<S: Server>(
                     process.core.enter(Phase::Draining);
                     draining.get_or_insert(reason);
                 }
-                // Whoever asked may have stopped waiting.
+                // The requester may have timed out.
                 Signal::Summarize(asker) => drop(asker.send(server.summary())),
             }
         }
@@ -935,9 +939,10 @@ async fn live<S: Server>(
     }
 }
 
-/// Handles one message, unless nobody wants it any more; what is left of that has to be awaited.
+/// Starts handling a message, unless it was cancelled. Returns any remaining work to await.
 ///
-/// No future of its own: it would keep the room of a message in every idle process.
+/// This is not an `async fn`, because its future would reserve space for a message in every idle
+/// process.
 fn handle<'a, S: Server>(
     server: &'a mut S,
     ctx: &'a mut Context<S>,
@@ -975,13 +980,13 @@ fn inform<'a, S: Server>(
     if let Info::Down { monitor, .. } = &info
         && !ctx.end_watching(*monitor)
     {
-        // Cancelled after it had fired: the canceller must not hear of it any more.
+        // The monitor was cancelled after it fired, so its notification must be discarded.
         return None;
     }
     Some(Box::pin(server.info(info, ctx)))
 }
 
-/// Runs one callback to its end, or drops it at an await point where the process must end.
+/// Runs a callback to completion, or cancels it at an await point after a kill or an exit signal.
 fn settle<S: Server>(mailbox: &Mailbox<S>, mut handling: Handling<'_>) -> impl Future<Output = ()> {
     poll_fn(move |cx| {
         if handling.as_mut().poll(cx).is_ready() {
@@ -1018,7 +1023,7 @@ mod tests {
         let process = Process::<Idle>::new(system, ProcessId(1), &options, &birth, None);
         assert!(size_of::<Process<Idle>>() <= 576, "{}", size_of::<Process<Idle>>());
         let task = run(process, [0; 1_000], &options, birth.ready);
-        // With what the runtime adds, five times 128 bytes, which is what it aligns tasks to.
+        // The runtime aligns tasks to 128 bytes. With its overhead, this task uses five such units.
         assert!(size_of_val(&task) <= 512, "{}", size_of_val(&task));
     }
 }

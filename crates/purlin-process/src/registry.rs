@@ -1,11 +1,11 @@
 //! The local registry: unique names, and keys that many processes share.
 //!
-//! Writing a name into a map is easy; removing it when the process ends is where registries lie.
-//! Here every process remembers what it registered, and its end removes exactly that.
+//! Every process tracks its registrations, and exactly those are removed when it exits, so that the
+//! registry keeps no stale entries.
 //!
-//! The guarantee: a lookup returns no process that has stopped taking messages, and once the end
-//! of a process is told (links, monitors, `exited`), its names are free. Between the two a unique
-//! name is taken but not found: a successor never runs beside its predecessor's `terminate`.
+//! A lookup never returns a process that has stopped accepting messages. A process's names are free
+//! by the time links, monitors or `exited` report its exit. In between, a unique name stays
+//! reserved but is not found, so a successor never runs during its predecessor's `terminate`.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ pub const REGISTERED_BYTES_MAX: usize = 255;
 /// The most registrations one node holds; each costs about 200 bytes.
 pub const REGISTRATIONS_MAX: usize = 1_000_000;
 
-/// Text by text, what is known about a registration beside its process. Cheap to clone.
+/// String key-value pairs attached to a registration. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Metadata(Arc<BTreeMap<String, String>>);
 
@@ -37,7 +37,7 @@ impl Metadata {
         self.0.get(key).map(String::as_str)
     }
 
-    /// All of it, by key.
+    /// Iterates over all pairs in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
@@ -54,11 +54,11 @@ impl<K: Into<String>, V: Into<String>> FromIterator<(K, V)> for Metadata {
 pub struct Registration {
     /// The name or key.
     pub key: Arc<str>,
-    /// Whether no other process can have it.
+    /// Whether this is a unique name rather than a shared key.
     pub unique: bool,
     /// The process.
     pub process: AnyProcess,
-    /// What was said about it.
+    /// The metadata attached to the registration.
     pub metadata: Metadata,
 }
 
@@ -71,7 +71,7 @@ pub enum RegisterError {
     NameTaken {
         /// The name.
         name: String,
-        /// Who has it.
+        /// The process that holds the name.
         by: ProcessId,
     },
     /// The process to register has ended.
@@ -85,7 +85,7 @@ pub enum RegisterError {
     TooMany,
 }
 
-/// What a process must take out of the registry when it ends.
+/// A registration to remove when its process exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Registered {
     Name(Arc<str>),
@@ -126,7 +126,7 @@ impl Registry {
     /// Gives `process` the unique name `name`. One process may have several.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing was changed then.
+    /// [`RegisterError`]. The registry is unchanged.
     pub fn register(
         &self,
         name: &str,
@@ -144,8 +144,8 @@ impl Registry {
                 by: entry.process.id(),
             });
         }
-        // Under the shard's lock: the end of the process either finds this in its list, or has
-        // begun and refuses it.
+        // The shard lock is held, so a concurrent exit either sees this registration and removes
+        // it, or has already begun and rejects it.
         if !process.control().core().ties.register(registered) {
             return Err(RegisterError::NoProcess(process.id()));
         }
@@ -154,7 +154,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Takes the unique name `name` from whoever has it; whether anybody had it.
+    /// Removes the unique name `name`. Returns whether it was registered.
     pub fn unregister(&self, name: &str) -> bool {
         let Some((name, entry)) = self.shard(name).write().names.remove_entry(name) else {
             return false;
@@ -180,10 +180,10 @@ impl Registry {
         registration.process.is_alive().then_some(registration)
     }
 
-    /// Puts `process` under the shared key `key`; a second time replaces its metadata.
+    /// Adds `process` to the shared key `key`. Joining again replaces its metadata.
     ///
     /// # Errors
-    /// [`RegisterError`]; nothing was changed then.
+    /// [`RegisterError`]. The registry is unchanged.
     pub fn join(
         &self,
         key: &str,
@@ -210,7 +210,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Takes `process` from under the shared key `key`; whether it was there.
+    /// Removes `process` from the shared key `key`. Returns whether it was registered there.
     pub fn leave(&self, key: &str, process: impl Into<AnyProcess>) -> bool {
         let process = process.into();
         let removed = self.shard(key).write().remove_member(key, process.id());
@@ -234,7 +234,8 @@ impl Registry {
         members.into_iter().filter(|member| member.process.is_alive()).collect()
     }
 
-    /// Every live registration whose name or key starts with `prefix`, in order of their text.
+    /// Returns the live registrations whose name or key starts with `prefix`, sorted by name or
+    /// key.
     #[must_use]
     pub fn select(&self, prefix: &str) -> Vec<Registration> {
         let mut found: Vec<Registration> = Vec::new();
@@ -263,7 +264,7 @@ impl Registry {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Whether there are none.
+    /// Whether the registry is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

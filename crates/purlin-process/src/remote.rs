@@ -1,9 +1,9 @@
-//! The seam between processes and the network.
+//! The interface between processes and the network.
 //!
-//! This crate knows no sockets. What sends to another node implements [`RemoteTarget`]; what
-//! receives from one calls [`Processes::deliver`](crate::Processes::deliver). In between, a
-//! message is a [`MessageKind`] and postcard bytes. Replies are decoded on the reader's task into
-//! the slot of the call that waits, so an answer wakes exactly one task: the caller.
+//! This crate does no network I/O. The sending side of a transport implements [`RemoteTarget`], and
+//! the receiving side calls [`Processes::deliver`](crate::Processes::deliver). On the wire, a
+//! message is a [`MessageKind`] and postcard bytes. The connection's reader task decodes a reply
+//! directly into the slot of the pending call, so a reply wakes only the caller's task.
 
 use std::{
     fmt,
@@ -29,12 +29,12 @@ tokio::task_local! {
     pub(crate) static TRACE: TraceContext;
 }
 
-/// Runs `work` as part of `trace`: calls and casts it makes carry it on, here and to other nodes.
+/// Runs `work` as part of `trace`. Its local and remote calls and casts propagate the trace.
 pub async fn with_trace<F: Future>(trace: TraceContext, work: F) -> F::Output {
     TRACE.scope(trace, work).await
 }
 
-/// The trace the current task works for, if any.
+/// Returns the current task's trace, if any.
 #[must_use]
 pub fn current_trace() -> Option<TraceContext> {
     TRACE.try_with(|trace| *trace).ok()
@@ -45,7 +45,7 @@ pub trait Encode {
     /// Appends the encoded value to `out`.
     ///
     /// # Errors
-    /// What the encoder said; `out` may hold a part of the value then.
+    /// Returns the encoder's error. `out` may then hold part of the value.
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), EncodeError>;
 }
 
@@ -81,7 +81,8 @@ impl<T: Serialize> Encode for T {
     }
 }
 
-/// A message that can travel between nodes, and so can its reply. Implemented for all that can.
+/// A message that can be sent between nodes. Implemented for every message that is serializable and
+/// has a serializable reply.
 pub trait RemoteMessage:
     Message<Reply: Serialize + DeserializeOwned> + Serialize + DeserializeOwned
 {
@@ -92,9 +93,9 @@ impl<M> RemoteMessage for M where
 {
 }
 
-/// A server other nodes may send to: it knows how to decode what it handles.
+/// A server that can decode its messages, so that other nodes can send to it.
 ///
-/// `#[server]` writes this table. By hand:
+/// `#[server]` generates the implementation. To write it manually:
 ///
 /// ```
 /// # use purlin_process::{Context, Envelope, ExitReason, Handle, Inbound, Message, MessageKind, RemoteServer, Server, Undelivered};
@@ -124,7 +125,7 @@ pub trait RemoteServer: Server {
     /// Decodes one message.
     ///
     /// # Errors
-    /// Holds `inbound`, so that the sender can be told.
+    /// The error holds `inbound`, so that the sender can be notified.
     fn receive(
         kind: MessageKind,
         payload: &[u8],
@@ -132,26 +133,25 @@ pub trait RemoteServer: Server {
     ) -> Result<Envelope<Self>, Undelivered>;
 }
 
-/// Bytes from another node that are not a message of the server they were meant for, and what came
-/// with them.
+/// The decoding error and delivery context of a remote message that its target could not decode.
 #[derive(Debug)]
 pub struct Undelivered(Box<(Inbound, DecodeError)>);
 
 impl Undelivered {
-    /// Why they are not a message.
+    /// Returns why decoding failed.
     #[must_use]
     pub fn error(&self) -> &DecodeError {
         &self.0.1
     }
 
-    /// Tells the sender, if it waits for a reply, and gives the error back.
+    /// Sends the error to the remote caller, if any, and returns it.
     pub(crate) fn refuse(self) -> CallError {
         let (inbound, error) = *self.0;
         inbound.refuse(error.into())
     }
 }
 
-/// Why bytes from another node are not a message.
+/// Why a message from another node could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
@@ -160,15 +160,15 @@ pub enum DecodeError {
     UnknownMessage {
         /// The kind that was sent.
         kind: MessageKind,
-        /// What kind of server it is.
+        /// The server kind of the process.
         server: &'static str,
     },
-    /// The bytes are not of this kind.
+    /// The payload is not a valid message of this kind.
     #[error("message of kind {kind} cannot be decoded: {reason}")]
     Undecodable {
         /// The kind that was sent.
         kind: MessageKind,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
 }
@@ -184,20 +184,20 @@ impl From<DecodeError> for CallError {
     }
 }
 
-/// Whom a message from another node is meant for.
+/// The recipient of a message from another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target<'a> {
-    /// A process by number.
+    /// A process, identified by its node-local id.
     Id(ProcessId),
     /// A process by its unique name.
     Name(&'a str),
 }
 
-/// What is sent back for a call from another node.
+/// The response to a call from another node.
 pub enum Answer<'a> {
     /// The reply, ready to be written into a frame.
     Reply(&'a dyn Encode),
-    /// Why there is none.
+    /// The error that prevented a reply.
     Failed(&'a CallError),
 }
 
@@ -210,14 +210,14 @@ impl fmt::Debug for Answer<'_> {
     }
 }
 
-/// The way back to callers on one other node; shared by all calls from there.
+/// Sends replies to one other node. Shared by all calls from that node.
 pub trait ReplyRoute: Send + Sync {
     /// Sends the answer to `request`. Must not block; called from the process's task.
     fn answer(&self, request: u64, answer: Answer<'_>);
 }
 
-/// The way back to one caller on another node. Dropped without an answer, it says that the
-/// process exited.
+/// The reply handle of one remote call. If it is dropped without a reply, it notifies the caller
+/// that the process exited.
 pub struct ReplyTo {
     route: Option<Arc<dyn ReplyRoute>>,
     request: u64,
@@ -230,7 +230,7 @@ impl fmt::Debug for ReplyTo {
 }
 
 impl ReplyTo {
-    /// Answers go to `request` by `route`.
+    /// Creates a handle that sends the reply to `request` through `route`.
     #[must_use]
     pub fn new(route: Arc<dyn ReplyRoute>, request: u64) -> Self {
         Self { route: Some(route), request }
@@ -256,21 +256,21 @@ impl Drop for ReplyTo {
     }
 }
 
-/// Told how much of what a sender has outstanding was consumed; shared by all its messages.
+/// Returns flow-control credit to a sender. Shared by all messages from that sender.
 pub trait ConsumeRoute: Send + Sync {
-    /// `amount` was taken out of a mailbox, or refused. Must not block.
+    /// Returns `amount` of credit for a message that was dequeued or refused. Must not block.
     fn consumed(&self, amount: u64);
 }
 
-/// One message's part of a sender's window or credit; given back when dropped, which is when the
-/// message leaves the mailbox.
+/// The flow-control credit that one message uses. It is dropped when the message leaves the
+/// mailbox, which returns the credit to the sender.
 pub struct Consumed {
     route: Arc<dyn ConsumeRoute>,
     amount: u64,
 }
 
 impl Consumed {
-    /// Gives `amount` back by `route` when dropped.
+    /// Creates a guard that returns `amount` of credit through `route` when dropped.
     #[must_use]
     pub fn new(route: Arc<dyn ConsumeRoute>, amount: u64) -> Self {
         Self { route, amount }
@@ -289,16 +289,16 @@ impl fmt::Debug for Consumed {
     }
 }
 
-/// What comes with a message from another node.
+/// The delivery context of a message from another node.
 #[derive(Debug, Default)]
 pub struct Inbound {
     /// Where the reply goes; none for a cast.
     pub reply: Option<ReplyTo>,
-    /// Given back when the message leaves the mailbox.
+    /// The flow-control credit to return when the message leaves the mailbox.
     pub consumed: Option<Consumed>,
-    /// After this nobody wants the answer: the message is dropped instead of handled.
+    /// The caller's deadline. After it, the message is dropped instead of handled.
     pub deadline: Option<Instant>,
-    /// The trace it belongs to.
+    /// The trace that the message belongs to.
     pub trace: Option<TraceContext>,
 }
 
@@ -317,7 +317,7 @@ impl Inbound {
                 let bytes = message.bytes();
                 let (trace, deadline) = (self.trace.take().map(Box::new), self.deadline);
                 let told: Box<dyn Told<S>> = match self {
-                    // Most messages by far, so kept small.
+                    // Plain casts are by far the most common, so they use a smaller type.
                     Self { reply: None, deadline: None, consumed, .. } => {
                         Box::new(ReceivedCast { message, consumed })
                     }
@@ -337,13 +337,13 @@ impl Inbound {
         Undelivered(Box::new((self, DecodeError::Undecodable { kind, reason })))
     }
 
-    /// The refusal of a kind that `S` does not handle.
+    /// Returns the error for a message kind that `S` does not handle.
     #[must_use]
     pub fn unknown<S: Server>(self, kind: MessageKind) -> Undelivered {
         Undelivered(Box::new((self, DecodeError::UnknownMessage { kind, server: S::KIND })))
     }
 
-    /// Tells the caller, if there is one, and gives the error back.
+    /// Sends `error` to the remote caller, if any, and returns it.
     pub(crate) fn refuse(self, error: CallError) -> CallError {
         if let Some(reply) = self.reply {
             reply.answer(Answer::Failed(&error));
@@ -394,7 +394,7 @@ impl<S: Handle<M>, M: RemoteMessage> Told<S> for Received<M> {
         let Self { message, inbound: Inbound { reply, consumed, deadline, .. } } = *self;
         drop(consumed);
         if deadline.is_some_and(|deadline| deadline <= ctx.now()) {
-            // The caller has answered itself; its time is the sender's business.
+            // The caller has already timed out. Only its node knows the timeout, so report zero.
             if let Some(reply) = reply {
                 reply.answer(Answer::Failed(&CallError::Expired(Duration::ZERO)));
             }
@@ -432,14 +432,14 @@ async fn answer<S: Handle<M>, M: RemoteMessage>(
     }
 }
 
-/// One message on its way to another node.
+/// An outgoing message to another node.
 #[derive(Clone, Copy)]
 pub struct Outbound<'a> {
-    /// Its kind.
+    /// The message kind.
     pub kind: MessageKind,
-    /// Its body, written straight into the connection's buffer.
+    /// The message body, encoded directly into the connection's buffer.
     pub message: &'a dyn Encode,
-    /// The trace it belongs to.
+    /// The trace that the message belongs to.
     pub trace: Option<&'a TraceContext>,
 }
 
@@ -449,19 +449,19 @@ impl fmt::Debug for Outbound<'_> {
     }
 }
 
-/// Where the answer to a call to another node goes.
+/// Receives the reply to a remote call.
 pub trait ReplySlot: Send + Sync {
-    /// Fills the slot and wakes the caller; a second time does nothing.
+    /// Stores the result and wakes the caller. Later calls have no effect.
     fn complete(&self, answer: Result<&[u8], CallError>);
 }
 
-/// A process on another node, as the network sees it. Implemented by the cluster.
+/// The transport to one process on another node. Implemented by the cluster.
 pub trait RemoteTarget: Send + Sync + fmt::Debug {
     /// The process.
     fn pid(&self) -> &Pid;
 
-    /// Sends a call. `slot` is completed exactly once, at the deadline `within` from now at the
-    /// latest, unless this fails or the call is cancelled. Never blocks.
+    /// Sends a call without blocking. `slot` is completed exactly once, no later than `within` from
+    /// now, unless this method fails or the call is cancelled.
     ///
     /// # Errors
     /// Nothing was sent.
@@ -472,16 +472,16 @@ pub trait RemoteTarget: Send + Sync + fmt::Debug {
         slot: Arc<dyn ReplySlot>,
     ) -> Result<u64, CallError>;
 
-    /// Forgets the call `request`; its answer, if one comes, is dropped.
+    /// Stops tracking the call `request`. A later reply is discarded.
     fn cancel(&self, request: u64);
 
-    /// Sends a cast, within this node's window to the process. Never blocks.
+    /// Sends a cast, subject to this node's send window for the process. Never blocks.
     ///
     /// # Errors
     /// Nothing was sent. [`CastError::Full`] when the window or the connection is full.
     fn cast(&self, message: Outbound<'_>) -> Result<(), CastError>;
 
-    /// Resolves when the window or connection that was full may have room again.
+    /// Resolves when a full send window or connection may have capacity again.
     fn room(&self) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send + '_>>;
 
     /// See [`Monitored::watch`].
@@ -508,21 +508,21 @@ impl<S: Server> fmt::Debug for RemoteRef<S> {
 }
 
 impl<S: Server> RemoteRef<S> {
-    /// The process behind `target`, taken to be of type `S`; if it is not, it refuses what it
-    /// does not handle.
+    /// Creates a reference to `target`, assuming that its type is `S`. A process of another type
+    /// refuses the messages that it does not handle.
     #[must_use]
     pub fn new(target: Arc<dyn RemoteTarget>) -> Self {
         Self { target, overload: Overload::Wait(Duration::from_secs(5)), server: PhantomData }
     }
 
-    /// The same reference with another behaviour of [`RemoteRef::cast`] at a full window:
-    /// [`Overload::Wait`] waits, everything else refuses.
+    /// Sets what [`RemoteRef::cast`] does when the send window is full. [`Overload::Wait`] waits,
+    /// and every other policy refuses the message.
     #[must_use]
     pub fn overload(self, overload: Overload) -> Self {
         Self { overload, ..self }
     }
 
-    /// Its identity.
+    /// Returns the cluster-wide id of the process.
     #[must_use]
     pub fn pid(&self) -> &Pid {
         self.target.pid()
@@ -539,18 +539,19 @@ impl<S: Server> RemoteRef<S> {
         self.call_within(message, CALL_WITHIN).await
     }
 
-    /// Sends `message` and waits for its reply, `within` at most.
+    /// Sends `message` and waits up to `within` for the reply.
     ///
     /// # Errors
     /// Every [`CallError`] says whether the process may have acted.
     ///
     /// # Guarantees
-    /// Healthy: handled at most once; one task's calls arrive in order. Partitioned:
-    /// [`CallError::NoReply`] or [`CallError::Disconnected`], both unknown. Callee's node
-    /// restarted: [`CallError::Stale`] or [`CallError::Unreachable`], not done.
+    /// A call is handled at most once. While connected, one task's calls arrive in order. A
+    /// partition causes [`CallError::NoReply`] or [`CallError::Disconnected`] (outcome unknown). A
+    /// restart of the callee's node causes [`CallError::Stale`] or [`CallError::Unreachable`] (not
+    /// done).
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the reply, not the work: treat it as unknown.
+    /// Dropping the future abandons the reply, not the work. Treat the outcome as unknown.
     pub async fn call_within<M: RemoteMessage>(
         &self,
         message: M,
@@ -571,11 +572,11 @@ impl<S: Server> RemoteRef<S> {
         answer
     }
 
-    /// Sends `message` without waiting for it to be handled. Waits for room in the window to the
-    /// process, 5 s at most, unless [`RemoteRef::overload`] says otherwise.
+    /// Sends `message` without waiting for it to be handled. Waits up to 5 s for capacity in the
+    /// send window, unless [`RemoteRef::overload`] set another policy.
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then. That it was sent does not mean that it arrives.
+    /// [`CastError`] means that nothing was sent. Success does not guarantee delivery.
     ///
     /// # Guarantees
     /// One task's casts to one process are handled in the order they were sent, while connected.
@@ -610,10 +611,10 @@ impl<S: Server> RemoteRef<S> {
         }
     }
 
-    /// Sends `message` now or not at all.
+    /// Sends `message` if that is possible without waiting.
     ///
     /// # Errors
-    /// [`CastError`]; nothing was sent then.
+    /// [`CastError`]. Nothing was sent.
     pub fn try_cast<M: RemoteMessage>(&self, message: &M) -> Result<(), CastError>
     where
         S: Handle<M>,

@@ -1,10 +1,9 @@
-//! Supervisors: who starts processes again, in which order, and when to stop trying.
+//! Supervisors, which restart failed processes in order, up to a restart limit.
 //!
-//! Restarting what failed is a loop of one line. What makes it hard: a child that fails at once
-//! turns the loop into a fire; children that depend on each other must go down and come up in
-//! order; a child that hangs in its end must not hang the node; and all of it while children are
-//! added and removed. [`lifecycle`] decides, as a pure core; `driver` waits; [`spec`] says what
-//! can be asked for.
+//! A supervisor bounds crash loops, stops and starts dependent children in order, and keeps a child
+//! that hangs during shutdown from blocking the node. Children can be added and removed at any
+//! time. [`lifecycle`] is the pure state machine that makes the decisions, `driver` executes them,
+//! and [`spec`] holds the configuration types.
 
 mod driver;
 pub mod lifecycle;

@@ -1,4 +1,4 @@
-//! All processes of one node: starting them, finding them, ending them.
+//! The process system of a node, which spawns, finds and shuts down processes.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,8 @@ use crate::{
 /// The bounds of one process system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessLimits {
-    /// How many processes may be alive. An idle one occupies 1.5 KB (measured). Default 1,000,000 (guess).
+    /// The limit on live processes. An idle process uses 1.5 KB (measured). Default 1,000,000
+    /// (guess).
     pub processes_max: usize,
 }
 
@@ -38,7 +39,7 @@ impl Default for ProcessLimits {
 
 const SHARDS: usize = 16;
 
-/// What all processes of a node share.
+/// State shared by all processes of a node.
 pub(crate) struct System {
     pub(crate) node: NodeId,
     pub(crate) clock: Arc<dyn Clock>,
@@ -66,14 +67,14 @@ struct InboundCounters {
     draining: AtomicU64,
 }
 
-/// How messages from other nodes fared, since the start.
+/// Counts of messages from other nodes by delivery result, since the process system started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct InboundCounts {
     /// Put into a mailbox.
     pub delivered: u64,
-    /// Meant for an earlier life of this node.
+    /// Addressed to an earlier incarnation of this node.
     pub stale: u64,
-    /// Meant for a process that does not exist here.
+    /// Addressed to a process that does not exist on this node.
     pub no_process: u64,
     /// Of a kind their target does not handle.
     pub unknown_message: u64,
@@ -90,7 +91,7 @@ impl System {
         MonitorId(self.monitors.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Forgets a process that has ended.
+    /// Removes an exited process from the table and records its exit.
     pub(crate) fn ended(&self, core: &Core, reason: &ExitReason) {
         let removed = self.shard(core.pid.process).lock().remove(&core.pid.process);
         if removed.is_some() {
@@ -120,7 +121,7 @@ impl System {
 
 /// The process system of one node. Cheap to clone; all clones are the same system.
 ///
-/// Processes run as tokio tasks, so whatever starts one must run inside a tokio runtime.
+/// Processes run as tokio tasks, so they must be spawned from inside a tokio runtime.
 #[derive(Clone)]
 pub struct Processes(Arc<System>);
 
@@ -179,13 +180,13 @@ impl Processes {
         &self.0.node
     }
 
-    /// Its clock.
+    /// The clock that this system uses.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.0.clock
     }
 
-    /// Whether it is ending: processes end for that alone, and none can be started any more.
+    /// Whether shutdown has begun. If so, processes may exit because of it, and spawning fails.
     #[must_use]
     pub fn is_shutting_down(&self) -> bool {
         self.0.shutting_down.load(Ordering::Acquire)
@@ -203,13 +204,13 @@ impl Processes {
         self.0.registry.whereis(name)?.downcast()
     }
 
-    /// The process with number `process`, if it has not ended.
+    /// Returns the process with the id `process`, if it has not exited.
     #[must_use]
     pub fn get(&self, process: ProcessId) -> Option<AnyProcess> {
         self.0.shard(process).lock().get(&process).cloned().map(AnyProcess)
     }
 
-    /// How many processes have not ended: each is one task of the runtime.
+    /// Returns the number of live processes. Each is one task of the runtime.
     #[must_use]
     pub fn live(&self) -> usize {
         self.0.live.load(Ordering::Acquire)
@@ -235,7 +236,7 @@ impl Processes {
     /// Starts a process and waits for its `init`.
     ///
     /// # Errors
-    /// [`SpawnError`]; no process is left behind then.
+    /// [`SpawnError`]. No process is left running.
     ///
     /// # Cancel safety
     /// Dropping the future kills a process whose `init` has not ended.
@@ -250,7 +251,7 @@ impl Processes {
     /// Starts a process that other nodes may send to, and waits for its `init`.
     ///
     /// # Errors
-    /// [`SpawnError`]; no process is left behind then.
+    /// [`SpawnError`]. No process is left running.
     ///
     /// # Cancel safety
     /// Dropping the future kills a process whose `init` has not ended.
@@ -320,7 +321,7 @@ impl Processes {
         }
         system.shard(id).lock().insert(id, Arc::clone(&process) as Arc<dyn Control>);
         system.spawned.fetch_add(1, Ordering::Relaxed);
-        // From here on the end of the task takes it out of the count.
+        // From here on, the task decrements the live count when it ends.
         counted.keep();
         if birth.linked
             && let Some(parent) = &birth.parent
@@ -332,12 +333,11 @@ impl Processes {
         Ok(ProcessRef(process))
     }
 
-    /// Puts a message from another node into the mailbox of its target, without a task and
-    /// without waiting.
+    /// Puts a message from another node into its target's mailbox. Never waits or spawns a task.
     ///
-    /// `asked` is the life of this node that the sender means. A call's reply, or the error
-    /// returned here, goes to [`Inbound::reply`] exactly once; a full mailbox refuses whatever its
-    /// policy, except [`Overload::DropOldest`](crate::Overload::DropOldest).
+    /// `asked` is the incarnation of this node that the sender addressed. A call's reply, or the
+    /// error returned here, goes to [`Inbound::reply`] exactly once. A full mailbox refuses the
+    /// message under every policy except [`Overload::DropOldest`](crate::Overload::DropOldest).
     ///
     /// # Errors
     /// [`CallError::Stale`], [`CallError::NoProcess`], [`CallError::UnknownMessage`],
@@ -424,7 +424,7 @@ impl Processes {
         metrics::counter!("purlin_process_inbound_refused_total", "reason" => what).increment(1);
     }
 
-    /// How messages from other nodes fared.
+    /// Returns the counts of messages from other nodes by delivery result.
     #[must_use]
     pub fn inbound_counts(&self) -> InboundCounts {
         let counters = &self.0.inbound;
@@ -446,33 +446,34 @@ impl Processes {
         self.0.refusing_inbound.store(true, Ordering::Release);
     }
 
-    /// Has `swept` visited every 10 ms until it says no; for tables of calls to other nodes.
+    /// Sweeps `swept` every 10 ms until it returns `false`. Used for tables of pending remote
+    /// calls.
     pub fn watch_deadlines(&self, swept: Arc<dyn Swept>) {
         self.0.deadlines.watch(swept);
     }
 
-    /// Lets go of all calls that wait for an answer. For whoever has dropped the runtime that everything here
-    /// ran on, as a simulator does to kill a node: nobody waits any more, and the calls would keep the node in
-    /// memory.
+    /// Drops the deadline sweeper's references to all pending calls. Call this after dropping the
+    /// system's runtime, as a simulator does to kill a node. The callers no longer exist then, and
+    /// the references would keep the node in memory.
     pub fn forget_calls(&self) {
         self.0.deadlines.forget();
     }
 
-    /// A number for a monitor that no process owns.
+    /// Allocates an id for a monitor that no process owns.
     #[must_use]
     pub fn next_monitor(&self) -> MonitorId {
         self.0.next_monitor()
     }
 
-    /// Ends all processes, `within` at most.
+    /// Stops all processes, allowing a total of `within` for graceful exits.
     ///
-    /// From now on nothing is started. Processes without a living parent are drained one after
-    /// the other, the youngest first, so what was started later, and may lean on what was there,
-    /// goes first; supervisors end their children in the same manner. Who does not end in time is
-    /// killed.
+    /// Spawning fails from now on. Processes without a live parent are drained one at a time,
+    /// newest first, because newer processes may depend on older ones. Supervisors stop their
+    /// children in the same order. A process that does not exit in time is killed, and is awaited
+    /// for up to 1 s more.
     ///
     /// # Cancel safety
-    /// Dropping the future stops the work where it is; nothing is started afterwards either way.
+    /// Dropping the future leaves the remaining processes running. Spawning stays disabled.
     pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
         self.0.shutting_down.store(true, Ordering::Release);
         let deadline = tokio::time::Instant::now() + within;
@@ -488,7 +489,7 @@ impl Processes {
             if tokio::time::timeout(KILL_GRACE, root.exited()).await.is_ok() {
                 report.killed += 1;
             } else {
-                // It blocks its thread; nothing in the process can end it.
+                // The process blocks its thread, so it cannot be stopped from within this program.
                 tracing::error!(process = ?root, "a process does not reach an await point and cannot be killed");
                 report.stuck += 1;
                 self.0.ended(root.0.core(), &ExitReason::Killed);
@@ -507,10 +508,10 @@ impl Processes {
 /// How long a killed process may take to reach an await point.
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
-/// How a shutdown went.
+/// The result of a shutdown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShutdownReport {
-    /// Processes without a parent that ended by themselves, their children with them.
+    /// Top-level processes that exited gracefully, together with their children.
     pub drained: usize,
     /// Processes that had to be killed.
     pub killed: usize,
@@ -527,7 +528,7 @@ fn name_refused(name: &str, error: RegisterError) -> SpawnError {
     }
 }
 
-/// One place in the count of live processes, given back unless the process takes it over.
+/// A reserved slot in the live process count. Released on drop, unless `keep` is called.
 struct CountedLive<'a>(Option<&'a System>);
 
 impl CountedLive<'_> {

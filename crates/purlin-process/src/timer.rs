@@ -1,5 +1,5 @@
-//! Timers of one process: they fire into its own [`Info::Timer`](crate::Info::Timer), between two
-//! messages, and end with it.
+//! The timers of one process. They are delivered as [`Info::Timer`](crate::Info::Timer) between
+//! messages, and are cancelled when the process exits.
 
 use std::{collections::BTreeMap, pin::Pin, task::Poll, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::time::Sleep;
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     by_key: BTreeMap<&'static str, Timer>,
-    /// One runtime timer serves all, set to the earliest.
+    /// A single runtime timer, set to the earliest due time.
     sleep: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
@@ -39,8 +39,8 @@ impl Timers {
         self.by_key.remove(key).is_some()
     }
 
-    /// Takes the earliest timer due at `now`. An interval that missed several turns fires once
-    /// and goes on in its old rhythm.
+    /// Takes the earliest timer that is due at `now`. An interval timer that missed several ticks
+    /// fires once and keeps its original schedule.
     pub(crate) fn take_due(&mut self, now: Instant) -> Option<&'static str> {
         let (&key, &timer) = self
             .by_key

@@ -1,7 +1,8 @@
-//! A closure as a message: looking into a process, or taking something out of it, without a message
-//! type of its own.
+//! Runs a closure inside a process to inspect or extract its state, without a dedicated message
+//! type.
 //!
-//! For what stands above all kinds of servers, such as a supervisor that moves one to another node.
+//! Intended for code that is generic over servers, such as a supervisor that hands a server's state
+//! off to another node.
 
 use std::{fmt, marker::PhantomData, time::Duration};
 
@@ -49,11 +50,11 @@ where
 }
 
 impl<S: Server> ProcessRef<S> {
-    /// Runs `run` in the process after the messages that wait now, and waits for what it returns,
-    /// `within` at most. When it ends the process by [`Context::stop`], no message is handled
-    /// after it.
+    /// Runs `run` in the process after the currently queued messages, and waits up to `within` for
+    /// its result. If the closure calls [`Context::stop`], no further message is handled.
     ///
-    /// Local only: a closure cannot travel. A panic in it is a panic of the process.
+    /// Local only, because a closure cannot be serialized. A panic in the closure crashes the
+    /// process.
     ///
     /// # Errors
     /// As [`ProcessRef::call_within`].

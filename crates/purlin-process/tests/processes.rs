@@ -1,4 +1,4 @@
-//! What processes promise, one sentence each.
+//! Tests the guarantees of processes, one per test.
 
 #![allow(
     missing_docs,
@@ -26,7 +26,7 @@ use purlin_process::{
 };
 use tokio::sync::{Notify, mpsc};
 
-/// A server that does what its messages say, and reports what happens to it.
+/// A server that executes test commands and reports the events that it receives.
 struct Puppet {
     report: mpsc::UnboundedSender<Seen>,
     value: u32,
@@ -98,7 +98,7 @@ impl Server for Puppet {
 struct Add(u32);
 struct Wait(Arc<Notify>);
 struct Panic;
-/// Something done with the context.
+/// A message that runs a closure on the context.
 struct Do(Box<Deed>);
 type Deed = dyn FnOnce(&mut Context<Puppet>) + Send;
 
@@ -159,8 +159,8 @@ async fn with(
     puppet.call(Do(Box::new(what))).await.unwrap();
 }
 
-/// A process system whose time is that of the paused runtime: it passes only while everybody waits,
-/// so no deadline is reached because this machine was busy with something else.
+/// A process system on the paused runtime's clock. Time advances only while all tasks are idle, so
+/// load on the test machine cannot expire a deadline.
 fn in_virtual_time() -> Processes {
     #[derive(Debug)]
     struct Virtual(tokio::time::Instant);
@@ -177,7 +177,7 @@ fn in_virtual_time() -> Processes {
     Processes::new(node, Arc::new(Virtual(tokio::time::Instant::now())))
 }
 
-/// Waits for a condition; the bound is for a machine under load.
+/// Waits for a condition. The generous timeout allows for a machine under load.
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
@@ -198,7 +198,7 @@ fn small(messages_max: usize, overload: Overload) -> SpawnOptions {
     })
 }
 
-/// Makes the process wait in a message, and fills its mailbox behind that.
+/// Blocks the process in a handler until it is released, so that later messages stay queued.
 async fn stuck(puppet: &ProcessRef<Puppet>) -> Arc<Notify> {
     let release = Arc::new(Notify::new());
     puppet.try_cast(Wait(Arc::clone(&release))).unwrap();
@@ -272,7 +272,7 @@ async fn a_call_that_is_being_handled_at_its_deadline_is_unknown() {
             (Outcome::Unknown, Advice::SameRequestIdOnly)
         );
         release.notify_one();
-        // Its late answer is nobody's: the next call gets its own.
+        // The late reply is discarded, and the next call gets its own reply.
         assert_eq!(puppet.call(Add(0)).await, Ok(0));
     }
 }
@@ -360,7 +360,7 @@ async fn two_processes_that_call_each_other_wait_until_the_deadline_and_no_longe
     a.call(Meet(b.clone())).await.unwrap();
     b.call(Meet(a.clone())).await.unwrap();
     let answer = soon(a.call(Ask)).await.unwrap();
-    // Whichever of the two deadlines is noticed first, both end.
+    // Both calls return, whichever deadline expires first.
     assert!(matches!(answer, Ok(()) | Err(CallError::NoReply(_))), "{answer:?}");
 }
 
@@ -467,7 +467,7 @@ async fn a_sender_waits_for_room_and_no_longer_than_the_policy_says() {
     let casting = tokio::spawn({
         let puppet = puppet.clone();
         async move {
-            // Beyond the policy's patience each, but room is made meanwhile.
+            // This cast succeeds, because capacity is freed before the policy's timeout.
             puppet.cast(Add(2)).await
         }
     });
@@ -498,7 +498,7 @@ async fn many_senders_at_a_small_mailbox_all_get_through() {
     assert_eq!(soon(puppet.call_within(Add(0), Duration::from_secs(60))).await, Ok(3_200));
 }
 
-// --- ends
+// --- exits
 
 #[tokio::test(start_paused = true)]
 async fn an_init_that_fails_panics_or_hangs_leaves_nothing_behind() {
@@ -836,7 +836,7 @@ async fn a_hot_process_does_not_starve_the_others_of_its_thread() {
     let turns = Arc::new(AtomicU32::new(0));
     let hot = processes.spawn::<Hot>(Arc::clone(&turns), SpawnOptions::default()).await.unwrap();
     hot.try_cast(Again).unwrap();
-    // One thread for all: without yielding, this would never get a turn again.
+    // All tasks share one thread, so this task would starve if the process never yielded.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -926,7 +926,7 @@ async fn keys_are_shared_carry_metadata_and_are_found_by_prefix() {
     assert_eq!(registry.register("", &b, Metadata::default()), Err(RegisterError::Length(0)));
 }
 
-// --- the whole
+// --- the process system
 
 #[tokio::test(start_paused = true)]
 async fn a_list_shows_what_everybody_is_at() {
@@ -1044,7 +1044,7 @@ fn a_runtime_that_goes_away_takes_its_processes_out_of_the_count() {
     });
 }
 
-// --- what travels with messages
+// --- deadline and trace propagation
 
 struct WhatTravels;
 
@@ -1078,7 +1078,7 @@ async fn deadline_and_trace_travel_with_a_call() {
     assert_eq!(puppet.call(WhatTravels).await.unwrap().0, None);
 }
 
-// --- the seam to other nodes
+// --- messages from other nodes
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Put(u32);
@@ -1108,7 +1108,7 @@ impl RemoteServer for Puppet {
 
 type Answered = Result<Vec<u8>, CallError>;
 
-/// Collects what goes back to the other node.
+/// Collects the replies and flow-control credit returned to the other node.
 #[derive(Default)]
 struct Back {
     answers: Mutex<Vec<(u64, Answered)>>,
@@ -1206,7 +1206,7 @@ async fn what_comes_from_elsewhere_is_delivered_answered_once_and_given_back() {
     assert!(matches!(back.answer(6).await, Err(CallError::Expired(_))), "it never ran");
     assert_eq!(puppet.call(Add(0)).await, Ok(4));
     until("all was given back", || back.consumed.load(Ordering::SeqCst) == 11).await;
-    // Each was answered once: six refusals and what ran, three for the garbage.
+    // Each call got one response: one reply, six refusals and three decoding errors.
     assert_eq!(back.answers.lock().len(), 10);
 }
 

@@ -1,4 +1,4 @@
-//! `#[server]`: what a user writes, and what the handle does with it.
+//! Tests servers written with `#[server]` and their generated handles.
 
 #![allow(missing_docs, reason = "a test has no readers of its docs")]
 
@@ -28,7 +28,7 @@ impl Cart {
         Ok(Self { owner, items, ticks: 0, infos: 0 })
     }
 
-    /// Adds `count` of `sku` and tells how many items there are now.
+    /// Adds `count` of `sku` and returns the new total number of items.
     #[call]
     async fn add_item(&mut self, sku: String, count: u32) -> u32 {
         tokio::task::yield_now().await;
@@ -91,7 +91,7 @@ impl Cart {
     }
 }
 
-/// What cannot be serialised is fine for a server of this node only.
+/// A local-only server, whose messages need not be serializable.
 struct Inbox(Vec<mpsc::UnboundedSender<u32>>);
 
 #[server(local, kind = "inbox", handle = "InboxClient", crate = "::purlin_process")]

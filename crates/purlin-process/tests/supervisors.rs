@@ -1,4 +1,4 @@
-//! What supervision promises with real processes; its decisions are tested beside `lifecycle.rs`.
+//! Tests supervision with real processes. The state machine is tested in `lifecycle/tests.rs`.
 
 #![allow(
     missing_docs,
@@ -23,14 +23,14 @@ use purlin_process::{
     SpawnOptions, Strategy, SupervisorSpec,
 };
 
-/// What all workers of a test write down: who started and ended, in order.
+/// The starts and exits of all workers in a test, in order.
 type Log = Arc<Mutex<Vec<String>>>;
 
 #[derive(Clone)]
 struct Job {
     name: String,
     log: Log,
-    /// How many starts fail from now on.
+    /// The number of upcoming starts that will fail.
     fails: Arc<AtomicU32>,
 }
 
@@ -387,11 +387,11 @@ async fn the_whole_system_shuts_down_through_its_supervisors_in_order() {
     assert_eq!(stage.processes.live(), 0);
 }
 
-// --- the storm
+// --- crash storm
 
-/// Writes down every end of every supervisor and worker life, with the time.
+/// Records the time of every worker crash.
 struct Ends {
-    /// Per supervisor life: when its children crashed.
+    /// The crash times of the children, by supervisor process id.
     crashes: Mutex<BTreeMap<u64, Vec<Instant>>>,
     total: AtomicUsize,
 }
@@ -404,7 +404,7 @@ impl Server for Bomb {
 
     async fn init(ends: Arc<Ends>, ctx: &mut Context<Self>) -> Result<Self, ExitReason> {
         let parent = ctx.me().untyped().info().parent.unwrap();
-        // Every life ends in a crash: counted here, since each start is followed by one.
+        // Count the crash here, because every start is followed by exactly one.
         ends.crashes.lock().entry(parent.0).or_default().push(Instant::now());
         ends.total.fetch_add(1, Ordering::SeqCst);
         ctx.timer_once("boom", Duration::ZERO);
@@ -416,12 +416,13 @@ impl Server for Bomb {
     }
 }
 
-/// Acceptance: ten thousand crashes under a tree of supervisors. Each life of a supervisor
-/// restarts its bomb at most three times and then gives up; the one above starts a fresh life.
+/// Runs ten thousand crashes under a supervision tree. Each inner supervisor restarts its crashing
+/// child at most three times, then fails and is restarted by its parent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_storm_of_ten_thousand_crashes_keeps_the_intensity_and_leaks_no_task() {
     const CRASHES: usize = 10_000;
-    // The storm's panics are meant; a backtrace for each would take longer than the storm.
+    // Silence the intentional panics, because printing their backtraces would dominate the run
+    // time.
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if panic.payload().downcast_ref::<&str>() != Some(&"boom") {
@@ -457,7 +458,8 @@ async fn a_storm_of_ten_thousand_crashes_keeps_the_intensity_and_leaks_no_task()
     let Intensity { restarts_max, within } = Intensity::default();
     for (supervisor, starts) in &crashes {
         for (first, from) in starts.iter().enumerate() {
-            // A start after `first` is a restart: at most so many may lie within the window.
+            // Every start after `first` is a restart. At most `restarts_max` may fall within the
+            // window.
             let restarts = starts[first..].iter().skip(1).take_while(|at| **at - *from <= within);
             let restarts = restarts.count();
             assert!(
@@ -474,7 +476,7 @@ async fn a_storm_of_ten_thousand_crashes_keeps_the_intensity_and_leaks_no_task()
     until("no task is left over", || metrics.num_alive_tasks() <= tasks_before + 1).await;
 }
 
-/// A child is monitored across its restarts by anybody, as any process.
+/// A supervised child can be monitored like any other process.
 #[tokio::test]
 async fn a_child_can_be_watched_like_any_process() {
     let stage = Stage::new();

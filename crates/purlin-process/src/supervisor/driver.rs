@@ -1,4 +1,4 @@
-//! The process that is a supervisor: it starts, stops and listens as `lifecycle` says.
+//! The supervisor process, which feeds events to `lifecycle` and executes its outputs.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -15,35 +15,35 @@ use crate::{
     },
 };
 
-/// One child as others see it.
+/// A snapshot of one child of a supervisor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChildInfo {
-    /// What it is called within its supervisor.
+    /// The child's id within its supervisor.
     pub id: Arc<str>,
-    /// Its process, while it has one.
+    /// The child's current process, if any.
     pub process: Option<ProcessId>,
-    /// Where it is.
+    /// The child's current state.
     pub state: ChildState,
-    /// Whether it is started again.
+    /// The restart policy.
     pub restart: Restart,
-    /// How often it was started again.
+    /// The number of restarts so far.
     pub restarts: u32,
     /// Whether it is a supervisor.
     pub is_supervisor: bool,
 }
 
-/// Why a request about a child did not lead to what was asked for.
+/// Why an operation on a child failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChildError {
     /// Refused; nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The child did not start; one that was just added is forgotten again.
+    /// The child failed to start. A newly added child is removed again.
     #[error("the child did not start: {0}")]
     NotStarted(ExitReason),
-    /// Another request took the child down meanwhile, or the supervisor shuts down.
+    /// A concurrent request stopped the child, or the supervisor is shutting down.
     #[error("the child was taken down meanwhile")]
     TakenDown,
     /// The supervisor has ended, or its mailbox is full.
@@ -59,7 +59,7 @@ impl From<CastError> for ChildError {
 
 type Waiter<T> = oneshot::Sender<Result<T, ChildError>>;
 
-/// Who waits for what to become of a child.
+/// A caller that waits for a child to start or stop.
 enum Waiting {
     Up(Waiter<AnyProcess>),
     Down(Waiter<()>),
@@ -72,7 +72,7 @@ pub struct Supervisor {
     running: BTreeMap<ChildNumber, AnyProcess>,
     children: BTreeMap<ProcessId, ChildNumber>,
     waiting: BTreeMap<ChildNumber, Vec<Waiting>>,
-    /// While ending: the ends of the children, since the mailbox is closed then.
+    /// The exits of the children during shutdown, when the mailbox is already closed.
     ends: FuturesUnordered<BoxFuture<'static, (ChildNumber, ExitReason)>>,
     restarts: u64,
     done: bool,
@@ -84,7 +84,7 @@ impl fmt::Debug for Supervisor {
     }
 }
 
-/// The timer that brings [`Input::Woke`].
+/// The key of the timer that triggers [`Input::Woke`].
 const WAKE: &str = "lifecycle";
 
 impl Server for Supervisor {
@@ -107,7 +107,7 @@ impl Server for Supervisor {
             restarts: 0,
             done: false,
         };
-        // Whoever starts a supervisor gets it with its children up.
+        // Report the supervisor as started only when its children are running.
         ctx.hold_ready();
         let mut out = Vec::new();
         supervisor.lifecycle.boot(ctx.now(), &mut out);
@@ -142,8 +142,8 @@ impl Server for Supervisor {
                 Waiting::Down(waiter) => drop(waiter.send(Err(ChildError::TakenDown))),
             }
         }
-        // The mailbox is closed, so ends come by monitors; one that happened before this, and
-        // whose info was lost with the mailbox, comes at once.
+        // The mailbox is closed, so observe exits through monitors. If a child has already exited
+        // and its `Info` was discarded with the mailbox, the monitor fires immediately.
         for (&number, process) in &self.running {
             let process = process.clone();
             self.ends.push(Box::pin(async move { (number, process.exited().await) }));
@@ -151,7 +151,8 @@ impl Server for Supervisor {
         self.step(Input::Shutdown, ctx);
         while !self.done {
             let input = tokio::select! {
-                // Children are finitely many; a timer only hurries those that linger.
+                // Exits cannot starve the timer, because there are finitely many. The timer only
+                // serves to kill slow children.
                 biased;
                 Some((child, reason)) = self.ends.next() => {
                     self.running.remove(&child);
@@ -176,7 +177,7 @@ impl Supervisor {
         self.perform(out, ctx);
     }
 
-    /// Does what the lifecycle says. A child that cannot even be launched is an input again.
+    /// Executes the lifecycle's outputs. A failure to spawn a child is fed back as an exit.
     fn perform(&mut self, mut outputs: Vec<Output>, ctx: &mut Context<Self>) {
         ctx.timer_cancel(WAKE);
         let mut failed = Vec::new();
@@ -302,7 +303,7 @@ impl Supervisor {
     }
 }
 
-/// What to do with a child.
+/// An operation on a child.
 enum Request {
     Add(Box<ChildSpec>, Waiter<AnyProcess>),
     Restart(Box<str>, Waiter<AnyProcess>),
@@ -319,7 +320,7 @@ impl Handle<Request> for Supervisor {
     async fn handle(&mut self, request: Request, ctx: &mut Context<Self>) {
         let mut out = Vec::new();
         let now = ctx.now();
-        // The waiter is put in place before the outputs are performed: they may settle it.
+        // Register the waiter before executing the outputs, because they may complete it.
         match request {
             Request::Add(spec, waiter) => {
                 match self.lifecycle.add(now, spec.rule.clone(), &mut out) {
@@ -384,10 +385,10 @@ impl SupervisorRef {
     /// Adds a child after the others, and waits until it is up.
     ///
     /// # Errors
-    /// [`ChildError`]; the child is not there then, unless the supervisor could not answer.
+    /// [`ChildError`]. The child was not added, unless the supervisor was unable to reply.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the child to the supervisor.
+    /// Dropping the future does not cancel the request. The supervisor still manages the child.
     pub async fn start_child(&self, spec: ChildSpec) -> Result<AnyProcess, ChildError> {
         self.ask(|waiter| Request::Add(Box::new(spec), waiter)).await
     }
@@ -398,35 +399,35 @@ impl SupervisorRef {
     /// [`ChildError`]; [`ChildError::TakenDown`] also if `spec` starts another type of process.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the child to the supervisor.
+    /// Dropping the future does not cancel the request. The supervisor still manages the child.
     pub async fn start<S: Server>(&self, spec: ChildSpec) -> Result<ProcessRef<S>, ChildError> {
         self.start_child(spec).await?.downcast().ok_or(ChildError::TakenDown)
     }
 
-    /// Starts a child that is down or in quarantine, or takes one that runs down and starts it
-    /// again, and waits until it is up.
+    /// Starts a stopped or quarantined child, or stops and restarts a running one. Waits until the
+    /// child is running.
     ///
     /// # Errors
     /// [`ChildError`]; a child that did not start stays down.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the child to the supervisor.
+    /// Dropping the future does not cancel the request. The supervisor still manages the child.
     pub async fn restart_child(&self, id: &str) -> Result<AnyProcess, ChildError> {
         self.ask(|waiter| Request::Restart(id.into(), waiter)).await
     }
 
-    /// Takes a child down, and waits until it is. It stays, to be restarted.
+    /// Stops a child and waits for it to exit. The supervisor keeps it, so it can be restarted.
     ///
     /// # Errors
     /// [`ChildError`].
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the stop.
+    /// Dropping the future does not cancel the request.
     pub async fn stop_child(&self, id: &str) -> Result<(), ChildError> {
         self.ask(|waiter| Request::Stop(id.into(), waiter)).await
     }
 
-    /// Takes a child down, waits until it is, and forgets it.
+    /// Stops a child, waits for it to exit, and removes it from the supervisor.
     ///
     /// # Errors
     /// [`ChildError`].
@@ -437,7 +438,7 @@ impl SupervisorRef {
         self.ask(|waiter| Request::Remove(id.into(), waiter)).await
     }
 
-    /// All children, in the order of starting.
+    /// Lists all children in start order.
     ///
     /// # Errors
     /// [`CallError`](crate::CallError) when the supervisor does not answer.
@@ -460,7 +461,7 @@ impl SupervisorRef {
         })
     }
 
-    /// Ends the supervisor and its children, the last first, and waits for it.
+    /// Stops the children in reverse start order, then the supervisor, and waits for it to exit.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the shutdown.
@@ -486,13 +487,13 @@ impl From<&SupervisorRef> for AnyProcess {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChildCounts {
-    /// All of them, up or not.
+    /// The total number of children, running or not.
     pub children: usize,
-    /// Those that run.
+    /// The number of running children.
     pub running: usize,
-    /// Those that are supervisors.
+    /// The number of children that are supervisors.
     pub supervisors: usize,
-    /// Those in quarantine.
+    /// The number of quarantined children.
     pub quarantined: usize,
 }
 
@@ -500,10 +501,10 @@ impl Processes {
     /// Starts a supervisor and waits until its children are up.
     ///
     /// # Errors
-    /// [`SpawnError`]; neither it nor its children are left behind then.
+    /// [`SpawnError`]. Neither the supervisor nor its children are left running.
     ///
     /// # Cancel safety
-    /// Dropping the future ends a supervisor whose children are not all up.
+    /// Dropping the future before all children have started kills the supervisor.
     pub async fn supervise(&self, spec: SupervisorSpec) -> Result<SupervisorRef, SpawnError> {
         let options = spec.options();
         self.spawn::<Supervisor>(spec, options).await.map(SupervisorRef)

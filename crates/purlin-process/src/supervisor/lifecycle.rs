@@ -1,10 +1,9 @@
-//! What a supervisor decides, as a pure state machine: no tasks, no clock, no processes.
+//! The supervisor's logic as a pure state machine, without tasks, clocks or processes.
 //!
-//! Every child has a state, and a goal; after each input the machine looks for the next step
-//! towards the goals. In order: what must go down goes first, the last started first, one at a
-//! time; then what must come up, the first first, one at a time. A strategy only says whose goals
-//! a failure changes. So a crash in the middle of a restart, or a stop in the middle of a start,
-//! needs no rule of its own.
+//! Every child has a current state and a goal. After each input the machine takes the next step
+//! towards the goals. It first stops children one at a time in reverse start order, then starts
+//! children one at a time in start order. A strategy only determines which children a failure
+//! affects. A crash during a restart, or a stop during a start, therefore needs no special case.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,46 +18,47 @@ use crate::{
     supervisor::{Backoff, Intensity, Restart, Shutdown, Strategy},
 };
 
-/// A child's place in the order of starting. Kept over its restarts, never reused.
+/// A child's position in the start order. Stable across restarts and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChildNumber(pub u64);
 
-/// What the machine must know about a child.
+/// The supervision settings of one child.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// What it is called.
+    /// The child's id within its supervisor.
     pub id: Arc<str>,
-    /// Whether it is started again.
+    /// The restart policy.
     pub restart: Restart,
-    /// How it is ended.
+    /// The shutdown policy.
     pub shutdown: Shutdown,
-    /// How long to wait before it is started again; at once if `None`.
+    /// The delay before a restart. With `None`, the child restarts immediately.
     pub backoff: Option<Backoff>,
-    /// How many failures put it in quarantine; if `None`, they count for the supervisor.
+    /// The failure rate above which the child is quarantined. Every failure that does not trigger
+    /// quarantine counts towards the supervisor's restart intensity.
     pub quarantine: Option<Intensity>,
 }
 
-/// Something that happened.
+/// An event for the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The `init` of a child that was being started succeeded.
     Started(ChildNumber),
     /// A child's process ended, or could not be started.
     Exited(ChildNumber, ExitReason),
-    /// It is the time of the last [`Output::WakeAt`]; earlier or later does no harm.
+    /// The timer of the last [`Output::WakeAt`] fired. An early or late wake-up is harmless.
     Woke,
-    /// The supervisor is to end.
+    /// The supervisor must shut down.
     Shutdown,
 }
 
-/// Something to do now.
+/// An action or notification that the driver must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Start the child's process; `restarts` tells how often that was done before.
+    /// Start the child's process.
     Start {
-        /// Which child.
+        /// The child to start.
         child: ChildNumber,
-        /// Starts after failures so far.
+        /// The number of restarts after failures so far.
         restarts: u32,
     },
     /// Ask the child's process to end.
@@ -67,42 +67,42 @@ pub enum Output {
     Kill(ChildNumber),
     /// The child is up.
     Up(ChildNumber),
-    /// A child failed and counts against the intensity; it will be started again after this long.
+    /// The child failed and will be restarted after this delay. This counts towards the intensity.
     Restarting(ChildNumber, Duration),
-    /// A start that somebody asked for failed.
+    /// The child failed to start, on request or during the supervisor's startup.
     StartFailed(ChildNumber, ExitReason),
-    /// The child is down and stays down until asked for.
+    /// The child is stopped until it is explicitly restarted.
     Down(ChildNumber),
-    /// The child failed too often and stays down until asked for.
+    /// The child failed too often and is stopped until it is explicitly restarted.
     Quarantined(ChildNumber),
-    /// The child's process could not even be killed; it is given up.
+    /// The child's process did not exit after a kill, and the supervisor stops waiting for it.
     Abandoned(ChildNumber),
-    /// The child is forgotten; it is the last output about it.
+    /// The child was removed. This is the last output about it.
     Forgotten(ChildNumber),
-    /// All first children are up.
+    /// All initial children are running.
     Ready,
-    /// The supervisor must end itself with this reason; [`Input::Shutdown`] follows.
+    /// The supervisor must exit with this reason. [`Input::Shutdown`] follows.
     GiveUp(ExitReason),
     /// All children are down after a shutdown.
     Done,
-    /// Give [`Input::Woke`] at this time.
+    /// Deliver [`Input::Woke`] at this time.
     WakeAt(Instant),
 }
 
-/// Where a child is.
+/// The state of a supervised child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChildState {
-    /// Not running, and not about to.
+    /// The child is not running and has no restart timer.
     Down,
-    /// To be started when this time has come.
+    /// The child is in backoff and restarts at this time.
     Waiting(Instant),
-    /// Its `init` runs.
+    /// The child's `init` is running.
     Starting,
-    /// It runs.
+    /// The child is running.
     Running,
-    /// It was asked to end, or was killed.
+    /// The child was asked to stop or was killed, and has not exited yet.
     Stopping,
-    /// It failed too often; down until asked for.
+    /// The child failed too often and is stopped until it is explicitly restarted.
     Quarantined,
 }
 
@@ -118,16 +118,16 @@ struct Child {
     rule: Rule,
     state: ChildState,
     goal: Goal,
-    /// Must go down before it may be up (again).
+    /// Whether the child must be stopped and then started again.
     bounce: bool,
-    /// Somebody waits for this start and is told if it fails.
+    /// Whether a caller requested this start and must be notified if it fails.
     asked_for: bool,
     restarts: u32,
-    /// Failures one after the other, without a long life in between.
+    /// The number of consecutive failures. Reset after a run longer than the maximum backoff.
     in_a_row: u32,
     up_since: Instant,
     failures: VecDeque<Instant>,
-    /// While stopping: when to kill, then when to give it up.
+    /// While stopping, the deadline for killing the child. After the kill, for abandoning it.
     stop_until: Option<Instant>,
     killed: bool,
 }
@@ -148,10 +148,10 @@ impl Child {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The first children are coming up.
+    /// The initial children are starting.
     Booting,
     Up,
-    /// It gave up, and waits for [`Input::Shutdown`].
+    /// The supervisor has failed and waits for [`Input::Shutdown`].
     GivingUp,
     ShuttingDown,
     Done,
@@ -161,29 +161,29 @@ enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// There is a child of that name.
+    /// A child with this id already exists.
     #[error("child {0:?} exists already")]
     Duplicate(Arc<str>),
-    /// There is no child of that name.
+    /// No child has this id.
     #[error("no child {0:?}")]
     Unknown(Arc<str>),
-    /// There are as many children as may be.
+    /// The limit on children is reached.
     #[error("{children} children exist; the limit is {children_max}")]
     TooMany {
-        /// How many there are.
+        /// The current number of children.
         children: usize,
-        /// The most there may be.
+        /// The configured limit.
         children_max: usize,
     },
-    /// The supervisor is ending.
+    /// The supervisor is shutting down.
     #[error("the supervisor is shutting down")]
     ShuttingDown,
 }
 
-/// How long a killed child may take to be gone before it is given up.
+/// How long a killed child may take to exit before it is abandoned.
 const KILL_GRACE: Duration = Duration::from_secs(5);
 
-/// The supervisor's memory and judgement.
+/// The state machine of a supervisor.
 #[derive(Debug)]
 pub struct Lifecycle {
     strategy: Strategy,
@@ -193,17 +193,17 @@ pub struct Lifecycle {
     children: BTreeMap<ChildNumber, Child>,
     by_id: BTreeMap<Arc<str>, ChildNumber>,
     next: u64,
-    /// When children failed, within the window.
+    /// The times of the child failures within the intensity window.
     failures: VecDeque<Instant>,
     timers: BTreeSet<(Instant, ChildNumber)>,
     alive: usize,
 }
 
 impl Lifecycle {
-    /// A supervisor with its first children, none of them started: the first step does that.
+    /// Creates the state machine with its initial children. Call `boot` to start them.
     ///
     /// # Errors
-    /// Two children with one name, or too many of them.
+    /// Fails if two children have the same id or there are more than `children_max`.
     pub fn new(
         strategy: Strategy,
         intensity: Intensity,
@@ -252,7 +252,7 @@ impl Lifecycle {
         self.wake_up_call(out);
     }
 
-    /// Starts the first children; give it once, before any input.
+    /// Starts the initial children. Call it once, before any input.
     pub fn boot(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.settle(now, None, out);
         self.wake_up_call(out);
@@ -261,7 +261,7 @@ impl Lifecycle {
     /// Adds a child after the others and starts it.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing was changed then.
+    /// [`Refusal`]. The state is unchanged.
     pub fn add(
         &mut self,
         now: Instant,
@@ -276,10 +276,10 @@ impl Lifecycle {
         Ok(number)
     }
 
-    /// Takes a child down and leaves it there.
+    /// Stops a child and keeps it for a later restart.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing was changed then.
+    /// [`Refusal`]. The state is unchanged.
     pub fn stop(
         &mut self,
         now: Instant,
@@ -289,10 +289,10 @@ impl Lifecycle {
         self.aim(now, id, Goal::Down, out)
     }
 
-    /// Takes a child down and forgets it.
+    /// Stops a child and removes it.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing was changed then.
+    /// [`Refusal`]. The state is unchanged.
     pub fn remove(
         &mut self,
         now: Instant,
@@ -302,11 +302,11 @@ impl Lifecycle {
         self.aim(now, id, Goal::Gone, out)
     }
 
-    /// Starts a child that is down or in quarantine, or takes one that runs down and starts it
-    /// again. Counts against no intensity.
+    /// Starts a stopped or quarantined child, or stops and restarts a running one. Does not count
+    /// towards any restart intensity.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing was changed then.
+    /// [`Refusal`]. The state is unchanged.
     pub fn restart(
         &mut self,
         now: Instant,
@@ -346,7 +346,7 @@ impl Lifecycle {
         self.children.len()
     }
 
-    /// Whether there are none.
+    /// Whether the supervisor has no children.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.children.is_empty()
@@ -448,7 +448,7 @@ impl Lifecycle {
             self.timers.remove(&(until, number));
         }
         if was == ChildState::Stopping || child.bounce || child.goal != Goal::Up {
-            // As intended, or sooner than we got to it.
+            // Not a failure: the child was being stopped or was about to be.
             child.bounce = false;
             if child.goal != Goal::Up {
                 self.rest(number, out);
@@ -490,7 +490,7 @@ impl Lifecycle {
         }
     }
 
-    /// A child failed and is to be started again, if that has not happened too often.
+    /// Schedules the restart of a failed child, unless a restart limit is exceeded.
     fn failed(
         &mut self,
         now: Instant,
@@ -553,7 +553,7 @@ impl Lifecycle {
         }
     }
 
-    /// A child has reached a goal other than up.
+    /// Marks a child as stopped, and removes it if that is its goal.
     fn rest(&mut self, number: ChildNumber, out: &mut Vec<Output>) {
         let child = self.child(number);
         child.state = ChildState::Down;
@@ -619,19 +619,19 @@ impl Lifecycle {
         }
     }
 
-    /// Whether children can be looked at one by one. While the first ones come up they cannot:
-    /// each waits for the one before.
+    /// Whether children start and stop independently of each other. They never do during startup,
+    /// when each initial child waits for the previous one.
     fn is_independent(&self) -> bool {
         self.phase == Phase::Up && matches!(self.strategy, Strategy::OneForOne | Strategy::Dynamic)
     }
 
-    /// Takes the next steps towards the goals. `touched` is the child the input was about; where
-    /// children are independent nothing else needs looking at, however many there are.
+    /// Takes the next steps towards the goals. `touched` is the child that the input concerned. If
+    /// children are independent, only that child is examined, however many there are.
     fn settle(&mut self, now: Instant, touched: Option<ChildNumber>, out: &mut Vec<Output>) {
         match self.phase {
             Phase::Done | Phase::GivingUp => {}
             Phase::ShuttingDown => {
-                // Without an order all were stopped at once, when the shutdown began.
+                // Dynamic children were all stopped together when the shutdown began.
                 if self.strategy != Strategy::Dynamic {
                     self.stop_last(now, out);
                 }
@@ -667,8 +667,8 @@ impl Lifecycle {
         }
     }
 
-    /// Stops the last child that must go down, unless one is going down already; whether there is
-    /// any such child.
+    /// Stops the last child that must stop, unless a child is already stopping. Returns whether any
+    /// child is now stopping.
     fn stop_last(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
         if self.children.values().any(|child| child.state == ChildState::Stopping) {
             return true;
@@ -679,8 +679,8 @@ impl Lifecycle {
         true
     }
 
-    /// Starts the first child that must come up, unless one is coming up already; whether all
-    /// that must be up are.
+    /// Starts the first child that should run but does not, unless it is already starting. Returns
+    /// whether all children that should run are running.
     fn start_first(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
         let first = self
             .children
@@ -735,7 +735,7 @@ impl Lifecycle {
     }
 }
 
-/// Makes a child go down because another one failed.
+/// Marks a child to be stopped because a sibling failed.
 fn drag_down(child: &mut Child) {
     if child.goal != Goal::Up {
         return;
@@ -747,13 +747,13 @@ fn drag_down(child: &mut Child) {
     }
 }
 
-/// Counts a failure now; whether there were more than `limit` allows.
+/// Records a failure at `now`. Returns whether the failures exceed `limit`.
 fn exceeds(failures: &mut VecDeque<Instant>, limit: Intensity, now: Instant) -> bool {
     failures.push_back(now);
     while failures.front().is_some_and(|&first| now - first > limit.within) {
         failures.pop_front();
     }
-    // The queue is bounded by this: one more than the limit, and then it is over.
+    // The queue holds at most the limit plus one, because exceeding the limit stops the restarts.
     failures.len() > usize::try_from(limit.restarts_max).unwrap_or(usize::MAX)
 }
 

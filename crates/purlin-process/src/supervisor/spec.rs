@@ -1,4 +1,4 @@
-//! What can be asked of a supervisor, and of it about each child.
+//! The configuration of a supervisor and its children.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -8,52 +8,54 @@ use crate::{
     supervisor::driver::Supervisor,
 };
 
-/// Who goes down with a child that failed.
+/// Which siblings are restarted when a child fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
-    /// Nobody.
+    /// Only the failed child is restarted.
     OneForOne,
-    /// All the others, the last first; then all are started again in order.
+    /// All other children are stopped in reverse start order. Then all are restarted in order.
     OneForAll,
-    /// Those started after it, the last first; then it and they are started again in order.
+    /// The children started after the failed one are stopped in reverse order. Then the failed
+    /// child and those children are restarted in order.
     RestForOne,
-    /// Nobody, and children have no order: they come and go at run time and are ended all at
-    /// once. A child that has ended for good is forgotten.
+    /// Only the failed child is restarted. Children are unordered: they are added and removed at
+    /// run time and are shut down concurrently. A child that exits and will not be restarted is
+    /// removed.
     Dynamic,
 }
 
-/// Whether a child that ended is started again.
+/// Whether a child is restarted when it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restart {
-    /// Always.
+    /// The child is always restarted.
     Permanent,
-    /// When it failed: after an exit that is not normal.
+    /// The child is restarted only after an abnormal exit.
     Transient,
-    /// Never; and it is forgotten.
+    /// The child is never restarted, and is removed when it exits.
     Temporary,
 }
 
-/// How a supervisor ends a child.
+/// How a supervisor stops a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
-    /// It may handle what waits in its mailbox and terminate, this long; then it is killed.
+    /// The child has this long to handle its queued messages and terminate. Then it is killed.
     Within(Duration),
-    /// It may take for ever. For supervisors, whose children have their own limits.
+    /// The child has no time limit. Intended for supervisors, whose children have their own limits.
     Unbounded,
-    /// It is killed at once.
+    /// The child is killed immediately.
     Kill,
 }
 
-/// How many restarts in how long are too many: then the supervisor gives up and fails itself, so
-/// that the one above can try with a fresh start of the whole.
+/// The maximum restart rate. A supervisor that exceeds it fails, so that its parent can restart the
+/// whole subtree.
 ///
 /// # Source
 /// Erlang/OTP `supervisor`. OTP's default is 1 in 5 s; ours is Elixir's 3 in 5 s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Intensity {
-    /// Restarts that are still fine.
+    /// The number of restarts allowed within the window.
     pub restarts_max: u32,
-    /// The window they are counted in, sliding.
+    /// The length of the sliding window.
     pub within: Duration,
 }
 
@@ -63,11 +65,12 @@ impl Default for Intensity {
     }
 }
 
-/// How long to wait before a child is started again: `first`, doubled with each failure in a row,
-/// up to `most`. A child that lived longer than `most` starts over.
+/// Exponential backoff for restarts. The delay starts at `first` and doubles with each consecutive
+/// failure, up to `most`. It resets after a child has run for longer than `most`.
 ///
-/// The waits count against nothing: with `first` = 2 s, the default intensity is never exceeded.
-/// No jitter: what restarts here shares nothing with other nodes.
+/// The intensity window keeps sliding during the delay, so with `first` = 2 s one child never
+/// exceeds the default intensity. There is no jitter, because local restarts share nothing with
+/// other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     /// The wait after the first failure.
@@ -77,7 +80,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after `failures` failures in a row, at least one.
+    /// Returns the delay after `failures` consecutive failures. Zero is treated as one.
     #[must_use]
     pub fn after(&self, failures: u32) -> Duration {
         let doubled = 2_u32.checked_pow(failures.saturating_sub(1)).unwrap_or(u32::MAX);
@@ -88,7 +91,7 @@ impl Backoff {
 type Start =
     dyn Fn(&Processes, SpawnOptions, Birth) -> Result<AnyProcess, SpawnError> + Send + Sync;
 
-/// One child: how to start it, and what to do about its end.
+/// How to start, restart and stop one child.
 #[derive(Clone)]
 pub struct ChildSpec {
     pub(crate) rule: super::lifecycle::Rule,
@@ -104,7 +107,8 @@ impl fmt::Debug for ChildSpec {
 }
 
 impl ChildSpec {
-    /// A server, permanent, with 5 s to shut down. `args` makes what each `init` gets.
+    /// Specifies a permanent server with a 5 s shutdown timeout. `args` creates the arguments for
+    /// each `init`.
     #[must_use]
     pub fn server<S: Server>(
         id: impl Into<Arc<str>>,
@@ -113,7 +117,7 @@ impl ChildSpec {
         Self::of::<S>(id.into(), args, None)
     }
 
-    /// As [`ChildSpec::server`], and other nodes may send to it.
+    /// Like [`ChildSpec::server`], but the child also accepts messages from other nodes.
     #[must_use]
     pub fn remote_server<S: RemoteServer>(
         id: impl Into<Arc<str>>,
@@ -122,7 +126,7 @@ impl ChildSpec {
         Self::of::<S>(id.into(), args, Some(S::receive))
     }
 
-    /// A supervisor, permanent, with as long as it needs to shut down.
+    /// Specifies a permanent child supervisor with no shutdown timeout.
     #[must_use]
     pub fn supervisor(id: impl Into<Arc<str>>, spec: SupervisorSpec) -> Self {
         let options = spec.options();
@@ -136,7 +140,7 @@ impl ChildSpec {
         decode: Option<Decode<S>>,
     ) -> Self {
         let start = move |processes: &Processes, options, birth| {
-            // Making the arguments is the user's code: its panic is the child's failure, not ours.
+            // `args` is user code. A panic in it must fail the child, not the supervisor.
             let args = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&args));
             let args =
                 args.map_err(|panic| SpawnError::Init(crate::ExitReason::from_panic(&*panic)))?;
@@ -156,42 +160,43 @@ impl ChildSpec {
         }
     }
 
-    /// The same with other options for the process, such as a name.
+    /// Sets the spawn options of the process, such as its name.
     #[must_use]
     pub fn options(self, options: SpawnOptions) -> Self {
         Self { options, ..self }
     }
 
-    /// The same with another rule of restart.
+    /// Sets the restart policy.
     #[must_use]
     pub fn restart(mut self, restart: Restart) -> Self {
         self.rule.restart = restart;
         self
     }
 
-    /// The same with another way to be ended.
+    /// Sets the shutdown policy.
     #[must_use]
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.rule.shutdown = shutdown;
         self
     }
 
-    /// The same with a wait before each restart.
+    /// Sets the delay before each restart.
     #[must_use]
     pub fn backoff(mut self, backoff: Backoff) -> Self {
         self.rule.backoff = Some(backoff);
         self
     }
 
-    /// The same, put in quarantine when it fails more often than `limit`: it stays down, alone,
-    /// until somebody restarts it, instead of taking the supervisor with it.
+    /// Quarantines the child when its failures exceed `limit`. Only this child then stays stopped,
+    /// until it is explicitly restarted, and the supervisor keeps running. Failures within `limit`
+    /// still count towards the supervisor's intensity.
     #[must_use]
     pub fn quarantine(mut self, limit: Intensity) -> Self {
         self.rule.quarantine = Some(limit);
         self
     }
 
-    /// What the child is called within its supervisor.
+    /// Returns the child's id within its supervisor.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.rule.id
@@ -206,23 +211,23 @@ impl ChildSpec {
     }
 }
 
-/// A supervisor: its strategy, its patience and its first children.
+/// The configuration of a supervisor: strategy, restart intensity and initial children.
 #[derive(Debug, Clone)]
 pub struct SupervisorSpec {
-    /// Who goes down with a child that failed.
+    /// Which siblings are restarted when a child fails.
     pub strategy: Strategy,
-    /// When to give up.
+    /// The restart rate above which the supervisor fails.
     pub intensity: Intensity,
-    /// The children to start with, in this order, each once the one before is up.
+    /// The initial children, in start order. Each starts after the previous one is running.
     pub children: Vec<ChildSpec>,
-    /// How many children there may be. Default 1,000,000 (guess).
+    /// The limit on the number of children. Default 1,000,000 (guess).
     pub children_max: usize,
-    /// The unique name to register it under.
+    /// A unique name under which the supervisor is registered.
     pub name: Option<String>,
 }
 
 impl SupervisorSpec {
-    /// No children yet, 3 restarts in 5 s.
+    /// Creates a spec with no children and an intensity of 3 restarts in 5 s.
     #[must_use]
     pub fn new(strategy: Strategy) -> Self {
         Self {
@@ -234,32 +239,32 @@ impl SupervisorSpec {
         }
     }
 
-    /// The same with `child` after the others.
+    /// Appends `child` to the initial children.
     #[must_use]
     pub fn child(mut self, child: ChildSpec) -> Self {
         self.children.push(child);
         self
     }
 
-    /// The same with another intensity.
+    /// Sets the restart intensity.
     #[must_use]
     pub fn intensity(self, intensity: Intensity) -> Self {
         Self { intensity, ..self }
     }
 
-    /// The same with another bound on its children.
+    /// Sets the limit on the number of children.
     #[must_use]
     pub fn children_max(self, children_max: usize) -> Self {
         Self { children_max, ..self }
     }
 
-    /// The same under a unique name.
+    /// Sets the unique name under which the supervisor is registered.
     #[must_use]
     pub fn named(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
     }
 
-    /// A supervisor never dies of its children's exits, and takes as long as they take.
+    /// Returns options that trap exits and let the supervisor wait as long as its children need.
     pub(crate) fn options(&self) -> SpawnOptions {
         const LONG: Duration = Duration::from_secs(365 * 24 * 3_600);
         SpawnOptions {

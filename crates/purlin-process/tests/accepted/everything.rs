@@ -1,4 +1,4 @@
-//! Every form a block may take, without a warning.
+//! Every supported form of a `#[server]` block must compile without warnings.
 #![deny(warnings)]
 
 use purlin_process::{Context, ExitReason, Info, server};

@@ -124,7 +124,7 @@ fn a_second_crash_in_the_middle_of_a_restart_changes_nothing_about_its_order() {
     let mut watched = Watched::up(Strategy::OneForAll, vec![rule("a"), rule("b"), rule("c")]);
     watched.step(1, Input::Exited(C, crash()));
     assert!(watched.out.contains(&Output::Stop(B)));
-    // A dies by itself before its turn came: not a second failure, it was to go down anyway.
+    // Child A crashes before it is stopped. It was due to stop, so this is not a second failure.
     assert_eq!(watched.step(1, Input::Exited(A, crash())), [Output::WakeAt(at(5_001))]);
     assert_eq!(watched.step(1, Input::Exited(B, ExitReason::Shutdown)), [start(A, 0)]);
 }
@@ -206,7 +206,7 @@ fn a_child_that_does_not_end_in_time_is_killed_and_then_given_up() {
         watched.step(10_000, Input::Woke),
         [Output::Abandoned(A), Output::Down(A), Output::Done]
     );
-    // Its late end is nobody's any more.
+    // The late exit of an abandoned child is ignored.
     assert_eq!(watched.step(11_000, Input::Exited(A, ExitReason::Killed)), []);
 }
 
@@ -276,12 +276,12 @@ fn the_bound_on_children_is_told_with_its_numbers() {
     );
 }
 
-/// The world a lifecycle lives in: children that start, fail, hang and end as a seed says.
+/// A simulated environment in which children start, fail, hang and exit at random.
 struct World {
     lifecycle: Lifecycle,
     strategy: Strategy,
     now: u64,
-    /// What the supervisor believes to be alive, by its own outputs: `true` once up.
+    /// The live children according to the supervisor's outputs. The value is `true` once started.
     alive: BTreeMap<ChildNumber, bool>,
     stopping: BTreeSet<ChildNumber>,
     stops: Vec<ChildNumber>,
@@ -402,7 +402,7 @@ impl World {
                 let starting = self.alive.iter().filter(|(_, up)| !**up).map(|(child, _)| *child);
                 if let Some(child) = Self::pick(starting, n) {
                     self.alive.insert(child, true);
-                    // One that was told to stop while starting no longer reports its start.
+                    // A child that was asked to stop while starting does not report its start.
                     if !self.stopping.contains(&child) {
                         self.input(Input::Started(child));
                     }
@@ -461,7 +461,7 @@ impl World {
         }
     }
 
-    /// Ends it all with children that obey, and checks that it ends.
+    /// Shuts down with children that exit when asked, and checks that the shutdown completes.
     fn shut_down(&mut self) {
         self.stops.clear();
         let before: BTreeSet<_> = self.stopping.clone();
