@@ -7,7 +7,7 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{
     Error, Expr, FnArg, GenericArgument, Ident, ItemFn, LitStr, Pat, Path, PathArguments,
-    ReturnType, Token, Type,
+    ReceiverKind, ReturnType, Token, Type,
     parse::{Parse, ParseStream},
 };
 
@@ -120,7 +120,7 @@ fn cached(
     function: &ItemFn,
     refuse: &dyn Fn(&str) -> Error,
 ) -> syn::Result<TokenStream> {
-    let ItemFn { attrs, vis, sig, block } = function;
+    let ItemFn { attrs, vis, sig, block, .. } = function;
     if !returns_option(&sig.output) {
         return Err(refuse(
             "it must return `Result<Option<V>, E>`: a value, that there is none, or why that is unknown",
@@ -134,7 +134,7 @@ fn cached(
     for input in &sig.inputs {
         match input {
             FnArg::Receiver(this) => {
-                if this.mutability.is_some() && this.reference.is_some() {
+                if matches!(this.kind, ReceiverKind::Reference(_, _, Some(_))) {
                     return Err(refuse(
                         "`&mut self` ends with the caller, and the load may outlive it",
                     ));
@@ -163,9 +163,11 @@ fn cached(
     let (now, own, later) = match receiver {
         None => (quote!(#inner(#args)), quote!(), quote!(#inner(#args))),
         Some(this) => {
-            let (own, subject) = match this.reference {
-                Some(_) => (quote!(<Self as ::core::clone::Clone>::clone(self)), quote!(&__this)),
-                None => (quote!(self), quote!(__this)),
+            let (own, subject) = match this.kind {
+                ReceiverKind::Reference(..) => {
+                    (quote!(<Self as ::core::clone::Clone>::clone(self)), quote!(&__this))
+                }
+                _ => (quote!(self), quote!(__this)),
             };
             let own = quote!(let __this = #own;);
             (quote!(Self::#inner(self, #args)), own, quote!(Self::#inner(#subject, #args)))
@@ -196,7 +198,7 @@ fn cached(
 
 /// Runs the function, and tells the cache once it was done.
 fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemFn) -> TokenStream {
-    let ItemFn { attrs, vis, sig, block } = function;
+    let ItemFn { attrs, vis, sig, block, .. } = function;
     let krate = &options.krate;
     let when = options.when.as_ref().map_or_else(|| quote!(true), |when| quote!(#when));
     let (key, tell) = match (decorator, &options.key) {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use proc_macro2::Ident;
 use syn::{
-    Attribute, Error, FnArg, ImplItemFn, LitStr, Pat, PathArguments, ReturnType, Type, Visibility,
+    Attribute, Error, FnArg, ImplItemFn, LitStr, Pat, PathArguments, ReceiverKind, ReturnType,
+    Safety, Type, Visibility,
     spanned::Spanned,
     visit_mut::{self, VisitMut},
 };
@@ -95,7 +96,7 @@ impl Method {
                 "is generic; a message has one type, so name the types it takes",
             );
         }
-        if let Some(unsafety) = &signature.unsafety {
+        if let Safety::Unsafe(unsafety) = &signature.safety {
             return refuse(unsafety.span(), "is unsafe; a handle could not promise what it needs");
         }
         if let Some(constness) = &signature.constness {
@@ -297,7 +298,7 @@ fn check_receiver(role: &Role, method: &ImplItemFn) -> syn::Result<()> {
                 "`{name}` has no `self`; a `#[{word}]` works on the state, take `&mut self` or `&self`"
             ),
         )),
-        (_, Some(receiver)) if receiver.reference.is_none() || receiver.colon_token.is_some() => {
+        (_, Some(receiver)) if !matches!(receiver.kind, ReceiverKind::Reference(..)) => {
             Err(Error::new(
                 receiver.span(),
                 format!(
@@ -305,10 +306,14 @@ fn check_receiver(role: &Role, method: &ImplItemFn) -> syn::Result<()> {
                 ),
             ))
         }
-        (Role::Summary, Some(receiver)) if receiver.mutability.is_some() => Err(Error::new(
-            receiver.span(),
-            format!("`{name}` takes `&mut self`; a summary only reads the state, take `&self`"),
-        )),
+        (Role::Summary, Some(receiver))
+            if matches!(receiver.kind, ReceiverKind::Reference(_, _, Some(_))) =>
+        {
+            Err(Error::new(
+                receiver.span(),
+                format!("`{name}` takes `&mut self`; a summary only reads the state, take `&self`"),
+            ))
+        }
         _ => Ok(()),
     }
 }

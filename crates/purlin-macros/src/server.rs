@@ -139,7 +139,7 @@ impl Errors {
 }
 
 fn block_name(block: &ItemImpl) -> syn::Result<Ident> {
-    if let Some((_, path, _)) = &block.trait_ {
+    if let Some((path, _)) = &block.trait_ {
         let message =
             "`#[server]` goes on a plain `impl Type` block, not on an implementation of a trait";
         return Err(Error::new(path.span(), message));
