@@ -10,7 +10,10 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use purlin_core::{Clock, Instant, Rng, text};
+use purlin_core::{
+    Clock, Instant, Rng,
+    text::{self, TextError},
+};
 use tokio::io::AsyncReadExt;
 
 use super::{Discovery, DiscoveryError, SeedAddr, refresh::Schedule, static_seeds::Resolving};
@@ -128,10 +131,17 @@ async fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// All seeds of a file, or the first bad line.
 fn parse(path: &Path, content: &[u8]) -> Result<Vec<SeedAddr>, DiscoveryError> {
-    let text = text::decode(content).map_err(|error| DiscoveryError::File {
-        path: path.to_owned(),
-        reason: error.to_string(),
-    })?;
+    let text = match text::decode(content) {
+        Ok(text) => text,
+        // A comment may be in another encoding. In an address, the bad byte makes a bad line.
+        Err(TextError::NotUtf8 { .. }) => {
+            String::from_utf8_lossy(content).trim_start_matches('\u{feff}').to_owned()
+        }
+        Err(error) => {
+            let reason = error.to_string();
+            return Err(DiscoveryError::File { path: path.to_owned(), reason });
+        }
+    };
     let mut seeds = Vec::new();
     for (at, line) in text.lines().enumerate() {
         let seed = line.split('#').next().unwrap_or_default().trim();
@@ -161,6 +171,8 @@ mod tests {
             seeds.iter().map(SeedAddr::to_string).collect::<Vec<_>>(),
             ["10.0.0.1:1", "[fd00::1]:2"]
         );
+        let in_latin1 = parse(path, b"10.0.0.1:1 # B\xfcro\n").unwrap();
+        assert_eq!(in_latin1.len(), 1);
         let error = parse(path, b"10.0.0.1:1\n\nn2:http\nn3\n").unwrap_err();
         assert_eq!(
             error.to_string(),
