@@ -117,6 +117,8 @@ pub(crate) struct Outlook {
     pub(crate) quarantines: u32,
     /// What its process lacks to do its work.
     pub(crate) needs: Option<Arc<str>>,
+    /// Set only in encoded records: [`PlaceState::Quarantined`] stands for [`PlaceState::Interrupted`].
+    pub(crate) is_interrupted: bool,
 }
 
 /// How a child stands on its node.
@@ -141,7 +143,7 @@ pub enum PlaceState {
     /// released.
     Quarantined,
     /// Its only process ended with its node before it had finished. It is not started again by itself.
-    /// Earlier releases cannot read this, and go by what was written before.
+    /// Earlier releases take it for quarantined.
     Interrupted,
 }
 
@@ -460,8 +462,20 @@ impl Spec {
 
 /// The bytes of a place and what follows it.
 pub(crate) fn encode_place(place: &Place, outlook: Option<&Outlook>) -> Bytes {
+    if place.state == PlaceState::Interrupted {
+        // Earlier releases know neither the state nor the cause, and leave quarantined children alone.
+        let (state, cause) = (PlaceState::Quarantined, Cause::Ended(place.cause.reason()));
+        let outlook = Outlook { is_interrupted: true, ..outlook.cloned().unwrap_or_default() };
+        return encode_with(&Place { state, cause, ..place.clone() }, &outlook);
+    }
+    match outlook {
+        Some(outlook) => encode_with(place, outlook),
+        None => encode(place),
+    }
+}
+
+fn encode_with(place: &Place, outlook: &Outlook) -> Bytes {
     let bytes = encode(place);
-    let Some(outlook) = outlook else { return bytes };
     let bytes = postcard::to_extend(outlook, bytes.to_vec());
     exactly(bytes.expect("an outlook is plain data and grows a vector"))
 }
@@ -476,9 +490,15 @@ pub(crate) fn decode_place(value: &[u8]) -> Result<(Place, Option<Box<Outlook>>)
         return Err(RecordError::Version(version));
     }
     let read = postcard::take_from_bytes::<Place>(body);
-    let (place, rest) = read.map_err(|_why| RecordError::Undecodable)?;
-    let outlook = postcard::take_from_bytes::<Outlook>(rest).ok();
-    Ok((place, outlook.map(|(outlook, _)| Box::new(outlook))))
+    let (mut place, rest) = read.map_err(|_why| RecordError::Undecodable)?;
+    let Ok((mut outlook, _)) = postcard::take_from_bytes::<Outlook>(rest) else {
+        return Ok((place, None));
+    };
+    if std::mem::take(&mut outlook.is_interrupted) {
+        place.cause = Cause::Interrupted(place.cause.reason());
+        place.state = PlaceState::Interrupted;
+    }
+    Ok((place, Some(Box::new(outlook))))
 }
 
 /// The bytes that say `record`: of a place, a host or a control.
@@ -566,6 +586,19 @@ mod tests {
         ] {
             assert_eq!(RecordKey::from_bytes(&key.to_bytes()), Some(key));
         }
+    }
+
+    #[test]
+    fn earlier_releases_take_an_interrupted_child_for_quarantined() {
+        let node: NodeId = "n1@7".parse().unwrap();
+        let spec = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
+        let (state, cause) = (PlaceState::Interrupted, Cause::Interrupted("n1 is down".into()));
+        let place = Place { spec, node, fence: Fence(7), restarts: 0, state, cause };
+        let bytes = encode_place(&place, None);
+        assert_eq!(decode_place(&bytes).unwrap().0, place);
+        let earlier = decode::<Place>(&bytes).unwrap();
+        assert_eq!(earlier.state, PlaceState::Quarantined);
+        assert_eq!(earlier.cause, Cause::Ended("n1 is down".into()));
     }
 
     #[test]

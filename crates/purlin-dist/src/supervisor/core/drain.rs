@@ -5,7 +5,7 @@ use std::sync::Arc;
 use purlin_core::Instant;
 
 use super::{Core, HAND_OFFS_MAX, Output, Stage, Then};
-use crate::supervisor::record::{Cause, Spec};
+use crate::supervisor::record::{Cause, PlaceState, Spec};
 
 /// Draining.
 impl Core {
@@ -42,6 +42,9 @@ impl Core {
     /// drained.
     pub(super) fn pass_on(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
         let Some((spec, Some(place))) = self.child(id) else { return };
+        if self.is_once(spec) && matches!(place.state, PlaceState::Running(_)) {
+            return self.interrupt(id, "stopped by a partition", out);
+        }
         let restarts = place.restarts;
         if let Ok(to) = self.choose(id, &spec.kind, &spec.options.wish) {
             let cause = Cause::Drained(self.me.clone());

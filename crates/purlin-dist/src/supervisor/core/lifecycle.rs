@@ -363,7 +363,10 @@ impl Core {
                 // Callers on all nodes wait for its successor instead of asking a process that is gone.
                 let state = PlaceState::Assigned { refused: Vec::new() };
                 self.write_place(id, me, fence, restarts, state, cause, out);
-                self.set_outlook(id, Outlook { pause: Some(pause), quarantines, needs: None });
+                self.set_outlook(
+                    id,
+                    Outlook { pause: Some(pause), quarantines, ..Outlook::default() },
+                );
             }
         }
         self.reschedule(now, id);
@@ -384,7 +387,7 @@ impl Core {
         self.write_place(id, node, fence, restarts, PlaceState::Quarantined, cause, out);
         let quarantines = before.saturating_add(1);
         let pause = Some(quarantined_for(quarantines));
-        self.set_outlook(id, Outlook { pause, quarantines, needs: None });
+        self.set_outlook(id, Outlook { pause, quarantines, ..Outlook::default() });
     }
 
     /// The process of the child here says what it lacks to do its work, or that it has all.
@@ -409,7 +412,7 @@ impl Core {
                 let (cause, quarantines) = (local.cause.clone(), local.quarantines);
                 let state = PlaceState::Assigned { refused: Vec::new() };
                 self.write_place(id, me, fence, restarts, state, cause, out);
-                self.set_outlook(id, Outlook { pause: None, quarantines, needs });
+                self.set_outlook(id, Outlook { quarantines, needs, ..Outlook::default() });
             }
             _ => {}
         }

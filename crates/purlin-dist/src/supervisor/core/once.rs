@@ -215,6 +215,15 @@ mod tests {
     }
 
     #[test]
+    fn one_that_a_partition_stopped_does_not_begin_on_another_node_in_a_drain() {
+        let mut scene = Scene::new("n1");
+        scene.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut scene.out);
+        scene.core.drain(NOW, &mut scene.out);
+        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Shutdown, &mut scene.out);
+        assert!(scene.is_interrupted("stopped by a partition"), "{:?}", scene.core.child("job"));
+    }
+
+    #[test]
     fn one_that_was_taken_for_lost_and_still_runs_goes_on() {
         let mut scene = Scene::new("n1");
         let cause = Cause::Interrupted("n1 is down".into());
