@@ -573,6 +573,11 @@ impl Engine {
         ReadError::NotLeader(self.leader())
     }
 
+    /// Whether this node leads as the only voter.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.0.gate.standing().is_some_and(|standing| standing.is_alone)
+    }
+
     /// The index that a read must see so that it is linearizable: asked of the leader, which has a
     /// majority confirm that it still is.
     ///

@@ -196,9 +196,10 @@ impl Shell {
         *self.over.borrow()
     }
 
-    /// Whether this node has left the cluster. Nobody answers it any more.
+    /// Whether this node has left the cluster, so that no other member answers it. The only voter needs none:
+    /// it takes commands until it is stopped.
     fn has_left(&self) -> bool {
-        self.rpc.cluster().has_left()
+        self.rpc.cluster().has_left() && !self.engine().is_some_and(|engine| engine.is_alone())
     }
 
     /// Waits until the group has ended for good.

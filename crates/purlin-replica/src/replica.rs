@@ -527,10 +527,12 @@ impl ReplicaSet {
     /// # Cancel safety
     /// Dropping the future stops the waiting only.
     pub async fn close(&self) -> Result<(), AppendError> {
-        self.inner.leave(LateWrites::Refused);
         {
             let _no_writer = self.inner.sync.lock();
-            self.inner.ending.is_closed.store(true, Ordering::Relaxed);
+            let ending = &self.inner.ending;
+            for ends in [&ending.is_leaving, &ending.refuses, &ending.is_closed] {
+                ends.store(true, Ordering::Relaxed);
+            }
         }
         self.persisted().await
     }
@@ -799,9 +801,10 @@ impl Inner {
 
     fn leave(&self, late: LateWrites) {
         // Under the lock: a write is either counted among what the neighbours must get, or refused.
-        let _no_writer = self.sync.lock();
+        let sync = self.sync.lock();
         self.ending.is_leaving.store(true, Ordering::Relaxed);
-        if late == LateWrites::Refused {
+        // Without neighbours nobody misses anything: what processes write when they end is on disk.
+        if late == LateWrites::Refused && sync.has_neighbours() {
             self.ending.refuses.store(true, Ordering::Relaxed);
         }
     }

@@ -46,6 +46,47 @@ async fn three_nodes_of_one_program_find_each_other() {
     }
 }
 
+/// Saves what it has when its node stops.
+struct Ledger {
+    node: Node,
+    saved: tokio::sync::mpsc::UnboundedSender<Result<(), String>>,
+}
+
+#[purlin::server]
+impl Ledger {
+    #[init]
+    fn open((node, saved): (Node, tokio::sync::mpsc::UnboundedSender<Result<(), String>>)) -> Self {
+        Self { node, saved }
+    }
+
+    #[call]
+    fn is_open(&self) -> bool {
+        true
+    }
+
+    #[terminate]
+    async fn save(&mut self) {
+        let kv = self.node.kv().unwrap();
+        let written = kv.put("total", "7").await.map(drop).map_err(|error| error.to_string());
+        let counted = self.node.crdt().put("total", "7", None);
+        let counted = counted.map(drop).map_err(|error| error.to_string());
+        self.saved.send(written.and(counted)).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn processes_of_a_node_that_is_alone_can_still_save_when_it_stops() {
+    let authority = DevAuthority::new().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
+    let node = builder.raft_voters(["n1"]).start().await.unwrap();
+    let (saved, mut outcome) = tokio::sync::mpsc::unbounded_channel();
+    let ledger = LedgerHandle::spawn(node.processes(), (node.clone(), saved)).await.unwrap();
+    assert!(ledger.is_open().await.unwrap());
+    node.shutdown().await;
+    assert_eq!(outcome.recv().await, Some(Ok(())));
+}
+
 #[tokio::test]
 async fn a_drained_node_has_left_for_the_others_and_has_stopped() {
     let authority = DevAuthority::new().unwrap();

@@ -84,6 +84,10 @@ impl Sync {
                 }
                 Standing::Speaks(_) => {}
             }
+            if peer.theirs.is_some() && peer.shared.is_none() {
+                // It keeps none of the keys here, so it lacks nothing, and no comparison would ever say so.
+                peer.missed = None;
+            }
             if let Some(missed) = &mut peer.missed
                 && missed.ask_at <= now
             {

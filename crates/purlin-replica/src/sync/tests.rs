@@ -611,6 +611,21 @@ fn the_last_to_keep_a_key_does_not_let_go_of_it() {
 }
 
 #[test]
+fn a_neighbour_that_keeps_other_keys_lacks_nothing() {
+    let mut few = Few::new(["a", "b"]);
+    for (n, keeps) in ["eu/", "us/"].into_iter().enumerate() {
+        let mut sync =
+            Sync::new(SyncConfig::default(), &few.nodes[n].id, few.now, Rng::from_seed(7));
+        sync.begin(&Interest::prefixes([keeps]).unwrap(), &mut Vec::new());
+        few.nodes[n].sync = sync;
+    }
+    few.put(0, "eu/1");
+    few.connect();
+    let now = few.now;
+    assert_eq!(few.nodes[0].sync.neighbours_behind(now, true, &mut Vec::new()), 0);
+}
+
+#[test]
 fn only_keys_of_both_travel() {
     let mut few = Few::new(["a", "b"]);
     let only_x = Interest::prefixes(["x:"]).unwrap();
