@@ -1,4 +1,4 @@
-//! How a node is told what to be, and how its parts are put together.
+//! Configures a node and starts its components.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -31,11 +31,11 @@ use crate::{
     raft,
 };
 
-/// Collects what a node starts from; made by [`Node::builder`].
+/// Collects the settings of a node. Created by [`Node::builder`].
 ///
-/// Every setting here is a key of `purlin.toml` under its own name and with the same bounds; what
-/// is not set has the default [`Key::all`](crate::config::Key::all) states. With
-/// [`config`](NodeBuilder::config) a file is the base and what is set here wins over it.
+/// Each setting corresponds to a key of `purlin.toml` and has the same bounds.
+/// [`Key::all`](crate::config::Key::all) lists the defaults. Use [`config`](NodeBuilder::config) to
+/// start from a file; settings made on the builder override it.
 #[derive(Debug, Default)]
 pub struct NodeBuilder {
     settings: Sources,
@@ -50,81 +50,82 @@ pub struct NodeBuilder {
 }
 
 impl NodeBuilder {
-    /// Starts from `config`: a node as `purlin.toml` describes it, data dir included.
+    /// Uses `config` as the base settings, including its data dir.
     ///
-    /// Call it first; what was set before is forgotten.
+    /// Call this first: it discards earlier settings.
     #[must_use]
     pub fn config(self, config: &Config) -> Self {
         Self { settings: Sources::over(config), keeps_data: true, ..self }
     }
 
-    /// The node's name, unique in its cluster: 1 to 63 letters, digits and inner `-`.
+    /// Sets the node name, which must be unique in the cluster: 1 to 63 letters, digits and inner
+    /// `-`.
     #[must_use]
     pub fn name(self, name: impl Into<String>) -> Self {
         self.set("node.name", name)
     }
 
-    /// Where the node keeps what must outlive the process, its last incarnation to begin with.
-    /// Without one nothing is kept.
+    /// Sets the directory for durable state, such as the last incarnation. Without a data dir,
+    /// nothing is persisted.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.keeps_data = true;
-        // The one setting that may not be UTF-8; a config file could not name it either.
+        // Only this setting can be invalid UTF-8. A config file cannot express such a path either.
         let dir = dir.into();
         self.set("node.data_dir", dir.to_string_lossy())
     }
 
-    /// The cluster's name; nodes of another are refused.
+    /// Sets the cluster name. Nodes with a different cluster name are refused.
     #[must_use]
     pub fn cluster_name(self, name: impl Into<String>) -> Self {
         self.set("cluster.name", name)
     }
 
-    /// Where to listen for other nodes, TCP and UDP alike; port 0 takes a free one.
+    /// Sets the TCP and UDP address on which to listen for other nodes. Port 0 picks a free port.
     #[must_use]
     pub fn bind(self, addr: impl ToString) -> Self {
         self.set("cluster.bind", addr.to_string())
     }
 
-    /// What to tell others to dial when it differs from where this node listens.
+    /// Sets the address that other nodes dial, if it differs from the bind address.
     #[must_use]
     pub fn advertise(self, addr: impl ToString) -> Self {
         self.set("cluster.advertise", addr.to_string())
     }
 
-    /// Nodes to contact first, each `host:port`. Those that are not there yet are tried again for
-    /// as long as this node runs.
+    /// Sets the seed nodes, each as `host:port`. Unreachable seeds are retried for as long as this
+    /// node runs.
     #[must_use]
     pub fn join<T: ToString>(self, seeds: impl IntoIterator<Item = T>) -> Self {
         self.set_list("cluster.seeds", seeds)
     }
 
-    /// Finds other nodes in a way of your own, beside seeds, seed file and DNS.
+    /// Adds a custom discovery source, in addition to seeds, the seed file and DNS.
     #[must_use]
     pub fn discovery(mut self, discovery: Box<dyn Discovery>) -> Self {
         self.discovery.push(discovery);
         self
     }
 
-    /// Whom the others see: a failure domain.
+    /// Sets the zone (failure domain) that this node announces to other members.
     #[must_use]
     pub fn zone(self, zone: impl Into<String>) -> Self {
         self.set("node.zone", zone)
     }
 
-    /// The wider place the zone is in.
+    /// Sets the region that contains the zone.
     #[must_use]
     pub fn region(self, region: impl Into<String>) -> Self {
         self.set("node.region", region)
     }
 
-    /// What this node is for.
+    /// Sets the node's roles, which placement can select on.
     #[must_use]
     pub fn roles<T: ToString>(self, roles: impl IntoIterator<Item = T>) -> Self {
         self.set_list("node.roles", roles)
     }
 
-    /// Further facts that others may select on.
+    /// Sets key-value labels that selectors can match.
     #[must_use]
     pub fn labels(mut self, labels: impl IntoIterator<Item = (String, String)>) -> Self {
         let labels: BTreeMap<_, _> = labels.into_iter().collect();
@@ -133,79 +134,83 @@ impl NodeBuilder {
         self
     }
 
-    /// Who votes in the group `main` when it begins, the same on all nodes; the node then takes part in
-    /// groups, see [`Node::raft`]. Needs a data dir.
+    /// Sets the initial voters of the Raft group `main` and enables Raft on this node; see
+    /// [`Node::raft`]. Must be the same on all nodes. Requires a data dir.
     #[must_use]
     pub fn raft_voters<T: ToString>(self, voters: impl IntoIterator<Item = T>) -> Self {
         self.set_list("raft.voters", voters)
     }
 
-    /// For how long a singleton is leased to its node after each renewal, the same on all nodes; at least 2 s, 3.5 s by default.
-    /// When the node dies the singleton starts elsewhere once the lease is over. See [`Node::fencing`].
+    /// Sets how long a singleton's lease lasts after each renewal: at least 2 s, 3.5 s by default.
+    /// Must be the same on all nodes. If its node crashes, the singleton starts on another node
+    /// after the lease expires. See [`Node::fencing`].
     #[must_use]
     pub fn singleton_lease(self, lease: Duration) -> Self {
         self.set("raft.singleton_lease", format!("{}ms", lease.as_millis()))
     }
 
-    /// How long a drain waits for accepted work before the node leaves anyway.
+    /// Sets how long a drain waits for accepted work before the node leaves anyway.
     #[must_use]
     pub fn drain_deadline(self, within: Duration) -> Self {
         self.set("node.drain_deadline", format!("{}ms", within.as_millis()))
     }
 
-    /// Any other key of `purlin.toml`, as in `set("limits.message_bytes_max", "4MiB")`.
+    /// Sets any key of `purlin.toml`, as in `set("limits.message_bytes_max", "4MiB")`.
     #[must_use]
     pub fn set(mut self, key: &str, value: impl Into<String>) -> Self {
         self.settings = self.settings.set(key, value, "NodeBuilder");
         self
     }
 
-    /// Certificate, key and gossip key from an authority of this program or machine: for tests,
-    /// examples and development. Unless an address was given, listens on a free loopback port.
+    /// Takes the certificate, private key and gossip key from a development authority. For tests,
+    /// examples and development. Unless a bind address is set, the node listens on a free loopback
+    /// port.
     #[must_use]
     pub fn dev(mut self, authority: &DevAuthority) -> Self {
         self.dev = Some(authority.clone());
         self
     }
 
-    /// Certificate, key and gossip keys that the program got elsewhere than from files.
+    /// Sets the certificate, private key and gossip keys directly instead of reading them from
+    /// files.
     #[must_use]
     pub fn identity(mut self, tls: TlsIdentity, gossip: GossipKeys) -> Self {
         self.identity = Some((tls, gossip));
         self
     }
 
-    /// Tells the other members where this node's HTTP API is.
+    /// Announces the address of this node's HTTP API to other members.
     #[must_use]
     pub fn http_addr(mut self, addr: SocketAddr) -> Self {
         self.http_addr = Some(addr);
         self
     }
 
-    /// Adds a channel with connections of its own. All nodes must have it.
+    /// Adds a channel that uses separate connections. All nodes must add the same channel.
     #[must_use]
     pub fn channel(mut self, spec: ChannelSpec) -> Self {
         self.channels.push(spec);
         self
     }
 
-    /// Above so many bytes in memory ([`resident_bytes`]), children that may sleep do so sooner: see
-    /// [`Supervisors::limit_memory`]. Default: never.
+    /// Sets the memory use ([`resident_bytes`]) above which children that may sleep are put to
+    /// sleep earlier; see [`Supervisors::limit_memory`]. Default: no threshold.
     #[must_use]
     pub fn memory_high(mut self, bytes: u64) -> Self {
         self.memory_high = Some(bytes);
         self
     }
 
-    /// Time, randomness, network and disk to run on. Default [`Environment::system`]; a simulator
-    /// puts its own here, and the node then uses no other.
+    /// Sets the clock, random number generator, network and disk that the node uses exclusively.
+    /// Defaults to [`Environment::system`]; a simulator passes its own.
     #[must_use]
     pub fn environment(mut self, environment: Environment) -> Self {
         self.environment = Some(environment);
         self
     }
 
-    /// Stand alone, without a network: level 0 of the ladder. Name and data dir are kept.
+    /// Switches to building a standalone node without a network (level 0). Keeps the name and the
+    /// data dir.
     #[must_use]
     pub fn local(self) -> LocalBuilder {
         LocalBuilder {
@@ -215,17 +220,18 @@ impl NodeBuilder {
         }
     }
 
-    /// Starts the node and returns as soon as it listens; it then joins the cluster by itself.
+    /// Starts the node and returns as soon as it listens. The node joins the cluster in the
+    /// background.
     ///
-    /// [`Cluster::wait_for_members`] is the barrier for programs that need the others. Must run
-    /// inside a multi-threaded or single-threaded tokio runtime with time, and with IO when the
-    /// network is the kernel's.
+    /// Use [`Cluster::wait_for_members`] to wait for other nodes. Requires a tokio runtime
+    /// (multi-threaded or single-threaded) with the time driver enabled. The real network also
+    /// requires the I/O driver.
     ///
     /// # Errors
-    /// [`StartError`], in one sentence; nothing is left running.
+    /// [`StartError`] describes the cause in one sentence. Nothing is left running.
     ///
     /// # Cancel safety
-    /// Dropping the future stops what was started.
+    /// Dropping the future stops the components that have already started.
     pub async fn start(mut self) -> Result<Node, StartError> {
         if self.dev.is_some() && !self.settings.is_given("cluster.bind") {
             self = self.set("cluster.bind", "127.0.0.1:0");
@@ -248,7 +254,7 @@ impl NodeBuilder {
         let transport = Transport::bind(transport_config, Arc::clone(&clock), rng.fork()).await?;
         let limits = ProcessLimits { processes_max: config.limits.processes_max };
         let processes = Processes::with_limits(id, Arc::clone(&clock), limits);
-        // At once: the first frame of a peer that connects now must find its service.
+        // Register services immediately: a peer may send its first frame as soon as we listen.
         let rpc = Rpc::new(&transport);
         let pubsub = PubSub::start(&transport, local::pubsub_limits(&config))?;
         let remote = Remote::start(&transport, &processes);
@@ -366,7 +372,7 @@ impl NodeBuilder {
     }
 }
 
-/// The replica sets every node has: in step with whoever is a peer.
+/// Starts the replica sets that every node has. They synchronize with all peers.
 fn state(
     transport: &Transport,
     hlc: &Arc<Hlc>,
@@ -416,7 +422,7 @@ fn transport_config(
         channel.backlog_bytes_max = channel.backlog_bytes_max.max(bounds.backlog_bytes_max);
         channel.credit_bytes =
             u32::try_from(bounds.credit_bytes).expect("at most 1 GiB: its key says so");
-        // Room for a message with its topic, headers and trace beside the payload itself.
+        // Allow for the topic, headers and trace context in addition to the payload.
         channel.payload_bytes_max =
             channel.payload_bytes_max.max(bounds.message_bytes_max + MESSAGE_HEAD_BYTES);
     }
@@ -424,7 +430,7 @@ fn transport_config(
     transport
 }
 
-/// What travels with a message beside its payload, at most: topic, headers, ids, trace.
+/// Maximum size of a message's metadata: topic, headers, ids and trace context.
 const MESSAGE_HEAD_BYTES: usize = 64 << 10;
 
 fn cluster_config(
@@ -441,10 +447,10 @@ fn cluster_config(
     cluster
 }
 
-/// What a node that is reached at `advertised` tells the other members of itself.
+/// Builds the metadata that a node at `advertised` announces to other members.
 pub(crate) fn meta(config: &Config, advertised: SocketAddr, http_addr: Option<SocketAddr>) -> Meta {
     let mut meta = Meta::new(advertised);
-    // Bound to every interface, it is reached where the cluster port is.
+    // A wildcard address cannot be dialed, so use the IP of the advertised cluster address.
     meta.http_addr = http_addr.map(|addr| match addr.ip().is_unspecified() {
         true => SocketAddr::new(advertised.ip(), addr.port()),
         false => addr,

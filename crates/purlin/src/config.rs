@@ -1,10 +1,9 @@
-//! `purlin.toml`: read once, checked whole, then a plain value.
+//! Loads and validates `purlin.toml`.
 //!
-//! A setting that is silently ignored is worse than one that is refused, so nothing here is
-//! ignored: a key nobody knows, a value of the wrong shape and a number out of bounds are all
-//! reported, together, each with the place it came from. The same table of keys ([`Key::all`])
-//! reads the file, the environment and the command line, so one name works in all three:
-//! `[http] bind` is `PURLIN_HTTP__BIND` and, for the binary, `--http-bind`.
+//! No setting is silently ignored. Unknown keys, values of the wrong type and numbers out of bounds
+//! are reported together, each with its origin. The file, the environment and the command line
+//! share one table of keys ([`Key::all`]), so the names correspond: `[http] bind` is
+//! `PURLIN_HTTP__BIND` and, for the binary, `--http-bind`.
 
 mod check;
 mod error;
@@ -43,11 +42,11 @@ pub use self::{
 };
 use self::{source::Settings, value::Value};
 
-/// Everything a node is told before it starts, checked.
+/// The validated configuration of a node.
 ///
-/// Made by [`Config::load`] or [`Sources::load`]; the [builder](crate::NodeBuilder) takes it with
-/// [`config`](crate::NodeBuilder::config). A value of this type obeys every bound its keys state;
-/// [`Config::check`] in addition opens the files it names.
+/// Create it with [`Config::load`] or [`Sources::load`], and pass it to the
+/// [builder](crate::NodeBuilder) with [`config`](crate::NodeBuilder::config). Every loaded value is
+/// within the bounds of its key. [`Config::check`] also validates the referenced files.
 ///
 /// ```
 /// let config = purlin::Sources::new()
@@ -60,46 +59,47 @@ use self::{source::Settings, value::Value};
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Config {
-    /// `[node]`: who this node is.
+    /// `[node]`: identity and metadata of this node.
     pub node: NodeSection,
-    /// `[cluster]`: whom it joins and how it is reached.
+    /// `[cluster]`: cluster name, addresses and discovery.
     pub cluster: ClusterSection,
     /// `[http]`: the API and console of the `purlin` binary.
     pub http: HttpSection,
-    /// `[tls]`: the certificates nodes show each other.
+    /// `[tls]`: certificates for mutual TLS between nodes.
     pub tls: TlsSection,
     /// `[gossip]`: the key that authenticates datagrams.
     pub gossip: GossipSection,
-    /// `[limits]`: bounds on what peers may make this node hold.
+    /// `[limits]`: limits on the resources that peers can use on this node.
     pub limits: LimitsSection,
     /// `[replica]`: which replicated state this node keeps.
     pub replica: ReplicaSection,
     /// `[dist]`: bounds of names, groups and presences.
     pub dist: DistConfig,
-    /// `[raft]`: groups that agree.
+    /// `[raft]`: Raft groups.
     pub raft: RaftSection,
     /// `[exec]`: whether this node runs programs.
     pub exec: ExecSection,
-    /// `[log]`: what is logged and in which form.
+    /// `[log]`: log level and format.
     pub log: LogSection,
     settings: Settings,
 }
 
-/// `[node]`.
+/// The `[node]` section: identity and metadata of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeSection {
-    /// Unique in the cluster; certificates carry it.
+    /// The node name. It is unique in the cluster and appears in the node's certificate.
     pub name: NodeName,
-    /// Where incarnation and later all durable state live. One process at a time.
+    /// Directory for the incarnation and all other durable state. Only one process can use it at a
+    /// time.
     pub data_dir: PathBuf,
     /// Failure domain, for instance an availability zone.
     pub zone: Option<String>,
-    /// The wider place the zone is in.
+    /// The region that contains the zone.
     pub region: Option<String>,
-    /// What this node is for; free words that placement may select on.
+    /// Free-form role names that placement can select on.
     pub roles: Vec<String>,
-    /// Further facts about this node that others may select on.
+    /// Key-value labels that selectors can match.
     pub labels: BTreeMap<String, String>,
     /// Threads that run the node's tasks.
     pub worker_threads: usize,
@@ -107,7 +107,7 @@ pub struct NodeSection {
     pub drain_deadline: Duration,
 }
 
-/// `[cluster]`.
+/// The `[cluster]` section: cluster name, addresses and discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterSection {
@@ -115,29 +115,29 @@ pub struct ClusterSection {
     pub name: ClusterName,
     /// TCP and UDP address that peers connect to.
     pub bind: SocketAddr,
-    /// The address told to peers when it differs from `bind`.
+    /// The address that other nodes dial, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
     /// `host:port` of nodes to contact first.
     pub seeds: Vec<String>,
-    /// A watched file with one `host:port` a line.
+    /// A watched file with one `host:port` per line.
     pub seed_file: Option<PathBuf>,
     /// DNS names to resolve for seeds: `srv:NAME` or `host:port`.
     pub dns: Vec<String>,
-    /// How patient failure detection is.
+    /// Timing preset for failure detection.
     pub profile: Profile,
 }
 
-/// How far apart the members are: sets the pace of probes and suspicion.
+/// A preset for probe intervals and suspicion timeouts, chosen by the latency between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Profile {
-    /// One data centre or one machine: a silent node is down within two seconds.
+    /// One data centre or one machine: an unresponsive node is declared down within two seconds.
     #[default]
     Lan,
-    /// Several regions: slower probes, fewer mistakes on long links.
+    /// Several regions: slower probes and fewer false positives on high-latency links.
     Wan,
 }
 
-/// `[http]`.
+/// The `[http]` section: the API and console of the `purlin` binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpSection {
@@ -147,16 +147,17 @@ pub struct HttpSection {
     pub token_file: Option<PathBuf>,
     /// Whether clients on this machine need the token too.
     pub loopback: Loopback,
-    /// The most open connections; clients beyond it get 503, and health all the same.
+    /// Maximum number of open connections. Further clients get 503, but health checks are still
+    /// answered.
     pub connections_max: usize,
-    /// The most open event streams.
+    /// Maximum number of open event streams.
     pub streams_max: usize,
 }
 
 /// Whether requests that arrive on a loopback address need the bearer token.
 ///
-/// A proxy on the same machine sends the requests of strangers from a loopback address, and need not
-/// mark them as forwarded. What always needs the token needs it under each of these.
+/// A proxy on the same machine forwards remote requests from a loopback address, and may not mark
+/// them as forwarded. Operations that always require the token require it in every mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Loopback {
@@ -164,13 +165,13 @@ pub enum Loopback {
     /// [`Loopback::Token`].
     #[default]
     Auto,
-    /// Clients on this machine read and write without the token. Only without a proxy.
+    /// Clients on this machine read and write without the token. Do not use this behind a proxy.
     Open,
-    /// Everybody needs the token.
+    /// Every client needs the token.
     Token,
 }
 
-/// `[tls]`: PEM files. All three or none.
+/// The `[tls]` section: paths of PEM files. Set all three or none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TlsSection {
@@ -182,104 +183,106 @@ pub struct TlsSection {
     pub key: Option<PathBuf>,
 }
 
-/// `[gossip]`.
+/// The `[gossip]` section: the keys that authenticate datagrams.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct GossipSection {
-    /// One key a line in hexadecimal: the first sends, all receive.
+    /// File with one hexadecimal key per line. The first key is used for sending; all keys are
+    /// accepted when receiving.
     pub key_file: Option<PathBuf>,
 }
 
-/// `[limits]`.
+/// The `[limits]` section: resource limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LimitsSection {
-    /// Largest message that can be published or called with.
+    /// Maximum size of a published message or a call payload.
     pub message_bytes_max: usize,
-    /// Longest frame on the wire; longer messages travel in pieces.
+    /// Maximum frame size on the wire. Larger messages are fragmented.
     pub frame_bytes_max: usize,
-    /// Bytes waiting to be written to one connection before sends answer `Full`.
+    /// Maximum bytes queued for one connection. Further sends return `Full`.
     pub backlog_bytes_max: usize,
-    /// Unconsumed bytes one connection may have at its receiver.
+    /// Flow-control window: maximum bytes per connection that the receiver has not consumed yet.
     pub credit_bytes: usize,
-    /// Other nodes connected at once.
+    /// Maximum number of connected peers.
     pub peers_max: usize,
-    /// Processes alive at once.
+    /// Maximum number of live processes.
     pub processes_max: usize,
 }
 
-/// `[replica]`.
+/// The `[replica]` section: replicated state on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaSection {
-    /// Of which names this node keeps named state and ephemeral values. Flags and replicated caches
-    /// are kept whole everywhere.
+    /// The names for which this node replicates named state and ephemeral values. Flags and
+    /// replicated caches are always fully replicated on every node.
     pub interest: Interest,
-    /// How what is kept on disk is written.
+    /// Segment size and compaction settings of the on-disk journals.
     pub journal: JournalConfig,
 }
 
-/// `[raft]`. Timing and voters must be the same on all nodes.
+/// The `[raft]` section. Timing and voters must be the same on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftSection {
-    /// Who votes in the group `main` when it begins. Nobody: this node takes part in no groups.
+    /// Initial voters of the group `main`. If empty, Raft is disabled on this node.
     pub voters: BTreeSet<NodeName>,
-    /// How groups keep time.
+    /// Heartbeat and election timing.
     pub timing: Timing,
     /// Entries between two snapshots of a group.
     pub snapshot_every: u64,
-    /// Bytes of commands between two snapshots of a group, at most.
+    /// Maximum bytes of commands between two snapshots of a group.
     pub snapshot_every_bytes: u64,
-    /// Entries kept behind a snapshot, for members that lag a little.
+    /// Number of log entries retained before a snapshot, so that slightly lagging members can catch
+    /// up from the log.
     pub keep_behind: u64,
-    /// Groups of this node.
+    /// Maximum number of groups on this node.
     pub groups_max: usize,
-    /// Zones in which groups should have their leaders, the best first.
+    /// Preferred zones for leaders, in order of preference.
     pub leader_zones: Vec<String>,
-    /// For how long a singleton is leased to its node after each renewal.
+    /// How long a singleton's lease lasts after each renewal.
     pub singleton_lease: Duration,
-    /// Bytes of a segment of the log.
+    /// Size of a log segment in bytes.
     pub segment_bytes: u64,
 }
 
-/// `[exec]`.
+/// The `[exec]` section: running operating system programs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExecSection {
     /// Whether this node runs programs. The program that starts the node must begin its `main` with
     /// `purlin::dist::exec::guarded()`, as the `purlin` binary does.
     pub enabled: bool,
-    /// Below which directory of a cgroup v2 programs with limits get one of their own.
+    /// Parent cgroup v2 directory. Each program with resource limits gets its own cgroup below it.
     pub cgroup: Option<PathBuf>,
-    /// Which side of a cut runs programs, and who counts.
+    /// Which side of a partition runs programs, and which nodes count in that decision.
     pub split: SplitConfig,
-    /// Bytes of output of one program per file.
+    /// Maximum size of one log file of a program's output.
     pub log_file_bytes_max: u64,
 }
 
-/// `[log]`.
+/// The `[log]` section: log level and format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogSection {
-    /// A level, or a filter such as `info,purlin_net=debug`; levels as [`LOG_LEVELS`] has them.
+    /// A level from [`LOG_LEVELS`], or a filter such as `info,purlin_net=debug`.
     pub level: String,
-    /// Lines for people or objects for machines.
+    /// Text or JSON output.
     pub format: LogFormat,
 }
 
-/// The form of a log record.
+/// The format of a log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
     /// One readable line.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Config {
-    /// Reads `path`, then the process environment over it.
+    /// Reads `path`, then applies overrides from the process environment.
     ///
     /// # Errors
     /// [`ConfigError`] names every problem found, not only the first.
@@ -289,14 +292,16 @@ impl Config {
 
     /// Every key with its value and where the value came from, in the order of [`Key::all`].
     ///
-    /// Secrets live in files and only their paths are settings, so nothing here needs hiding.
+    /// The result needs no redaction: secrets are stored in files, and settings hold only their
+    /// paths.
     #[must_use]
     pub fn shown(&self) -> Vec<Shown> {
         show::shown(&self.settings)
     }
 
-    /// Makes a config of `settings`, adding to `problems` what does not go together. Whatever is missing or
-    /// was refused has a stand-in, so that the rest can be checked, too: use it only without problems.
+    /// Builds a config from `settings` and adds conflicts between settings to `problems`. Missing
+    /// or invalid values get placeholders so that validation can continue. Use the result only if
+    /// `problems` is empty.
     fn assemble(settings: Settings, problems: &mut Vec<Problem>) -> Self {
         let refused: BTreeSet<String> =
             problems.iter().map(|problem| problem.key.clone()).collect();
@@ -456,7 +461,8 @@ impl Config {
     }
 }
 
-/// Reads `raft.voters`. Earlier releases accepted names of digits; [`crate::raft`] warns about them.
+/// Reads `raft.voters`. Earlier releases accepted all-digit names; [`crate::raft`] warns about
+/// them.
 fn voters(settings: &Settings) -> Result<BTreeSet<NodeName>, Problem> {
     let names = settings.list("raft.voters");
     let parsed = names.into_iter().map(|name| {

@@ -1,25 +1,26 @@
-//! What a node proves itself with: until when it is valid, and reading it again.
+//! Expiry and reloading of a node's credentials.
 
 use purlin_net::{CertError, Validity};
 
 use crate::Node;
 
 impl Node {
-    /// Until when this node's certificate and that of its authority are valid.
+    /// Returns when this node's certificate and its CA certificate expire.
     ///
-    /// [`Validity::warning`] says in one sentence what to do when that is soon.
+    /// [`Validity::warning`] gives one sentence of advice when expiry is near.
     #[must_use]
     pub fn certificate_validity(&self) -> Validity {
         self.transport().tls().validity()
     }
 
-    /// Reads authorities, certificate, key and gossip keys again from the files they came from.
+    /// Reloads the CA certificates, node certificate, private key and gossip keys from their files.
     ///
-    /// The node does so by itself within some two seconds after a file has changed, and
-    /// [`Node::until_signal`] on SIGHUP. New connections use what was read; established ones stay.
+    /// The node also reloads automatically within about two seconds of a file change, and
+    /// [`Node::until_signal`] reloads on SIGHUP. New connections use the new credentials.
+    /// Established connections stay open.
     ///
     /// # Errors
-    /// [`CertError`] for the first file that cannot be used; what was in use stays in use then.
+    /// [`CertError`] for the first unusable file. The previous credentials stay in use.
     pub fn reload_credentials(&self) -> Result<(), CertError> {
         self.transport().reload_credentials()
     }

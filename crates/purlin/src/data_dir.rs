@@ -1,9 +1,9 @@
-//! The directory a node keeps between lives: its lock, its last incarnation, its clock's mark, and
-//! the names behind the tags that stored writes carry.
+//! The directory that a node keeps across restarts. It holds a lock file, the last incarnation, the
+//! clock's high-water mark, and the node names for the tags in stored writes.
 //!
-//! Two processes in one directory would take the same name with interleaved incarnations and each
-//! would supersede the other, so the directory is locked before anything is read from it. The lock
-//! is the operating system's: it ends with the process, however that ends.
+//! The directory is locked before it is read. Otherwise two processes could use the same name with
+//! interleaved incarnations and supersede each other. The operating system releases the lock when
+//! the process exits or is killed.
 
 use std::{
     io,
@@ -27,27 +27,29 @@ const WRITERS: &str = "writers";
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// It cannot be made, read or written; the operator must see to rights, space or the path.
+    /// The directory cannot be created, read or written. Check permissions, free space and the
+    /// path.
     #[error("data dir {} is not usable: cannot {action} {}: {source}", dir.display(), path.display())]
     Io {
         /// The data directory.
         dir: PathBuf,
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The path on which the operation failed.
         path: PathBuf,
-        /// What the operating system answered.
+        /// The operating system error.
         source: io::Error,
     },
-    /// Another process runs a node in it. Stop that one or choose another directory.
+    /// Another process has locked the directory. Stop that process or choose another directory.
     #[error("data dir {} is in use by another node{}", dir.display(), holder.map(|pid| format!(" (pid {pid})")).unwrap_or_default())]
     InUse {
         /// The data directory.
         dir: PathBuf,
-        /// The process that holds it, when it said so.
+        /// The pid of the lock holder, if it was recorded.
         holder: Option<u32>,
     },
-    /// A recorded number is none. Guessing could reuse an old identity or an old timestamp.
+    /// A file that must contain a number is corrupt. Guessing the number could reuse an incarnation
+    /// or a timestamp.
     #[error(
         "data dir {} is damaged: {} holds {found:?} instead of a number; put back a number higher than any it has held, or use a new data dir",
         dir.display(), path.display()
@@ -57,19 +59,19 @@ pub enum DataDirError {
         dir: PathBuf,
         /// The damaged file.
         path: PathBuf,
-        /// What it holds.
+        /// The content of the file.
         found: String,
     },
 }
 
-/// A data directory held by this process until dropped.
+/// A data directory, locked by this process until dropped.
 #[derive(Debug)]
 pub struct DataDir {
     disk: Arc<dyn Disk>,
-    /// What `disk` is behind.
+    /// The wrapper that `disk` writes through. Closing it stops all writes.
     gate: Gate,
     path: PathBuf,
-    /// Held for the lock on it; `None` once it was closed.
+    /// The directory lock; `None` after the directory is closed.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
 }
 
@@ -77,8 +79,8 @@ impl DataDir {
     /// Makes the directory on `disk` if needed and locks it.
     ///
     /// # Errors
-    /// [`DataDirError::InUse`] when another process holds it, [`DataDirError::Io`] when the file
-    /// system refuses.
+    /// [`DataDirError::InUse`] if another process holds the lock, or [`DataDirError::Io`] on a file
+    /// system error.
     pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, DataDirError> {
         let dir = path.to_owned();
         let refused = |action, at| {
@@ -97,20 +99,21 @@ impl DataDir {
         }
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes the next incarnation and records it durably before returning it.
+    /// Allocates the next incarnation and records it durably before returning it.
     ///
     /// # Errors
-    /// [`DataDirError::Damaged`] when the record is not a number, [`DataDirError::Io`] when it
-    /// cannot be read or written. No incarnation was taken.
+    /// [`DataDirError::Damaged`] if the record is not a number, or [`DataDirError::Io`] if it
+    /// cannot be read or written. No incarnation was allocated.
     ///
     /// # Guarantees
-    /// Greater than every incarnation taken from this directory before, power loss included.
+    /// The result is greater than every earlier incarnation from this directory, even after a power
+    /// loss.
     pub fn next_incarnation(&self, wall: WallTime) -> Result<Incarnation, DataDirError> {
         let recorded = self.number(INCARNATION)?.map(Incarnation);
         let next = Incarnation::at_start(wall, recorded);
@@ -118,7 +121,8 @@ impl DataDir {
         Ok(next)
     }
 
-    /// The mark below which earlier lives have issued all their hybrid timestamps.
+    /// Returns the high-water mark: an upper bound on the hybrid timestamps that earlier
+    /// incarnations issued.
     ///
     /// # Errors
     /// [`DataDirError::Damaged`] when the record is not a number, [`DataDirError::Io`] when it
@@ -130,13 +134,13 @@ impl DataDir {
     /// Records that timestamps up to `mark` may be issued; durable when it returns.
     ///
     /// # Errors
-    /// [`DataDirError::Io`]; the earlier mark then holds.
+    /// [`DataDirError::Io`]. The previous mark still applies.
     pub fn record_high_water(&self, mark: WallTime) -> Result<(), DataDirError> {
         self.replace(&self.path.join(HIGH_WATER), &format!("{}\n", mark.as_millis()))
     }
 
-    /// The names of nodes by the tags of their incarnations, as [`DataDir::record_writers`] left
-    /// them. What cannot be read is left out: it only serves to show a name instead of a tag.
+    /// Returns the node name for each incarnation tag, as stored by [`DataDir::record_writers`].
+    /// Skips unreadable entries, because the names are used only for display.
     #[must_use]
     pub fn writers(&self) -> Vec<(NodeTag, NodeName)> {
         let bytes = disk::read(&*self.disk, &self.path.join(WRITERS)).ok().flatten();
@@ -148,17 +152,17 @@ impl DataDir {
         text.lines().filter_map(writer).collect()
     }
 
-    /// Records which nodes are behind which tags, for the incarnations to come.
+    /// Stores the node name for each tag, for use after a restart.
     ///
     /// # Errors
-    /// [`DataDirError::Io`]; the earlier record then stays.
+    /// [`DataDirError::Io`]. The previous record is kept.
     pub fn record_writers(&self, writers: &[(NodeTag, NodeName)]) -> Result<(), DataDirError> {
         let lines = writers.iter().map(|(tag, name)| format!("{:016x} {name}\n", tag.0));
         self.replace(&self.path.join(WRITERS), &lines.collect::<String>())
     }
 
-    /// Ends all writing in the directory, by whoever got its disk from here, and gives up the lock.
-    /// When this returns, nothing in it is changed by this node any more.
+    /// Stops all writes through this directory's disk and releases the lock. After this returns,
+    /// the node no longer modifies the directory.
     pub(crate) async fn close(self: Arc<Self>) {
         self.without_blocking(|data| {
             data.gate.close();
@@ -167,23 +171,22 @@ impl DataDir {
         .await;
     }
 
-    /// Whether it was closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.gate.is_closed()
     }
 
-    /// The disk it is on, until it is closed.
+    /// Returns the disk, which is usable until the directory is closed.
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    /// Does `work`, which writes here, without keeping a thread of the runtime waiting.
+    /// Runs `work`, which writes to the directory, without blocking a runtime thread.
     pub(crate) async fn without_blocking<T: Send + 'static>(
         self: Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Option<T> {
         match self.disk.pace() {
-            // None when the runtime is shutting down, and then nobody wants the result.
+            // `None` if the runtime is shutting down, when the result is no longer needed.
             Pace::Blocks => tokio::task::spawn_blocking(move || work(&self)).await.ok(),
             Pace::Sleeps(flush_takes) => {
                 tokio::time::sleep(flush_takes).await;
@@ -209,7 +212,7 @@ impl DataDir {
         }
     }
 
-    /// Old or new content, never half of one.
+    /// Replaces the content of the file atomically.
     fn replace(&self, path: &Path, content: &str) -> Result<(), DataDirError> {
         disk::replace(&*self.disk, path, content.as_bytes())
             .map_err(|source| self.io("write", path.to_owned(), source))

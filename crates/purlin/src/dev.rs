@@ -14,51 +14,51 @@ use purlin_net::{
     certs::{self, NODE_VALID_FOR, TIMELESS},
 };
 
-/// A certificate that would expire within this is renewed.
+/// A certificate is renewed if it expires within this time.
 const RENEW_BEFORE_MS: u64 = 30 * 24 * 3600 * 1000;
 
-/// An authority and a gossip key of one's own, so that nodes of one program or one machine can
-/// form a cluster without anybody handling files.
+/// A generated certificate authority and gossip key. They let nodes in one program or on one
+/// machine form a cluster without manual certificate setup.
 ///
-/// The traffic is as encrypted and the nodes as authenticated as in production; the difference is
-/// that whoever holds this value can add nodes. Not for clusters of several machines: there the
-/// authority's key belongs on one machine only.
+/// Encryption and authentication are the same as in production, but any holder of this value can
+/// add nodes. Do not use it for clusters that span machines: there, the authority's key should stay
+/// on a single machine.
 #[derive(Clone)]
 pub struct DevAuthority {
     authority: Arc<Authority>,
     gossip_text: Arc<str>,
     is_timeless: bool,
-    /// What computes handshakes and records, unless it is ring.
+    /// The TLS crypto provider; `None` selects ring.
     crypto: Option<Arc<CryptoProvider>>,
 }
 
 impl fmt::Debug for DevAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without the gossip key.
+        // Omit the gossip key, which is secret.
         f.debug_struct("DevAuthority").field("authority", &self.authority).finish_non_exhaustive()
     }
 }
 
 impl DevAuthority {
-    /// Makes one in memory; it is gone with its last clone.
+    /// Creates an in-memory authority that lasts until its last clone is dropped.
     ///
     /// # Errors
-    /// [`CertError::Issue`] when the system gives no randomness.
+    /// [`CertError::Issue`] if the system's random source fails.
     pub fn new() -> Result<Self, CertError> {
         Ok(Self::of(Authority::generate(&dev(), SystemClock::new().wall())?))
     }
 
-    /// Makes one in memory for simulations: its certificates are valid in any year that a simulated
-    /// clock may show, and handshakes with them take the same number of bytes every time.
+    /// Creates an in-memory authority for simulations. Its certificates are valid at any simulated
+    /// date, and their handshakes always have the same size.
     ///
     /// # Errors
-    /// [`CertError::Issue`] when the system gives no randomness.
+    /// [`CertError::Issue`] if the system's random source fails.
     pub fn timeless() -> Result<Self, CertError> {
         Ok(Self { is_timeless: true, ..Self::of(Authority::timeless(&dev())?) })
     }
 
-    /// The nodes of this authority do TLS by `crypto` instead of ring. For simulations, in which
-    /// handshakes are half of the work.
+    /// Makes this authority's nodes use `crypto` for TLS instead of ring. For simulations, where
+    /// handshakes would otherwise be half of the work.
     #[must_use]
     pub fn with_crypto(self, crypto: CryptoProvider) -> Self {
         Self { crypto: Some(Arc::new(crypto)), ..self }
@@ -69,8 +69,8 @@ impl DevAuthority {
         Self { authority: Arc::new(authority), gossip_text, is_timeless: false, crypto: None }
     }
 
-    /// Takes the one kept in `dir` (`ca.pem`, `ca.key`, `gossip.key`), making it first if need be:
-    /// several processes that name the same directory can form a cluster.
+    /// Loads the authority in `dir` (`ca.pem`, `ca.key`, `gossip.key`), creating it if it is
+    /// missing. Processes that use the same directory can form a cluster.
     ///
     /// # Errors
     /// [`CertError`], naming the file.
@@ -104,11 +104,11 @@ impl DevAuthority {
         Ok(Self { authority: Arc::new(authority), gossip_text, is_timeless: false, crypto: None })
     }
 
-    /// Issues a certificate for `name` into `dir` (`node.pem`, `node.key`), unless the one there
-    /// is still good for a month.
+    /// Issues a certificate for `name` into `dir` (`node.pem`, `node.key`), unless the existing
+    /// certificate has that name and is valid for more than 30 days.
     ///
     /// # Errors
-    /// [`CertError`], naming the file; [`CertError::Issue`] for a name that is none.
+    /// [`CertError`], naming the file; [`CertError::Issue`] for an invalid node name.
     pub fn store_for(&self, name: &str, dir: impl AsRef<Path>) -> Result<(), CertError> {
         let dir = dir.as_ref();
         let now = SystemClock::new().wall();

@@ -1,4 +1,4 @@
-//! The world a node runs in: time, randomness, network and disk.
+//! A node's external dependencies: clock, randomness, network and disk.
 
 use std::{fmt, sync::Arc};
 
@@ -6,28 +6,28 @@ use purlin_core::{Clock, Rng, SystemClock};
 use purlin_net::{Kernel, Network};
 use purlin_store::{Disk, RealDisk};
 
-/// Everything a node takes from outside. What happens in a node is a function of these and of what
-/// it is asked to do, which is what lets a simulator repeat it.
+/// The external dependencies of a node. A node's behaviour depends only on these and on the calls
+/// it receives, so a simulator can replay it.
 ///
-/// With a network other than [`Kernel`] and a disk that [sleeps](purlin_store::Pace::Sleeps) a node
-/// opens no socket and no file and starts no thread; it needs a tokio runtime with time only. Left
-/// out on purpose: the bytes of keys, which nothing that others can observe depends on, and what
-/// the configuration names by path or host name (certificates, a seed file, DNS), which a
-/// simulation does without.
+/// With a network other than [`Kernel`] and a disk that [sleeps](purlin_store::Pace::Sleeps), a
+/// node opens no sockets or files and starts no threads. It needs only a tokio runtime with the
+/// time driver. Key generation is deliberately not covered, because no observable behaviour depends
+/// on the key bytes. Neither are paths and host names in the configuration (certificates, a seed
+/// file, DNS), which simulations do not use.
 #[non_exhaustive]
 pub struct Environment {
-    /// Monotonic and wall time. Must keep step with the runtime's own clock, by which tasks sleep.
+    /// Monotonic and wall time. Must advance with the runtime's clock, which drives timers.
     pub clock: Arc<dyn Clock>,
-    /// Where every random choice is drawn from.
+    /// The source of all random choices.
     pub rng: Rng,
-    /// Where sockets come from.
+    /// The network on which sockets are opened.
     pub network: Arc<dyn Network>,
-    /// Where the data dir and the logs are.
+    /// The disk that holds the data dir and the logs.
     pub disk: Arc<dyn Disk>,
 }
 
 impl Environment {
-    /// An environment of these parts.
+    /// Creates an environment from its components.
     #[must_use]
     pub fn new(
         clock: Arc<dyn Clock>,
@@ -48,7 +48,7 @@ impl Environment {
 
 impl fmt::Debug for Environment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the generator: who knows its state knows all that it will draw.
+        // Omit the generator: its state would reveal all its future output.
         let Self { clock, network, disk, .. } = self;
         f.debug_struct("Environment")
             .field("clock", clock)

@@ -7,7 +7,7 @@ use crate::{ConfigError, DataDirError};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting is missing, out of bounds, or names a file that is not what it should be.
+    /// A setting is missing, is out of bounds, or refers to an invalid file.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data dir cannot be used; another process may hold it.
@@ -22,30 +22,29 @@ pub enum StartError {
     /// A seed, seed file or DNS name cannot be used.
     #[error(transparent)]
     Discovery(#[from] DiscoveryError),
-    /// The largest message does not fit the channel it would travel on.
+    /// The message size limit exceeds the payload limit of the pub/sub channel.
     #[error("limits.message_bytes_max: {0}")]
     PubSub(#[from] purlin_pubsub::StartError),
-    /// What the node says of itself is too much to tell everybody.
+    /// The node's metadata exceeds the gossip limits.
     #[error(transparent)]
     Cluster(#[from] purlin_cluster::StartError),
-    /// What the node kept of the cluster's state cannot be read.
+    /// The replicated state stored on this node cannot be read.
     #[error(transparent)]
     State(#[from] purlin_replica::replica::StartError),
-    /// `exec.enabled` is set, but the program's `main` does not begin with `guarded()`, or this is no
-    /// Unix.
+    /// `exec.enabled` is set, but the program's `main` does not begin with `guarded()`, or the
+    /// platform is not Unix.
     #[error("exec.enabled: {0}")]
     Exec(String),
-    /// `raft.voters` names voters, but the node has no data dir: a vote that a restart forgets is no
-    /// vote.
+    /// `raft.voters` is set, but the node has no data dir. Raft must persist votes across restarts.
     #[error("raft.voters: groups need a data dir, and this node has none")]
     RaftWithoutDisk,
-    /// The node's log of groups cannot be used.
+    /// The node's Raft log cannot be used.
     #[error("raft: {0}")]
     Raft(#[from] purlin_raft::node::StartError),
-    /// The group `main` cannot be begun.
+    /// The Raft group `main` cannot be started.
     #[error("raft: {0}")]
     Group(#[from] purlin_raft::node::GroupError),
-    /// Remote calls of the node's own are served already, which no program can bring about.
+    /// An internal RPC method is already registered. Application code cannot cause this.
     #[error("own calls: {0}")]
     Calls(#[from] purlin_net::rpc::ServeError),
 }

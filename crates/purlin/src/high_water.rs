@@ -1,8 +1,9 @@
-//! The durable mark under which this node issues hybrid timestamps.
+//! The durable high-water mark that bounds this node's hybrid timestamps.
 //!
-//! A node that starts again after its wall clock was set back must not issue a timestamp twice.
-//! So it only issues what lies below a mark that is already on disk, and the next life starts from
-//! the mark. The mark runs ahead, so that the disk is asked every few seconds and not per write.
+//! A node must not issue a timestamp twice, even if it restarts after its wall clock was set back.
+//! It therefore issues timestamps only below a mark that is already on disk, and the next
+//! incarnation starts from that mark. The mark is kept ahead of the clock, so it is persisted every
+//! few seconds instead of on every write.
 
 use std::{
     sync::{Arc, Weak},
@@ -13,22 +14,22 @@ use purlin_core::{Clock, Hlc, NodeId, WallTime};
 
 use crate::{DataDir, DataDirError};
 
-/// How far the mark runs ahead of the clock: what a restart may set the timestamps ahead by. Well
-/// below [`purlin_core::hlc::DRIFT_MAX_DEFAULT`], so that nobody refuses them.
+/// How far the mark is ahead of the wall clock, and so how far a restart can advance timestamps.
+/// Well below [`purlin_core::hlc::DRIFT_MAX_DEFAULT`], so that other nodes accept them.
 const AHEAD: Duration = Duration::from_secs(6);
 /// How often the mark is raised; a few misses in a row are harmless.
 const EVERY: Duration = Duration::from_secs(2);
-/// How far above the timestamps the mark stays at least. Those of a node that has just restarted
-/// are ahead of everybody's clock, and so of everybody's mark; less than [`AHEAD`], so that nodes
-/// that restart one after the other do not push each other further and further ahead.
+/// Minimum distance between the latest timestamp and the mark. Timestamps from a node that just
+/// restarted are ahead of the other nodes' clocks and can exceed their marks. Smaller than
+/// [`AHEAD`], so that successive restarts do not push timestamps ever further ahead.
 const ABOVE: Duration = Duration::from_millis(500);
 /// Longer than any process runs.
 const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
-/// How soon the mark follows when somebody else's timestamp comes close to it: for so long writes
-/// are refused here.
+/// How often to check whether a remote timestamp has come close to the mark. Local writes may be
+/// refused for this long before the mark is raised.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The clock of the node `id`: durable when there is a data dir.
+/// Creates the hybrid logical clock of node `id`. It is durable if there is a data dir.
 ///
 /// # Errors
 /// [`DataDirError`] when the mark cannot be read or written.
@@ -57,14 +58,16 @@ fn raise(hlc: &Hlc, data: &DataDir, wall: WallTime) -> Result<(), DataDirError> 
     Ok(())
 }
 
-/// Keeps the mark ahead. Ends with the node: it holds neither the clock nor the data dir's lock.
+/// Keeps the mark ahead of the clock. Holds only weak references to the hybrid clock and the data
+/// dir, so it ends with the node and does not keep the directory locked.
 async fn keep(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>) {
     let mut due = clock.now() + EVERY;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let (Some(hlc), Some(data)) = (hlc.upgrade(), data.upgrade()) else { return };
         if data.is_closed() {
-            // Nothing that is stamped from now on leaves this process: local caches go on.
+            // New timestamps no longer leave this process. Lift the ceiling so that local caches
+            // keep working.
             return hlc.raise_ceiling(after(clock.wall(), FOR_EVER));
         }
         let is_close = after(hlc.high_water(), ABOVE) > hlc.ceiling();
@@ -73,12 +76,12 @@ async fn keep(hlc: Weak<Hlc>, data: Weak<DataDir>, clock: Arc<dyn Clock>) {
         }
         due = clock.now() + EVERY;
         let wall = clock.wall();
-        // A flush may take a while on a busy disk, and this is no thread to wait on.
+        // A flush can be slow on a busy disk and must not block a runtime thread.
         let raised = Arc::clone(&data).without_blocking(move |data| raise(&hlc, data, wall)).await;
         if let Some(Err(error)) = raised
             && !data.is_closed()
         {
-            // Writes are refused once the mark is reached; nothing is issued that is not covered.
+            // This is safe: at the mark, the clock issues no timestamps and writes are refused.
             tracing::error!(%error, "cannot record the clock's high-water mark");
         }
     }

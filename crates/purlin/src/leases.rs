@@ -1,4 +1,4 @@
-//! Leases of the group `main`, for singletons and split policies of the floors below.
+//! Leases backed by the Raft group `main`, for singletons and split policies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,15 +14,16 @@ use purlin_raft::{
     coordination::{By, Claimant, Command, Kind, Mode, Reply, Resource},
 };
 
-/// What the locks behind leases are called, so that they meet nobody else's.
+/// Name prefix of the locks that back leases. It avoids collisions with other locks.
 const PREFIX: &str = "lease/";
 
-/// Leases as locks of the coordination machine: the owner of a lock's lease is the holder's node id.
+/// Implements leases as locks in the coordination state machine. The owner of a lock's lease is the
+/// holder's node id.
 #[derive(Debug)]
 pub(crate) struct GroupLeases {
     on: Coordinator,
-    /// The group's numbers of the leases that this node was granted, by token. One that is over or given
-    /// back is taken out; a holder has few.
+    /// Maps the fencing token of each lease granted to this node to its lease number in the group.
+    /// Expired and released leases are removed. A holder has only a few leases.
     known: Mutex<BTreeMap<u64, u64>>,
     cluster: Cluster,
     voters: BTreeSet<NodeName>,
@@ -41,13 +42,14 @@ fn millis(ttl: Duration) -> u64 {
 }
 
 impl GroupLeases {
-    /// Leases of the group that `on` asks, in which `voters` vote.
+    /// Creates a lease service on the coordinator `on`, whose group has the given `voters`.
     pub(crate) fn new(on: &Coordinator, cluster: &Cluster, voters: &BTreeSet<NodeName>) -> Self {
         let (on, cluster, voters) = (on.clone(), cluster.clone(), voters.clone());
         Self { on, known: Mutex::default(), cluster, voters }
     }
 
-    /// Why the group gives no lease: too few voters, if that is so, else what it said.
+    /// Builds the error for a failed request. Reports the number of reachable voters if they are
+    /// not a majority, and `error` otherwise.
     fn unreachable(&self, error: &impl ToString) -> LeaseError {
         let view = self.cluster.view();
         let reachable = view.alive().filter(|it| self.voters.contains(&it.id.name)).count();
@@ -63,7 +65,8 @@ impl GroupLeases {
         self.on.ask(command).await.map_err(|error| self.unreachable(&error))
     }
 
-    /// The group's number of a lease: from memory, or, after a restart, from the group.
+    /// Returns the group's number for `lease`. Queries the group if the number is not cached, as
+    /// after a restart.
     async fn number(&self, lease: &Lease) -> Result<Option<u64>, LeaseError> {
         let known = self.known.lock().get(&lease.token).copied();
         if known.is_some() {
@@ -136,7 +139,7 @@ impl GroupLeases {
         Ok(holder.and_then(|holder| holder.owner.parse().ok()))
     }
 
-    /// The one that holds the lock behind a lease.
+    /// Returns the holder of the lock that backs the lease `name`.
     async fn claimant(&self, name: &str) -> Result<Option<Claimant>, LeaseError> {
         let held = self.on.claimants(&lock(name)).await;
         let held = held.map_err(|error| self.unreachable(&error))?;

@@ -1,5 +1,5 @@
-//! Purlin ties processes on many machines together: a service becomes a node of a cluster with a
-//! few lines.
+//! Purlin connects processes across machines. A few lines of code turn a service into a cluster
+//! node.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -12,26 +12,27 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # The ladder
-//! Every capability sits on a rung; code written at one rung keeps working at the next, and a
-//! service pays only for what it uses.
+//! # Levels
+//! Capabilities are grouped into levels. Code written for one level keeps working at the next, and
+//! a service pays only for what it uses.
 //!
 //! | level | accessor | guarantee |
 //! |---|---|---|
 //! | 0 | [`Node::processes`], also on [`LocalNode`] | local |
-//! | 1 | [`Node::cluster`] | each side of a cut sees itself |
+//! | 1 | [`Node::cluster`] | each side of a partition sees its own members |
 //! | 1 | [`Node::remote`] | at most once; done, not done or unknown |
 //! | 1 | [`Node::rpc`] | at most once; done, not done or unknown |
 //! | 1 | [`Node::pubsub`], also on [`LocalNode`] | at most once, ordered per publisher while connected |
-//! | 2 | [`Node::registry`], [`Node::groups`], [`Node::presence`] | eventual; a writer reads what it wrote |
-//! | 2 | [`Node::supervisor`], [`Node::singleton`], `Node::programs` (Unix) | runs on one node and, when that is lost, on another; on both sides of a cut, unless a split policy or a lease forbids it |
-//! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; a side without a majority of the voters refuses |
-//! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; every side stays writable |
-//! | 4 | [`Node::cache`], also on [`LocalNode`] | may forget at any time; how stale it may be is stated by its kind |
+//! | 2 | [`Node::registry`], [`Node::groups`], [`Node::presence`] | eventual consistency; read-your-writes |
+//! | 2 | [`Node::supervisor`], [`Node::singleton`], `Node::programs` (Unix) | runs on one node and fails over to another; runs on both sides of a partition unless a split policy or a lease prevents it |
+//! | 3 | [`Node::kv`], [`Node::locks`], [`Node::elections`], [`Node::raft`] | linearizable; refuses requests without a majority of the voters |
+//! | 4 | [`Node::crdt`], [`Node::ephemeral`], [`Node::flags`] | strong eventual consistency; writable on every side of a partition |
+//! | 4 | [`Node::cache`], also on [`LocalNode`] | may drop entries at any time; staleness depends on the cache kind |
 //!
-//! # Whoever keeps the locks
-//! Keys, locks and elections are traits too, [`agreement::services`]. What is written against them runs over
-//! the voters of this cluster, and, with the feature `etcd`, over an etcd that a team runs already.
+//! # Coordination backends
+//! Keys, locks and elections are also available as traits, in [`agreement::services`]. Code that
+//! uses these traits runs on this cluster's Raft voters or, with the feature `etcd`, on an existing
+//! etcd cluster.
 //!
 //! ```
 //! use purlin::{
@@ -59,14 +60,15 @@
 //! # In reading order
 //! - [`Node`] and [`NodeBuilder`]; [`LocalNode`], the node without a network
 //! - [`Config`], [`Sources`]: `purlin.toml`, environment, flags
-//! - [`DataDir`]: what a node keeps between its lives
-//! - [`Environment`]: the world a node runs in, real or simulated
+//! - [`DataDir`]: the state that a node keeps across restarts
+//! - [`Environment`]: clock, randomness, network and disk, real or simulated
 //! - [`DevAuthority`]: certificates for tests and one machine
 //! - [`core`], [`crdt`], [`ring`], [`process`], [`net`], [`cluster`], [`pubsub`], [`replica`],
-//!   [`agreement`], [`cache`], [`dist`], [`store`]: the floors below, whole; `etcd`, with the feature of that
-//!   name
+//!   [`agreement`], [`cache`], [`dist`], [`store`]: re-exports of the lower-layer crates; also
+//!   `etcd`, with the feature of that name
 //!
-//! This crate is wiring: it holds no protocol and decides nothing that a floor below could decide.
+//! This crate only connects the components. Protocols and their logic belong in the lower-layer
+//! crates.
 
 mod builder;
 pub mod config;
@@ -112,7 +114,7 @@ pub use purlin_replica as replica;
 pub use purlin_ring as ring;
 pub use purlin_store as store;
 
-/// What most programs need.
+/// The imports that most programs need.
 pub mod prelude {
     pub use purlin_core::{Advice, NodeId, NodeName, Outcome};
     pub use purlin_process::{

@@ -11,7 +11,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Config, DataDir, Environment, Sources, StartError, high_water};
 
-/// What a [`LocalNode`] starts from; made by [`NodeBuilder::local`](crate::NodeBuilder::local).
+/// Holds the settings of a [`LocalNode`]. Created by
+/// [`NodeBuilder::local`](crate::NodeBuilder::local).
 #[derive(Debug)]
 pub struct LocalBuilder {
     pub(crate) settings: Sources,
@@ -23,8 +24,9 @@ impl LocalBuilder {
     /// Starts the node. Opens no socket; must run inside a tokio runtime.
     ///
     /// # Errors
-    /// [`StartError`] for a name that is none or a data dir that cannot be used.
-    // Async so that going to a cluster, which has to wait, changes the builder's line only.
+    /// [`StartError`] if the name is invalid or the data dir is unusable.
+    // Async like the cluster node's `start`, so that moving to a cluster changes only the builder
+    // call.
     #[expect(clippy::unused_async, reason = "the same shape as NodeBuilder::start")]
     pub async fn start(self) -> Result<LocalNode, StartError> {
         let config = self.settings.load()?;
@@ -42,7 +44,7 @@ impl LocalBuilder {
     }
 }
 
-/// Settles who this process is: name, and an incarnation no earlier process had.
+/// Opens the data dir, if any, and builds the node id from the name and a new incarnation.
 pub(crate) fn identity(
     config: &Config,
     keeps_data: bool,
@@ -53,7 +55,7 @@ pub(crate) fn identity(
     let wall = environment.clock.wall();
     let incarnation = match &data {
         Some(data) => data.next_incarnation(wall)?,
-        // Without a disk the wall clock is all there is to tell one life from the next.
+        // Without a data dir, only the wall clock distinguishes incarnations.
         None => Incarnation::at_start(wall, None),
     };
     Ok((data, NodeId::new(config.node.name.clone(), incarnation)))
@@ -65,14 +67,15 @@ pub(crate) fn pubsub_limits(config: &Config) -> purlin_pubsub::Limits {
     purlin_pubsub::Limits { message_bytes_max: message, ..purlin_pubsub::Limits::default() }
 }
 
-/// A node that stands alone: processes, supervisors, the local registry, timers, publish and
-/// subscribe, caches; no network.
+/// A standalone node without a network. It provides processes, supervisors, the local registry,
+/// timers, pub/sub and caches.
 ///
-/// For programs that want these today and perhaps a cluster later: the same code then runs on a
-/// [`Node`](crate::Node), and only the line that starts it changes. What needs a cluster does not
-/// exist here, so asking for it is a compile error and not a surprise at run time.
+/// Use it in programs that may need a cluster later. The same code runs on a [`Node`](crate::Node),
+/// and only the line that starts the node changes. This type has no methods that need a cluster, so
+/// using a cluster feature is a compile error.
 ///
-/// Clones are the same node. Kept across a restart: the incarnation, when there is a data dir.
+/// Clones refer to the same node. With a data dir, the last incarnation is persisted across
+/// restarts.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), purlin::StartError> {
@@ -90,7 +93,7 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    /// Who this is.
+    /// Returns the node's name and incarnation.
     #[must_use]
     pub fn id(&self) -> &NodeId {
         self.processes.node()
@@ -108,7 +111,8 @@ impl LocalNode {
         &self.pubsub
     }
 
-    /// The cache `name`; opened now if it is not open yet. Every kind is kept in this process.
+    /// Returns the cache `name`, opening it if necessary. Every cache kind stores its entries in
+    /// this process.
     ///
     /// # Errors
     /// As [`Caches::open`].
@@ -126,8 +130,8 @@ impl LocalNode {
         &self.caches
     }
 
-    /// Ends all subscriptions, then all processes, the youngest first, `within` at most; see
-    /// [`Processes::shutdown`]. Nothing is written to the data dir any more when it returns.
+    /// Closes all subscriptions, then stops all processes, newest first, waiting at most `within`;
+    /// see [`Processes::shutdown`]. After this returns, the node no longer writes to the data dir.
     pub async fn shutdown(&self, within: Duration) -> ShutdownReport {
         self.pubsub.shut_down();
         let report = self.processes.shutdown(within).await;

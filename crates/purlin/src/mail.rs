@@ -1,7 +1,8 @@
-//! Messages of machines: handed to subscribers, who then have them.
+//! Delivers messages from Raft state machines to subscribers, with acknowledgement.
 //!
-//! Publishing says that a connection took a message, not that anybody has it, and a machine is promised more. So
-//! each node is called with it, hands it to its own subscribers, and answers when all of them have it.
+//! A normal publish confirms only that a connection accepted the message, but state machines are
+//! guaranteed delivery. So the message is sent to each node by RPC. That node delivers it to its
+//! local subscribers and replies when all of them have received it.
 
 use std::{collections::BTreeSet, future::Future, pin::Pin, time::Duration};
 
@@ -16,17 +17,18 @@ use purlin_raft::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Hands a message to the subscribers of the node that is called.
+/// Delivers a message to the subscribers on the called node.
 const HAND: Method<Letter, ()> = Method::new("purlin.mail");
-/// How long subscribers that are full are waited for at a time. Asked again, the others get it once more.
+/// How long one attempt waits for subscribers with full queues. A retry delivers a duplicate to the
+/// other subscribers.
 const HAND_WITHIN: Duration = Duration::from_secs(5);
-/// How soon a node that has not confirmed is called again.
+/// Delay before retrying a node that has not acknowledged.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Letter {
     topic: String,
-    /// Of which group, and its key: the header `purlin-effect`.
+    /// The value of the `purlin-effect` header: the group name and the effect key.
     effect: String,
     body: Bytes,
 }
@@ -38,10 +40,11 @@ impl Letter {
     }
 }
 
-/// Who does not have a message yet, what to do about it, and why.
+/// A failed delivery: the node, the retry advice and the error text.
 type Without = (NodeName, Advice, String);
 
-/// Carries messages of machines to the subscribers of a topic, or to those of `raft/GROUP` on one node.
+/// Delivers state machine messages to the subscribers of a topic, or to the subscribers of
+/// `raft/GROUP` on one node.
 #[derive(Debug)]
 pub(crate) struct Mail {
     rpc: MembersRpc,
@@ -49,7 +52,7 @@ pub(crate) struct Mail {
 }
 
 impl Mail {
-    /// From now on this node takes such messages, too.
+    /// Registers the RPC handler that receives these messages on this node.
     pub(crate) fn start(rpc: &MembersRpc, pubsub: &PubSub) -> Result<Self, ServeError> {
         let here = pubsub.clone();
         rpc.serve(HAND, move |_, letter| {
@@ -66,7 +69,8 @@ impl Mail {
         Ok(Self { rpc: rpc.clone(), pubsub: pubsub.clone() })
     }
 
-    /// Whom a message concerns now: one node, or all that have subscribers.
+    /// Returns the current recipients: the named node or, for a topic, this node and all nodes with
+    /// subscribers.
     fn receivers(&self, to: &Destination) -> Result<BTreeSet<NodeName>, String> {
         let topic = match to {
             Destination::Node(name) => return Ok(BTreeSet::from([name.clone()])),
@@ -96,7 +100,8 @@ impl Mail {
         }
     }
 
-    /// Hands it to all of `owed` that are there. Those who are not stay owed if they are waited for.
+    /// Attempts delivery to each reachable node in `owed` and returns the failures. An unreachable
+    /// node stays in `owed` only if the message is addressed to that node.
     async fn hand_round(
         &self,
         to: &Destination,
@@ -113,7 +118,8 @@ impl Mail {
                 is_for_me = true;
                 false
             }
-            // One node may come back; who subscribes to a topic and is cut off misses it.
+            // Wait for a directly addressed node to return. Unreachable subscribers of a topic miss
+            // the message.
             Err(_) => matches!(to, Destination::Node(_)),
         });
         let elsewhere = self.rpc.rpc().multi_call(&peers, HAND, letter, HAND_WITHIN);
@@ -129,7 +135,8 @@ impl Mail {
         let elsewhere = elsewhere.into_iter().filter_map(|(node, handed)| {
             let error = handed.err()?;
             if matches!(error, CallError::Draining(_)) {
-                // Its subscribers are still there, and nobody is left to say that they have it.
+                // A draining node refuses calls but still has subscribers, so send without
+                // acknowledgement.
                 let cast = self.rpc.cast(&node.name, HAND, letter, CallOptions::default());
                 return cast.err().map(|error| (node.name, error.advice(), error.to_string()));
             }

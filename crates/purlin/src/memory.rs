@@ -1,6 +1,6 @@
 //! How much memory this process uses.
 
-/// Bytes that this process has in memory; `None` where there is no `/proc`.
+/// Returns the resident set size of this process in bytes, or `None` without `/proc`.
 #[must_use]
 pub fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

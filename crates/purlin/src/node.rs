@@ -1,4 +1,4 @@
-//! A node of a cluster: its parts, and how it ends.
+//! A cluster node: access to its components, drain and shutdown.
 
 use std::{
     fmt, io,
@@ -29,24 +29,24 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Config, DataDir, NodeBuilder, raft::Agreement};
 
-/// How long processes may take to end once the node has left: by then nobody waits for them.
+/// How long processes may take to stop after the node has left. No caller waits for them by then.
 const PROCESSES_END_WITHIN: Duration = Duration::from_secs(5);
-/// How long the disk may take for the last lines of the programs that ran here, and for the last changes
-/// of each replica set (guess).
+/// Timeout for flushing the final output of programs, and the final changes of each replica set
+/// (estimate).
 const DISK_WITHIN: Duration = Duration::from_secs(2);
-/// How long a node that leaves without a drain waits until the others have what was written here: a few
+/// How long a shutdown without a drain waits for local writes to reach other members. Allows a few
 /// round trips between regions.
 const WRITES_ARRIVE_WITHIN: Duration = Duration::from_millis(500);
 
-/// Signals this close together are one request: `timeout` and some supervisors signal a process
-/// and then its whole group, and nobody presses Ctrl-C twice as fast.
+/// Signals within this interval count as one request. `timeout` and some supervisors signal a
+/// process and then its process group. A user does not press Ctrl-C twice this quickly.
 const ONE_REQUEST: Duration = Duration::from_millis(250);
 
-/// A node of a cluster. Clones are the same node.
+/// A node of a cluster. Clones refer to the same node.
 ///
-/// The accessors are the rungs of one ladder; each says which guarantee it gives. A node that is
-/// dropped without [`drain`](Node::drain) or [`shutdown`](Node::shutdown) looks to the others as
-/// if it had crashed. Kept across a restart: the incarnation, when there is a data dir.
+/// Each accessor documents its level and its guarantee. If a node is dropped without
+/// [`drain`](Node::drain) or [`shutdown`](Node::shutdown), other members treat it as crashed. With
+/// a data dir, the last incarnation is persisted across restarts.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -65,7 +65,7 @@ pub struct Node {
     inner: Arc<Inner>,
 }
 
-/// What a node is made of.
+/// The components of a node.
 #[derive(Debug)]
 pub(crate) struct Parts {
     pub(crate) config: Config,
@@ -100,7 +100,7 @@ pub(crate) struct State {
 struct Inner {
     parts: Parts,
     started: Instant,
-    /// Filled by the first drain; later ones wait for the same end.
+    /// Set by the first call to `drain`. Later calls wait for the same result.
     ending: OnceLock<watch::Receiver<Option<DrainProgress>>>,
     stopped: watch::Sender<bool>,
 }
@@ -117,14 +117,14 @@ impl fmt::Debug for Node {
 pub enum Stop {
     /// The node has drained and left.
     Drained,
-    /// A second signal came before the drain was over; what was accepted may be lost.
+    /// A second signal arrived before the drain finished. Accepted work may be lost.
     AtOnce,
-    /// A later process took this node's name; this one has been declared over.
+    /// A newer incarnation took this node's name, so this node has shut down.
     Superseded,
 }
 
 impl Node {
-    /// Starts collecting what a node needs.
+    /// Returns a builder with default settings.
     #[must_use]
     pub fn builder() -> NodeBuilder {
         NodeBuilder::default()
@@ -137,37 +137,37 @@ impl Node {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Who this is.
+    /// Returns the node's name and incarnation.
     #[must_use]
     pub fn id(&self) -> &NodeId {
         self.inner.parts.transport.node()
     }
 
-    /// What it was started from.
+    /// Returns the configuration that the node started with.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.inner.parts.config
     }
 
-    /// The directory that it keeps between its lives, if it keeps one.
+    /// Returns the node's data directory, if it has one.
     #[must_use]
     pub fn data_dir(&self) -> Option<&Arc<DataDir>> {
         self.inner.parts.data.as_ref()
     }
 
-    /// Where other nodes reach it.
+    /// Returns the address advertised to other nodes.
     #[must_use]
     pub fn cluster_addr(&self) -> SocketAddr {
         self.inner.parts.transport.advertise()
     }
 
-    /// How long it has been running.
+    /// Returns the time since the node started.
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.inner.parts.clock.now().saturating_since(self.inner.started)
     }
 
-    /// The clock everything in this node goes by.
+    /// Returns the clock that all components of this node use.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.inner.parts.clock
@@ -179,24 +179,26 @@ impl Node {
         &self.inner.parts.processes
     }
 
-    /// Level 1: who is in the cluster, as this node sees it. Guarantee: each side of a cut goes
-    /// on with the members it sees.
+    /// Level 1: this node's view of cluster membership. Guarantee: each side of a partition
+    /// continues with the members it can reach.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.inner.parts.cluster
     }
 
-    /// Level 1: named calls between members. Guarantee: at most once; three outcomes.
+    /// Level 1: named calls between members. Guarantee: at most once; the outcome is done, not done
+    /// or unknown.
     #[must_use]
     pub fn rpc(&self) -> &MembersRpc {
         &self.inner.parts.rpc
     }
 
-    /// Level 1: processes of other members, as if they were here. Guarantee: at most once; three
-    /// outcomes; an earlier life of a process is told apart from none.
+    /// Level 1: processes on other members, used like local processes. Guarantee: at most once; the
+    /// outcome is done, not done or unknown. Errors distinguish a process of an earlier incarnation
+    /// from a process that does not exist.
     ///
-    /// [`Remote::whereis`] finds one by its name on a member; what it returns turns into the handle
-    /// that `#[purlin::server]` wrote.
+    /// [`Remote::whereis`] looks up a process by name on a member. The result converts into the
+    /// handle that `#[purlin::server]` generates.
     #[must_use]
     pub fn remote(&self) -> &Remote {
         &self.inner.parts.remote
@@ -209,49 +211,51 @@ impl Node {
         &self.inner.parts.pubsub
     }
 
-    /// Level 2: names of processes, known on every node. Guarantee: eventual, a writer reads what it
-    /// wrote; of two holders of one name the later keeps it. Those of [`Registry::linearizable`]:
-    /// one holder at a time, as far as the lease service that it is given keeps its word.
+    /// Level 2: the cluster-wide registry of process names. Guarantee: eventual consistency with
+    /// read-your-writes. If two processes register the same name, the later registration wins. With
+    /// [`Registry::linearizable`], a name has one holder at a time, provided that the given lease
+    /// service is correct.
     #[must_use]
     pub fn registry(&self) -> &Registry {
         self.dist().registry()
     }
 
-    /// Level 2: groups of processes, known on every node. Guarantee: eventual, a writer reads what
-    /// it wrote.
+    /// Level 2: cluster-wide process groups. Guarantee: eventual consistency with read-your-writes.
     #[must_use]
     pub fn groups(&self) -> &Groups {
         self.dist().groups()
     }
 
-    /// Level 2: who is present in which topic, known on every node. Guarantee: eventual, a writer
-    /// reads what it wrote; what a dead node held goes with the verdict about it.
+    /// Level 2: cluster-wide presence per topic. Guarantee: eventual consistency with
+    /// read-your-writes. A node's entries are removed when it is declared down.
     #[must_use]
     pub fn presence(&self) -> &Presence {
         self.dist().presence()
     }
 
-    /// Level 2: the supervisor `name`: children that run once in the cluster, on whichever node, and
-    /// survive the one they are on. Guarantee: each side of a cut goes on as its split policy says;
-    /// after the heal one copy of each child stays. Records are kept across a restart when there is
-    /// a data dir.
+    /// Level 2: the distributed supervisor `name`. Each child runs on one node and restarts
+    /// elsewhere if that node fails. Guarantee: the split policy decides which sides of a partition
+    /// run children. After the partition heals, one instance of each child remains. With a data
+    /// dir, child records survive a restart.
     ///
     /// # Errors
-    /// [`SupervisorError`] for a name out of bounds, and for one supervisor too many.
+    /// [`SupervisorError`] if the name is out of bounds or the limit on supervisors is reached.
     pub fn supervisor(&self, name: &str) -> Result<Supervisor, SupervisorError> {
         self.supervisors().get(name)
     }
 
-    /// Level 2: programs of the operating system that run somewhere in the cluster. Guarantee: at least
-    /// one; two at once on the sides of a cut, told apart by `PURLIN_FENCE`.
+    /// Level 2: operating system programs supervised across the cluster. Guarantee: at least one
+    /// instance. During a partition, each side may run an instance; the fencing token in
+    /// `PURLIN_FENCE` distinguishes them.
     #[cfg(unix)]
     #[must_use]
     pub fn programs(&self) -> &purlin_dist::exec::Programs {
         &self.inner.parts.programs
     }
 
-    /// Level 2: the singleton `name`: work that runs on one node at a time. Guarantee: eventual, as
-    /// of a supervisor's child; fenced by leases ([`Singleton::fenced`]) at most one at any moment.
+    /// Level 2: the singleton `name`, a task that runs on one node at a time. Guarantee: eventually
+    /// one instance, like a supervised child. With leases ([`Singleton::fenced`]), at most one
+    /// instance at any moment.
     ///
     /// # Errors
     /// [`SupervisorError`] for a name out of bounds.
@@ -265,12 +269,12 @@ impl Node {
         &self.inner.parts.supervisors
     }
 
-    /// Level 3: groups of configured members that agree, with machines of your own. Guarantee:
-    /// linearizable; without a majority of its voters a group refuses. `None` when `raft.voters` names
-    /// nobody.
+    /// Level 3: Raft groups with configured members and custom state machines. Guarantee:
+    /// linearizable; a group refuses requests without a majority of its voters. Returns `None` if
+    /// `raft.voters` is empty.
     ///
-    /// A group of your own begins with the same voters on every node. [`Coordinator::founders`] picks them, on as
-    /// many zones as there are:
+    /// Every node must start a custom group with the same initial voters. [`Coordinator::founders`]
+    /// picks them from as many zones as possible:
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -292,64 +296,68 @@ impl Node {
         self.inner.parts.agreement.as_ref().map(|agreement| &agreement.raft)
     }
 
-    /// Level 3: the group `main`, which every cluster with voters has; keys, locks and elections are in
-    /// it. Guarantee: as [`Node::raft`].
+    /// Level 3: the Raft group `main`, which stores keys, locks and elections. Every cluster with
+    /// voters has it. Guarantee: same as [`Node::raft`].
     #[must_use]
     pub fn coordination(&self) -> Option<&Group<Coordination>> {
         self.inner.parts.agreement.as_ref().map(|agreement| &agreement.main)
     }
 
-    /// Level 3: keys and values, as [`Coordinator::kv`]. Guarantee: as [`Node::raft`]; `None` as there.
+    /// Level 3: the key-value store; see [`Coordinator::kv`]. Guarantee: same as [`Node::raft`].
+    /// Returns `None` if `raft.voters` is empty.
     #[must_use]
     pub fn kv(&self) -> Option<Kv> {
         self.coordinator().map(Coordinator::kv)
     }
 
-    /// Level 3: locks with leases and fencing tokens, as [`Coordinator::locks`]. Guarantee: as
-    /// [`Node::raft`]; `None` as there.
+    /// Level 3: locks with leases and fencing tokens; see [`Coordinator::locks`]. Guarantee: same
+    /// as [`Node::raft`]. Returns `None` if `raft.voters` is empty.
     #[must_use]
     pub fn locks(&self) -> Option<Locks> {
         self.coordinator().map(Coordinator::locks)
     }
 
-    /// Level 3: elections, as [`Coordinator::elections`]. Guarantee: as [`Node::raft`]; `None` as there.
+    /// Level 3: leader elections; see [`Coordinator::elections`]. Guarantee: same as
+    /// [`Node::raft`]. Returns `None` if `raft.voters` is empty.
     #[must_use]
     pub fn elections(&self) -> Option<Elections> {
         self.coordinator().map(Coordinator::elections)
     }
 
-    /// Level 3: all that the group `main` keeps: keys, locks, elections, semaphores, sequences and
-    /// barriers. Guarantee: as [`Node::raft`]; `None` as there.
+    /// Level 3: the client of the group `main`, for keys, locks, elections, semaphores, sequences
+    /// and barriers. Guarantee: same as [`Node::raft`]. Returns `None` if `raft.voters` is empty.
     #[must_use]
     pub fn coordinator(&self) -> Option<&Coordinator> {
         self.inner.parts.agreement.as_ref().map(|agreement| &agreement.coordinator)
     }
 
-    /// Level 3: leases for [`Singleton::fenced`] and for split policies, which keep their word across
-    /// partitions and restarts. Guarantee: as [`Node::raft`]; `None` as there.
+    /// Level 3: leases for [`Singleton::fenced`] and for split policies. They stay exclusive across
+    /// partitions and restarts. Guarantee: same as [`Node::raft`]. Returns `None` if `raft.voters`
+    /// is empty.
     #[must_use]
     pub fn leases(&self) -> Option<Arc<dyn Leases>> {
         self.inner.parts.agreement.as_ref().map(|agreement| Arc::clone(&agreement.fencing.leases))
     }
 
-    /// Level 3: what [`Singleton::fenced`] takes: [`Node::leases`], for as long as `raft.singleton_lease` says.
-    /// Guarantee: as [`Node::raft`]; `None` as there.
+    /// Level 3: the argument for [`Singleton::fenced`]. It combines [`Node::leases`] with the
+    /// duration `raft.singleton_lease`. Guarantee: same as [`Node::raft`]. Returns `None` if
+    /// `raft.voters` is empty.
     #[must_use]
     pub fn fencing(&self) -> Option<Fencing> {
         self.inner.parts.agreement.as_ref().map(|agreement| agreement.fencing.clone())
     }
 
-    /// Level 2: what names, groups and presences stand on, and its counts.
+    /// Level 2: the service underlying names, groups and presence, with its statistics.
     #[must_use]
     pub fn dist(&self) -> &Dist {
         &self.inner.parts.dist
     }
 
-    /// Level 4: named state that every side of a cut may write. Guarantee: strong eventual
-    /// consistency, nothing lost that nobody removed knowingly; kept across a restart when there is
-    /// a data dir.
+    /// Level 4: named CRDTs, writable on every side of a partition. Guarantee: strong eventual
+    /// consistency; a removal affects only the writes that it has observed. With a data dir, the
+    /// state survives a restart.
     ///
-    /// A name holds one kind, and the method that writes it first says which:
+    /// Each name holds one CRDT type, determined by the first write:
     ///
     /// | | methods of [`ReplicaSet`] |
     /// |---|---|
@@ -359,28 +367,30 @@ impl Node {
     /// | registers | [`put`](ReplicaSet::put); every concurrent value: [`set_value`](ReplicaSet::set_value) |
     /// | switches | [`switch`](ReplicaSet::switch) |
     /// | text | [`insert_text`](ReplicaSet::insert_text), [`replace_text`](ReplicaSet::replace_text) |
-    /// | all | [`get`](ReplicaSet::get), [`remove`](ReplicaSet::remove), [`watch`](ReplicaSet::watch): changes in order, each with what was before and where it came from |
+    /// | all | [`get`](ReplicaSet::get), [`remove`](ReplicaSet::remove), [`watch`](ReplicaSet::watch): changes in order, each with its previous value and origin |
     #[must_use]
     pub fn crdt(&self) -> &ReplicaSet {
         &self.inner.parts.state.crdt
     }
 
-    /// Level 4: small values that are everywhere and may end by themselves. Guarantee: as
-    /// [`Node::crdt`], but in memory only; of two concurrent writes the later by hybrid time holds.
+    /// Level 4: small replicated values with optional expiry. Guarantee: same as [`Node::crdt`],
+    /// but in memory only. Of two concurrent writes, the later hybrid timestamp wins.
     #[must_use]
     pub fn ephemeral(&self) -> &ReplicaSet {
         &self.inner.parts.state.ephemeral
     }
 
-    /// Level 4: feature flags, evaluated locally. Guarantee: as [`Node::crdt`], durability included.
+    /// Level 4: feature flags, evaluated locally. Guarantee: same as [`Node::crdt`], including
+    /// durability.
     #[must_use]
     pub fn flags(&self) -> &Flags {
         &self.inner.parts.state.flags
     }
 
-    /// Level 4: the cache `name` with values of type `V`, opened now if it is not open yet. See
-    /// [`Caches::open`]. Guarantee: it may forget at any time; how stale it may be is stated by
-    /// its [`Kind`](purlin_cache::Kind). What others hold survives a restart by drain.
+    /// Level 4: the cache `name` with values of type `V`, opened if necessary. See
+    /// [`Caches::open`]. Guarantee: entries may be dropped at any time, and the
+    /// [`Kind`](purlin_cache::Kind) determines how stale they can be. Entries held by other nodes
+    /// survive a drain and restart of this node.
     ///
     /// # Errors
     /// As [`Caches::open`].
@@ -392,7 +402,7 @@ impl Node {
         self.caches().open(name, config)
     }
 
-    /// Level 4: all caches of this node, those included that others opened here.
+    /// Level 4: all caches on this node, including those opened by requests from other nodes.
     #[must_use]
     pub fn caches(&self) -> &Caches {
         &self.inner.parts.caches
@@ -404,21 +414,22 @@ impl Node {
         &self.inner.parts.hlc
     }
 
-    /// What all of it travels on: channels, datagrams, statistics, faults on purpose.
+    /// Returns the network transport: channels, datagrams, statistics and fault injection.
     #[must_use]
     pub fn transport(&self) -> &Transport {
         &self.inner.parts.transport
     }
 
-    /// Leaves without losing anything: announces it, stops taking work, hands over, finishes what
-    /// was accepted, says goodbye; then ends all processes and closes all connections.
+    /// Leaves the cluster without losing work. The node announces the drain, stops accepting work,
+    /// hands off its state, finishes accepted work and leaves. It then stops all processes and
+    /// closes all connections.
     ///
-    /// `within` bounds the part before the goodbye; `None` takes `node.drain_deadline`. Asking
-    /// again joins the drain under way and hurries it if `within` is over sooner.
+    /// `within` limits the time until the node leaves; `None` uses `node.drain_deadline`. A second
+    /// call joins the running drain, and shortens it if the new deadline is earlier.
     ///
     /// # Guarantees
-    /// A request accepted before the drain is answered unless the deadline comes first; a later
-    /// one is refused with a typed "draining", nothing done.
+    /// A request accepted before the drain is answered unless the deadline expires first. A later
+    /// request is refused with a typed "draining" error, and its outcome is not done.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the drain.
@@ -437,7 +448,7 @@ impl Node {
         match first {
             Some(done) => {
                 let node = self.clone();
-                // In a task of its own, so that the drain outlives an asker who gives up.
+                // Use a separate task, so that the drain continues if the caller is cancelled.
                 tokio::spawn(async move {
                     let progress = node.cluster().drain(within).await;
                     node.end().await;
@@ -449,26 +460,26 @@ impl Node {
         }
         let progress =
             ending.wait_for(Option::is_some).await.ok().and_then(|progress| progress.clone());
-        // The task can only be gone with its runtime, and then so are we.
+        // The task is dropped early only when the runtime shuts down.
         progress.unwrap_or_else(|| self.cluster().drain_progress().borrow().clone())
     }
 
-    /// Leaves at once: says goodbye without handing over or waiting for requests, ends all processes and
-    /// closes all connections. Calls under way end as unknown for their callers.
+    /// Leaves the cluster immediately, without handoff or waiting for requests. Stops all processes
+    /// and closes all connections. Callers of in-flight calls get the outcome unknown.
     ///
     /// # Guarantees
-    /// Replicated data that was written here reaches the other members first, unless that takes longer than
-    /// half a second. When it returns, as when [`Node::drain`] does, nothing is written to the data dir any
-    /// more, and another node may use it.
+    /// Local writes to replicated data reach the other members first, unless that takes longer than
+    /// half a second. After this method or [`Node::drain`] returns, the node no longer writes to
+    /// the data dir, and another node may use it.
     pub async fn shutdown(&self) {
         self.bring_writes_to_others().await;
-        // It had stopped already: then there is no goodbye to say.
+        // An error means that membership has already stopped, so there is no leave to announce.
         self.cluster().leave().await.ok();
         self.end().await;
         self.inner.stopped.send_replace(true);
     }
 
-    /// The replica sets of this node, and what becomes of writes while it leaves.
+    /// Returns this node's replica sets, each with its policy for writes while the node leaves.
     fn sets(&self) -> [(&ReplicaSet, LateWrites); 6] {
         let Parts { state, cached, dist, supervisors, .. } = &self.inner.parts;
         [
@@ -476,13 +487,13 @@ impl Node {
             (&state.ephemeral, LateWrites::Refused),
             (state.flags.set(), LateWrites::Refused),
             (cached, LateWrites::Refused),
-            // Ends of names and of children are written down until the last process has ended.
+            // Removed names and stopped children are recorded until the last process has exited.
             (dist.rows(), LateWrites::Taken),
             (supervisors.records(), LateWrites::Taken),
         ]
     }
 
-    /// Has a drain wait until the others have what was written here.
+    /// Makes a drain wait until the other members have received this node's writes.
     pub(crate) fn leave_with_writes(&self) {
         for (set, late) in self.sets() {
             set.leave_with(self.cluster(), late);
@@ -491,7 +502,7 @@ impl Node {
 
     async fn bring_writes_to_others(&self) {
         let until = self.clock().now() + WRITES_ARRIVE_WITHIN;
-        // All at once, so that they share the round trips that this takes.
+        // Start on all sets before waiting for any, so that their round trips overlap.
         for (set, late) in self.sets() {
             set.leave(late, Duration::ZERO).await;
         }
@@ -506,11 +517,11 @@ impl Node {
     }
 
     async fn end(&self) {
-        // Subscribers are told that it is over, instead of waiting for what never comes.
+        // Close subscriptions so that subscribers do not wait forever.
         self.pubsub().shut_down();
         let within = PROCESSES_END_WITHIN + self.programs().grace_here();
         let processes = self.processes().shutdown(within);
-        // Polled second: by then the processes know that they end for good.
+        // Poll `end_here` second, so that the processes are already marked as shutting down.
         let (report, ()) = tokio::join!(processes, async { self.programs().end_here() });
         if report.killed + report.stuck > 0 {
             tracing::warn!(
@@ -530,7 +541,7 @@ impl Node {
         self.close_data_dir().await;
     }
 
-    /// What the programs said last is on disk before this process is gone.
+    /// Flushes the remaining program output to disk and closes the logs.
     #[cfg(unix)]
     async fn end_program_logs(&self) {
         let logs = self.programs().logs();
@@ -543,7 +554,8 @@ impl Node {
         }
     }
 
-    /// Ends all writing to the data dir. Last of all: everything that ends may write down that it did.
+    /// Stops all writes to the data dir. Runs last, because other components may write while they
+    /// stop.
     async fn close_data_dir(&self) {
         for (set, _) in self.sets() {
             let name = set.status().name;
@@ -558,25 +570,25 @@ impl Node {
         }
     }
 
-    /// Waits until the node has ended, whoever asked for it.
+    /// Waits until a drain or shutdown has stopped the node, regardless of what requested it.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Cancel safe: waiting has no side effects.
     pub async fn stopped(&self) {
         let mut stopped = self.inner.stopped.subscribe();
-        // The sender lives in this very node.
+        // Cannot fail: `self` owns the sender.
         drop(stopped.wait_for(|stopped| *stopped).await);
     }
 
-    /// Runs until Ctrl-C or SIGTERM, then drains; a second signal ends the wait at once. Also
-    /// returns when somebody else has drained the node, or when a later process took its name.
+    /// Runs until Ctrl-C or SIGTERM, then drains. A second signal makes it return immediately. Also
+    /// returns when another caller has drained the node, or when a newer incarnation has taken its
+    /// name.
     ///
-    /// SIGHUP makes the node read its certificates and gossip keys again, as
-    /// [`Node::reload_credentials`]. If the terminal of the process was closed, SIGHUP is a request to
-    /// drain.
+    /// SIGHUP reloads the certificates and gossip keys, like [`Node::reload_credentials`]. If the
+    /// terminal of the process was closed, SIGHUP starts a drain instead.
     ///
     /// # Errors
-    /// When the operating system lets nobody listen for signals; the node goes on running.
+    /// Fails if the signal handlers cannot be installed. The node keeps running.
     pub async fn until_signal(&self) -> io::Result<Stop> {
         let mut signals = Signals::listen()?;
         tokio::select! {
@@ -604,7 +616,7 @@ impl Node {
     }
 }
 
-/// Ctrl-C and, where there are such, SIGTERM and SIGHUP.
+/// Listens for Ctrl-C and, on Unix, for SIGTERM and SIGHUP.
 struct Signals {
     #[cfg(unix)]
     interrupt: tokio::signal::unix::Signal,
@@ -612,12 +624,12 @@ struct Signals {
     terminate: tokio::signal::unix::Signal,
     #[cfg(unix)]
     hangup: tokio::signal::unix::Signal,
-    /// Whether a closed terminal would be news.
+    /// Whether the process started with a terminal and has not yet detected that it closed.
     #[cfg(unix)]
     has_terminal: bool,
 }
 
-/// Whether a terminal is open here. One that was closed is none any more.
+/// Whether any standard stream is a terminal. Returns false once the terminal is closed.
 #[cfg(unix)]
 fn has_terminal() -> bool {
     use io::IsTerminal as _;
@@ -636,7 +648,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next request to end; `node` reloads its credentials meanwhile when asked to.
+    /// Waits for the next stop request. Until then, SIGHUP reloads the credentials of `node`.
     #[cfg(unix)]
     async fn next(&mut self, node: &Node) {
         loop {
@@ -647,7 +659,7 @@ impl Signals {
                 _ = self.hangup.recv() => {}
             }
             if self.has_terminal && !has_terminal() {
-                // Shell and system may both send the signal: it is one request.
+                // The shell and the kernel may both send SIGHUP. Count them as one request.
                 self.has_terminal = false;
                 return;
             }
@@ -665,7 +677,7 @@ impl Signals {
 
     #[cfg(not(unix))]
     async fn next(&mut self, _node: &Node) {
-        // An error means nobody will ever press Ctrl-C.
+        // If the handler cannot be installed, no Ctrl-C will ever be received.
         if tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }

@@ -1,4 +1,4 @@
-//! What a node that runs programs needs for it.
+//! Sets up the execution of operating system programs on a node.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -15,10 +15,10 @@ use purlin_dist::{
 
 use crate::{Config, DataDir, StartError};
 
-/// Where output is kept, in the data dir.
+/// The subdirectory of the data dir that stores program output.
 const LOGS: &str = "exec";
 
-/// Where a program finds the API of its node, which listens at `addr`.
+/// Returns the URL at which a program reaches its node's HTTP API, which listens at `addr`.
 pub(crate) fn url(mut addr: SocketAddr) -> String {
     if addr.ip().is_unspecified() {
         addr.set_ip(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -26,7 +26,7 @@ pub(crate) fn url(mut addr: SocketAddr) -> String {
     format!("http://{addr}")
 }
 
-/// What programs run on, if this node is to run any.
+/// Creates the host that runs programs, or returns `None` if `exec.enabled` is false.
 pub(crate) fn host(
     config: &Config,
     node: &NodeId,
@@ -54,14 +54,15 @@ pub(crate) fn host(
     })))
 }
 
-/// What a node takes part in the programs of its cluster with.
+/// The dependencies of the program service.
 pub(crate) struct Footing<'a> {
     pub(crate) config: &'a Config,
     pub(crate) supervisors: &'a Supervisors,
     pub(crate) rpc: &'a MembersRpc,
     pub(crate) node: &'a NodeId,
     pub(crate) clock: &'a Arc<dyn Clock>,
-    /// Whom to ask which side of a cut runs programs, if the configuration says so, and singletons.
+    /// The lease service, used by singletons and, if configured, to decide which side of a
+    /// partition runs programs.
     pub(crate) leases: Option<Arc<dyn Leases>>,
 }
 

@@ -1,4 +1,4 @@
-//! How groups are wired in.
+//! Starts Raft on a node.
 
 use std::sync::Arc;
 
@@ -20,19 +20,19 @@ use crate::{
 /// The group that every cluster with voters has. It holds keys, locks and elections.
 pub(crate) const MAIN: &str = "main";
 
-/// A node's part in groups, and the one of them that is always there.
+/// A node's Raft service and the built-in group `main`.
 #[derive(Debug, Clone)]
 pub(crate) struct Agreement {
     pub(crate) raft: Raft,
     pub(crate) main: Group<Coordination>,
     pub(crate) coordinator: Coordinator,
-    /// Leases of the group, and for how long singletons have theirs.
+    /// The lease service of `main`, and the lease duration for singletons.
     pub(crate) fencing: Fencing,
     #[expect(dead_code, reason = "it ends when it is dropped")]
     comparison: Arc<Comparison>,
 }
 
-/// What groups stand on here.
+/// The dependencies of the Raft service.
 pub(crate) struct Footing<'a> {
     pub(crate) config: &'a Config,
     pub(crate) data: Option<&'a DataDir>,
@@ -43,7 +43,7 @@ pub(crate) struct Footing<'a> {
     pub(crate) clock: &'a Arc<dyn Clock>,
 }
 
-/// Takes part in groups, if the configuration names voters.
+/// Starts Raft and the group `main`, unless `raft.voters` is empty.
 pub(crate) async fn start(footing: Footing<'_>, rng: Rng) -> Result<Option<Agreement>, StartError> {
     let Footing { config, data, cluster, rpc, pubsub, remote, clock } = footing;
     let mail = Mail::start(rpc, pubsub)?;

@@ -1,7 +1,7 @@
-//! Says so when nodes were configured with different voters.
+//! Warns when nodes are configured with different voters.
 //!
-//! `raft.voters` must be the same on all nodes. Where it differs, a node may wait for ever to be let into the group,
-//! or begin one of its own, and nothing else says why.
+//! `raft.voters` must be the same on all nodes. Otherwise a node may wait forever to join the
+//! group, or start a separate group, with no other diagnostic.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,13 +10,13 @@ use purlin_core::{NodeId, NodeName};
 use purlin_net::rpc::{CallError, CallOptions, Method, ServeError};
 use tokio::task::AbortHandle;
 
-/// What `raft.voters` is on the node that is called.
+/// Returns `raft.voters` of the called node.
 const VOTERS: Method<(), BTreeSet<NodeName>> = Method::new("purlin.voters");
 
-/// How soon a node that did not answer is asked again.
+/// Delay before retrying a node that did not reply.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// The task that asks every other node once.
+/// The task that fetches `raft.voters` once from every other node.
 #[derive(Debug)]
 pub(crate) struct Comparison(AbortHandle);
 
@@ -26,7 +26,7 @@ impl Drop for Comparison {
     }
 }
 
-/// Tells others what `raft.voters` is here.
+/// Serves this node's `raft.voters` to other nodes.
 pub(crate) fn serve(rpc: &MembersRpc, voters: &BTreeSet<NodeName>) -> Result<(), ServeError> {
     let voters = voters.clone();
     rpc.serve(VOTERS, move |_, ()| std::future::ready(Ok(voters.clone())))
@@ -56,7 +56,7 @@ async fn compare(rpc: MembersRpc, mut known: Known) {
                         tracing::warn!("{difference}");
                     }
                 }
-                // An earlier release does not tell.
+                // Earlier releases do not have this method.
                 Err(MemberCallError::Call(CallError::NoMethod(_))) => {}
                 Err(_) => {
                     all_answered = false;
@@ -78,15 +78,15 @@ fn others(cluster: &Cluster) -> Vec<NodeId> {
     others.filter(|node| *node != cluster.node()).cloned().collect()
 }
 
-/// The voters that this node was configured with, and those of others that differ.
+/// This node's configured voters, and the differing voter sets already reported.
 struct Known {
     voters: BTreeSet<NodeName>,
     others: BTreeSet<BTreeSet<NodeName>>,
 }
 
 impl Known {
-    /// What to tell an operator about the `voters` of `node`: nothing if they are the same, or none, or if this
-    /// was said before.
+    /// Returns a warning about the `voters` of `node`, or `None` if they match ours, are empty, or
+    /// were already reported.
     fn hear(&mut self, node: &NodeName, voters: BTreeSet<NodeName>) -> Option<String> {
         if voters.is_empty() || voters == self.voters || self.others.contains(&voters) {
             return None;

@@ -91,7 +91,7 @@ async fn a_decorated_function_runs_once_for_all_who_ask_and_only_when_the_cache_
     assert_eq!((a, b), (Ok(Some("flour".into())), Ok(Some("flour".into()))));
     assert_eq!(carts.cart(0, false).await, Ok(Some("flour".into())));
     assert_eq!(carts.loads(), 1);
-    // Another key; nothing there; and past the cache.
+    // Each of these calls loads: a different key, a missing value, and a cache bypass.
     assert_eq!(carts.cart(2, false).await, Ok(Some("milk".into())));
     assert_eq!(carts.cart(1, false).await, Ok(None));
     assert_eq!(carts.cart(0, true).await, Ok(Some("flour".into())));
@@ -111,7 +111,7 @@ async fn a_decorated_write_shows_at_once_and_a_failed_one_changes_nothing() {
         let failed = carts.cart(2, false).await;
         assert_eq!(failed, Err(ShopError::Load("load failed: the store is broken".into())));
         carts.is_broken.store(false, Ordering::SeqCst);
-        // Not told, then told.
+        // Delete without eviction, then with eviction.
         carts.delete(0, true).await.unwrap();
         assert_eq!(carts.cart(0, false).await, Ok(Some("eggs".into())), "{kind:?}");
         carts.delete(0, false).await.unwrap();

@@ -1,4 +1,4 @@
-//! Draining under load: what was accepted is answered, what comes later is refused undone.
+//! Tests draining under load: accepted calls are answered, and later calls are refused as not done.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -20,10 +20,10 @@ use tokio::task::{JoinHandle, JoinSet};
 
 const WORK: Method<u64, u64> = Method::new("test.work");
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Two callers, each this often: a thousand calls a second together.
+/// The call interval of each of the two callers: 1000 calls per second in total.
 const EVERY: Duration = Duration::from_millis(2);
 
-/// What became of each call, written down on both sides.
+/// The outcome of each call, recorded by both the caller and the handler.
 #[derive(Debug, Default)]
 struct Ledger {
     begun: Mutex<BTreeSet<u64>>,
@@ -46,7 +46,8 @@ impl Ledger {
         }
     }
 
-    /// What was begun was answered; what was refused was not begun; nothing is unknown.
+    /// Asserts that every started call was answered, no refused call was started, and no outcome is
+    /// unknown.
     fn check(&self) {
         let (begun, done) = (self.begun.lock().unwrap(), self.done.lock().unwrap());
         let lost: Vec<_> = begun.difference(&done).collect();
@@ -70,7 +71,7 @@ async fn three_nodes() -> [Node; 3] {
     [n1, n2, n3]
 }
 
-/// Calls on and on from n1 and n2 while n3 drains.
+/// Calls n3 continuously from n1 and n2 while n3 drains.
 async fn drain_under_load<F>(nodes: [Node; 3], ledger: Arc<Ledger>, call: impl Fn(&Node, u64) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -78,7 +79,7 @@ where
     let [n1, n2, n3] = nodes;
     let mut calls = JoinSet::new();
     let mut ticks = tokio::time::interval(EVERY);
-    // A slow machine gets fewer calls, not all of them at once.
+    // On a slow machine, send fewer calls instead of a burst.
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut id = 0;
     let mut draining = None;
@@ -122,7 +123,7 @@ async fn no_named_call_accepted_before_a_drain_is_lost() {
     let work = move |_call, id: u64| {
         record.begun.lock().unwrap().insert(id);
         async move {
-            // Long enough that dozens are under way whenever the drain begins.
+            // Long enough that dozens of calls are in flight when the drain begins.
             tokio::time::sleep(Duration::from_millis(40)).await;
             Ok(id)
         }
@@ -154,7 +155,7 @@ impl Worker {
     #[call]
     async fn work(&mut self, id: u64) -> u64 {
         self.ledger.begun.lock().unwrap().insert(id);
-        // One at a time, so that others wait in the mailbox when the drain begins.
+        // Calls run one at a time, so this delay leaves some in the mailbox when the drain begins.
         tokio::time::sleep(Duration::from_micros(500)).await;
         id
     }

@@ -1,4 +1,4 @@
-//! Nodes in an environment of their own: no socket, no file, no thread, no time but the runtime's.
+//! Tests nodes in a custom environment, without real sockets, files, threads or time.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Wires without loss or delay, and a note of everything that travels on them.
+/// An in-memory network without loss or delay that logs all traffic.
 #[derive(Debug, Clone)]
 struct Wires {
     ports: Arc<Mutex<BTreeMap<SocketAddr, Port>>>,
@@ -48,7 +48,7 @@ impl Wires {
     }
 }
 
-/// The wires as one machine sees them.
+/// One node's interface to the in-memory network.
 #[derive(Debug)]
 struct Plug {
     wires: Wires,
@@ -221,7 +221,7 @@ impl Drop for End {
     }
 }
 
-/// The runtime's paused clock, and a wall that began long ago.
+/// A clock that follows the runtime's paused time. Its wall time starts at a fixed date in 2001.
 #[derive(Debug)]
 struct Virtual(tokio::time::Instant);
 
@@ -252,10 +252,10 @@ impl World {
         Self { authority: DevAuthority::timeless().unwrap(), disks, rng: Rng::from_seed(seed) }
     }
 
-    /// Starts both nodes, lets `life` happen and cuts the power; returns what it made and a note
-    /// of everything that was sent.
+    /// Starts both nodes, runs `life` and simulates a power loss. Returns the result of `life` and
+    /// the traffic log.
     fn life<T>(&mut self, life: impl AsyncFnOnce(&[Node; 2]) -> T) -> (T, String) {
-        // Without IO: whoever opens a real socket panics.
+        // The I/O driver is disabled, so opening a real socket panics.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -299,7 +299,7 @@ impl World {
     }
 }
 
-/// The threads of this process by name: those of the runtime and of logs would be among them.
+/// Returns the thread names of this process, to detect runtime and log writer threads.
 fn threads() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).ok();

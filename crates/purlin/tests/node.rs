@@ -1,4 +1,4 @@
-//! Whole nodes in one program, over real sockets.
+//! Tests complete nodes in one process, over real sockets.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -46,7 +46,7 @@ async fn three_nodes_of_one_program_find_each_other() {
     }
 }
 
-/// Saves what it has when its node stops.
+/// A process that saves its state when its node stops.
 struct Ledger {
     node: Node,
     saved: tokio::sync::mpsc::UnboundedSender<Result<(), String>>,

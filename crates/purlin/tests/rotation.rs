@@ -1,4 +1,4 @@
-//! Authority, certificates and gossip key of a running cluster are exchanged under load.
+//! Tests rotating the CA, certificates and gossip key of a running cluster under load.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -36,11 +36,11 @@ fn put(path: &Path, text: &str) {
     fs::rename(&aside, path).unwrap();
 }
 
-/// What the nodes of one phase trust and show.
+/// The credentials that nodes trust and present in one phase of the rotation.
 struct Phase<'a> {
     trusted: &'a [&'a Authority],
     issuer: &'a Authority,
-    /// The first seals, all open.
+    /// The first key is used for sending; all keys are accepted when receiving.
     gossip: &'a [&'a str],
 }
 
@@ -75,8 +75,8 @@ impl Phase<'_> {
         node
     }
 
-    /// Gives the nodes this phase's files one after the other. Then a further node joins, so that
-    /// there are handshakes in both directions with each, and leaves again.
+    /// Installs this phase's files on each node in turn. A new node then joins and leaves, to force
+    /// handshakes with each node in both directions.
     async fn enter(&self, dir: &Path, nodes: &[Node], newcomer: &str) {
         for node in nodes {
             self.equip(dir, node.id().name.as_str());
@@ -140,7 +140,7 @@ async fn authority_certificates_and_gossip_key_are_rotated_without_losing_a_call
     let after = Phase { trusted: &[&new], issuer: &new, gossip: &[new_key] };
     after.enter(dir, &nodes, "n6").await;
 
-    // Nobody believes the old authority any more.
+    // The cluster no longer trusts the old CA.
     let late = before.start(dir, "n7", &[]).await;
     let deadline = Deadline::after(late.clock().now(), PATIENCE);
     late.transport().contact(nodes[0].cluster_addr(), deadline).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! Children that survive their node: started, found, failed over, moved and stopped by real nodes
-//! in one process.
+//! Tests start, lookup, failover, move and stop of supervised children, on real nodes in one
+//! process.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -28,7 +28,7 @@ use purlin::{
 };
 
 fn counter(supervisor: &Supervisor, id: &str) -> CounterHandle {
-    // No call is given up because this machine is busy.
+    // Use a long deadline so that calls do not time out on a busy machine.
     CounterHandle::from(supervisor.child::<Counter>(id).address()).within(PATIENCE)
 }
 
@@ -49,7 +49,7 @@ async fn a_child_is_started_somewhere_found_everywhere_and_stopped_for_good() {
             assert_eq!(supervisor.which(&id(i)).unwrap().fence().0, fence);
         }
     }
-    // The same again, and another under the same id.
+    // Start an existing id again, with the same and with different arguments.
     let supervisor = cluster.at(1);
     let again = |start: u64| {
         let supervisor = supervisor.clone();
@@ -61,14 +61,15 @@ async fn a_child_is_started_somewhere_found_everywhere_and_stopped_for_good() {
     assert_eq!(error, StartChildError::Exists { id: id(4), same: false });
     let same = supervisor.ensure_child::<Counters>(&id(4), &4, ChildOptions::default()).await;
     assert_eq!(CounterHandle::from(same.unwrap().address()).add(1).await, Ok(5));
-    // Stopped from a node that does not run it: gone there when this returns, and soon everywhere.
+    // Any node can stop a child. The process has exited when the call returns, and all nodes drop
+    // the record soon after.
     for i in 0..30 {
         assert_eq!(cluster.at(1 + i % 3).stop_child(&id(i)).await, Ok(Stopped::Ended));
     }
     cluster.until_all_run(0).await;
     let error = counter(&supervisor, &id(1)).add(1).await.unwrap_err();
     assert_eq!(error.to_string(), "no process named \"child-0001\"");
-    // Its fence goes on where it was.
+    // The fencing token keeps increasing across a stop and a new start.
     let before = supervisor.start_child::<Counters>("again", &1, ChildOptions::default()).await;
     let before = CounterHandle::from(before.unwrap().address()).born().await.unwrap().1;
     supervisor.stop_child("again").await.unwrap();
@@ -79,7 +80,7 @@ async fn a_child_is_started_somewhere_found_everywhere_and_stopped_for_good() {
     assert!(counter(&there, "again").born().await.unwrap().1 > before);
 }
 
-/// The removal may reach the node of the child by its records before it is asked to stop it.
+/// The child's node may receive the replicated removal before it receives the stop request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_child_has_ended_when_a_stop_says_so_whichever_node_is_asked() {
     let cluster = Cluster::of(3).await;
@@ -95,7 +96,7 @@ async fn a_child_has_ended_when_a_stop_says_so_whichever_node_is_asked() {
             node.processes().get(pid.process).is_some()
         };
         assert!(runs());
-        // One of them hears of the removal by the other.
+        // Two nodes stop the child concurrently, so one may receive the other's removal first.
         let (one, two) = (cluster.at(1 + i % 3), cluster.at(1 + (i + 1) % 3));
         until("both know it", || one.which(&id(i)).is_some() && two.which(&id(i)).is_some()).await;
         let stop = async |supervisor: Supervisor| {
@@ -168,7 +169,8 @@ async fn a_drained_node_hands_its_children_over_with_their_state_and_no_call_fai
     }
 }
 
-/// The child "job" of two nodes runs on one of them and is begun once, as do 20 counters. Returns its node.
+/// Starts 20 counters and the run-once child "job" in a two-node cluster. Takes the job's node out
+/// of `cluster` and returns it with the job's process.
 async fn with_a_job(cluster: &mut Cluster) -> (Node, purlin::process::AnyProcess) {
     for node in cluster.nodes.values() {
         node.supervisor("test").unwrap().register_kind(Slows).unwrap();
@@ -190,7 +192,7 @@ async fn a_drain_waits_for_the_end_of_a_child_that_is_begun_once() {
     let mut cluster = Cluster::of(2).await;
     let (node, process) = with_a_job(&mut cluster).await;
     let drain = tokio::spawn(async move { node.drain(Some(PATIENCE)).await });
-    // All others have gone to the node that stays.
+    // Wait until all other children have moved to the remaining node.
     let (_, stays) = cluster.nodes.first_key_value().unwrap();
     let counters = || stays.processes().list().iter().filter(|it| it.kind == "Counter").count();
     until("the others are moved", || counters() == 20).await;
@@ -230,7 +232,7 @@ async fn the_last_node_does_not_wait_for_somebody_to_take_its_children() {
     assert!(said.contains("3 children end here: no other node could take them"), "{said}");
 }
 
-/// A kind whose processes never come up, or only after its patience.
+/// A child kind whose processes fail to start or exceed the start timeout.
 struct Stuck;
 
 impl Kind for Stuck {
@@ -297,7 +299,7 @@ async fn what_cannot_be_started_is_refused_by_name_and_the_rest_goes_on() {
         assert!(error.to_string().contains(said), "{error}");
     }
     assert_eq!(supervisor.count(), 0);
-    // All of that in between: nothing is left behind, and others run.
+    // The failed starts left no state behind, and other children still start.
     start("good", 1).await.unwrap();
     cluster.until_all_run(1).await;
     assert_eq!(supervisor.stop_child("bad").await, Err(SupervisorError::Absent("bad".to_owned())));
@@ -346,7 +348,7 @@ async fn a_child_that_crashes_for_ever_is_left_alone_until_it_is_released_and_ot
     cluster.at(2).release("bad").unwrap();
     until("n1 has heard it", || supervisor.which("bad").unwrap().state() == "running").await;
     assert_eq!(counter(&supervisor, "bad").add(1).await, Ok(8));
-    // One that is not to be started again is forgotten.
+    // The record of a temporary child is removed when the child fails.
     let once = ChildOptions { restart: Restart::Temporary, ..options };
     supervisor.start_child::<Counters>("once", &1, once).await.unwrap();
     counter(&supervisor, "once").fail().await.unwrap();
@@ -370,11 +372,11 @@ async fn two_copies_of_a_cut_become_one_with_what_both_know() {
     }
     cluster.until_all_run(9).await;
     cluster.cut_off(3).await;
-    // Both sides run all of them, and count.
+    // Both sides of the partition run every child. Increment each instance.
     for n in [1, 3] {
         let supervisor = cluster.at(n);
         for i in 0..9 {
-            // The other copies start as soon as the planner of their side has seen the cut.
+            // Replacement instances start when the planner on their side detects the partition.
             let alone = cluster.nodes[&3].id();
             let runs_here = || {
                 let pid = supervisor.which(&id(i)).and_then(|child| child.pid());
@@ -462,7 +464,7 @@ async fn actors_wake_when_they_are_called_and_sleep_with_what_they_know() {
         let child = cluster.at(n).actor_with::<Actors>(key, options.clone());
         CounterHandle::from(child.address()).within(PATIENCE)
     };
-    // Nobody started them; all three nodes call at once.
+    // The actors have not been started. All three nodes call them concurrently.
     let mut calls = Vec::new();
     for n in 1..=3 {
         for key in 0..20 {
@@ -494,7 +496,7 @@ async fn actors_that_nobody_calls_make_room_when_memory_is_short() {
     let node = builder.start().await.unwrap();
     let supervisor = node.supervisor("test").unwrap();
     supervisor.register_kind(Actors).unwrap();
-    // With memory enough it would sleep later than this test waits for it.
+    // Without memory pressure, the actor would stay awake beyond this test's timeout.
     let idle_for = Some(PATIENCE + Duration::from_secs(4));
     let options = ChildOptions { idle_for, ..ChildOptions::default() };
     let actor = supervisor.actor_with::<Actors>("quiet", options);
@@ -577,7 +579,7 @@ async fn what_one_node_lacks_is_started_on_another_that_has_it() {
 async fn calls_that_are_given_up_while_they_wait_for_their_child_leave_their_room_to_others() {
     let cluster = Cluster::of(1).await;
     let supervisor = cluster.at(1);
-    // Nobody can start these actors, so that calls to them wait: as many as there is room for.
+    // No node can start these actors, so calls to them queue up until the buffer is full.
     supervisor.register_kind(Equipped(false)).unwrap();
     let mut calls = tokio::task::JoinSet::new();
     for n in 0..70 {
@@ -597,7 +599,7 @@ async fn calls_that_are_given_up_while_they_wait_for_their_child_leave_their_roo
     assert!(tokio::time::timeout(PATIENCE, has_room).await.is_ok(), "who went away still waits");
 }
 
-/// Counters of an earlier or later release: they give a state of another version.
+/// A counter kind with a configurable state version, to model different releases.
 struct Release<const VERSION: u32>;
 
 impl<const VERSION: u32> Kind for Release<VERSION> {
@@ -639,16 +641,16 @@ async fn a_state_that_is_too_large_too_new_or_too_late_leaves_the_child_where_it
     };
     let [one, two] = [1, 2].map(|n| cluster.nodes[&n].id().clone());
     let other = |node| if node == one { &two } else { &one };
-    // Its state is of a version the other does not read, whichever it is on.
+    // Neither node can read the other's state version, so the move fails in either direction.
     let at = start("a", 5).await;
     assert_eq!(supervisor.move_child("a", other(at.clone())).await, Ok(false));
     assert_eq!(counter(&supervisor, "a").add(1).await, Ok(6), "with its state, where it was");
     assert_eq!(supervisor.which("a").unwrap().node(), Some(&at));
-    // A gibibyte is not even encoded whole by who knows the bound: here it is too large.
+    // A state of 20,000 bytes exceeds `state_bytes_max`.
     let at = start("b", 20_000).await;
     assert_eq!(supervisor.move_child("b", other(at.clone())).await, Ok(false));
     assert_eq!(counter(&supervisor, "b").add(1).await, Ok(20_001));
-    // A process that is at something for long.
+    // The process is busy for longer than the handoff timeout.
     let at = start("c", 7).await;
     let busy = counter(&supervisor, "c");
     let sleeper = tokio::spawn(async move { busy.sleep(6_000).await });
@@ -660,13 +662,13 @@ async fn a_state_that_is_too_large_too_new_or_too_late_leaves_the_child_where_it
     .await;
     assert_eq!(supervisor.move_child("c", other(at)).await, Ok(false));
     assert_eq!(sleeper.await.unwrap(), Ok(7));
-    // To a node that does not have the kind, and to one that is not there.
+    // Try to move to a node that lacks the kind, then to a node that does not exist.
     let three = cluster.nodes[&3].id().clone();
     assert_eq!(supervisor.move_child("a", &three).await, Ok(false));
     assert_eq!(counter(&supervisor, "a").add(1).await, Ok(7));
     let nobody = "nobody@1".parse().unwrap();
     assert_eq!(supervisor.move_child("a", &nobody).await, Ok(false));
-    // With the other rule it moves without.
+    // With `OnHandOffFailure::Fresh`, the child moves without its state.
     for n in 1..=2 {
         let core =
             CoreConfig { on_hand_off_failure: OnHandOffFailure::Fresh, ..CoreConfig::default() };
@@ -709,7 +711,8 @@ async fn a_singleton_runs_on_one_node_and_moves_on_with_a_greater_token() {
     first.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
     let [(at, eventual), (fenced_at, fenced)] = first;
     assert_eq!((&*eventual.name, &*fenced.name), ("eventual", "fenced"));
-    // Drained, both go on elsewhere; the fenced one as soon as its lease is given back.
+    // After a drain, both singletons restart on another node. The fenced singleton restarts as soon
+    // as its lease is released.
     for n in [at, fenced_at] {
         if let Some(node) = cluster.nodes.remove(&n) {
             node.drain(Some(PATIENCE)).await;

@@ -1,4 +1,4 @@
-//! What a start would find wrong: everything that the shape of the values alone does not tell.
+//! Finds problems that would prevent startup and that parsing single values cannot detect.
 
 use std::{io, net::SocketAddr, path::Path};
 
@@ -13,24 +13,24 @@ use super::{Config, ConfigError, Problem};
 use crate::{DataDirError, builder};
 
 impl Config {
-    /// Opens what the config names, to find out before a start what a start would find.
+    /// Checks the settings and the files they reference without starting a node.
     ///
     /// # Errors
-    /// [`ConfigError`] with every file that is missing, unreadable or not what it should be, and
-    /// every pair of settings that do not go together.
+    /// [`ConfigError`] lists every missing, unreadable or invalid file and every pair of
+    /// conflicting settings.
     pub fn check(&self) -> Result<(), ConfigError> {
         ConfigError::unless_empty(self.problems())
     }
 
-    /// A problem with the value of `key`, for what a program itself demands of it. It names who set the
-    /// value.
+    /// Creates a problem for `key` that includes the origin of its value. Use it for the
+    /// application's own validation.
     #[must_use]
     pub fn problem(&self, key: &str, text: impl Into<String>) -> Problem {
         Problem { origin: self.settings.origin(key), key: key.to_owned(), text: text.into() }
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {
-        // A seed file may appear later (an orchestrator writes it), so its absence is no problem.
+        // A missing seed file is not an error: an orchestrator may write it later.
         let mut problems = self.addresses();
         problems.extend(self.discovery());
         problems.extend(self.announcement());
@@ -43,7 +43,7 @@ impl Config {
         }
         let dir = &self.node.data_dir;
         if dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
-            // As a start would say it.
+            // Report the same error as startup would.
             let (dir, path) = (dir.clone(), dir.clone());
             let source = io::ErrorKind::NotADirectory.into();
             let error = DataDirError::Io { dir, action: "create", path, source };
@@ -87,7 +87,7 @@ impl Config {
         seeds.chain(names).collect()
     }
 
-    /// Whether what the node says of itself fits into what members tell each other.
+    /// Checks that the node's metadata is within the gossip limits.
     fn announcement(&self) -> Option<Problem> {
         let advertised = self.cluster.advertise.unwrap_or(self.cluster.bind);
         let error = builder::meta(self, advertised, Some(self.http.bind)).check().err()?;
@@ -101,7 +101,8 @@ impl Config {
         Some(self.problem(key, error.to_string()))
     }
 
-    /// Why no other node would accept the name; a node without a network may have it.
+    /// Rejects an all-digit name, which other nodes would not accept. A node without a network
+    /// skips this check.
     pub(crate) fn check_name(&self) -> Result<(), ConfigError> {
         match NodeName::parse(self.node.name.as_str()) {
             Err(error @ NameError::Digits { .. }) => {
@@ -111,7 +112,7 @@ impl Config {
         }
     }
 
-    /// Reads what this node proves itself with at `now`: its certificate and the gossip keys.
+    /// Loads the certificate and gossip keys, and checks that the certificate is valid at `now`.
     pub(crate) fn identity(&self, now: WallTime) -> Result<(TlsIdentity, GossipKeys), ConfigError> {
         let mut problems = Vec::new();
         let tls = self.certificate(now, &mut problems);
@@ -159,7 +160,8 @@ impl Config {
                 return None;
             }
         };
-        // A node without a name has one that stands in for it, and no certificate is for a name of digits.
+        // Skip the comparison if the name is a placeholder for a missing name, or is all digits. No
+        // certificate can match an all-digit name.
         let has_name = self.settings.get("node.name").is_some() && self.check_name().is_ok();
         if has_name && !tls.is_for(&self.node.name) {
             let names = tls.summary().names.join(", ");
@@ -171,9 +173,10 @@ impl Config {
     }
 }
 
-/// Whether a socket on `one` keeps another from being bound to `other`.
+/// Whether a socket bound to `one` prevents binding to `other`.
 fn takes_from(one: SocketAddr, other: SocketAddr) -> bool {
-    // A wildcard takes the port on every address of its family, and that of IPv6 takes IPv4, too.
+    // A wildcard occupies the port on every address of its family. The IPv6 wildcard also covers
+    // IPv4.
     let covers = one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4());
     one.port() != 0 && one.port() == other.port() && (one.ip() == other.ip() || covers)
 }

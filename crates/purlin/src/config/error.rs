@@ -6,7 +6,7 @@ use super::Origin;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
-    /// File and line, environment variable or flag that said it.
+    /// The file and line, environment variable or flag that set the value.
     pub origin: Origin,
     /// The key concerned as `section.key`; empty when the file itself could not be read.
     pub key: String,
@@ -48,7 +48,7 @@ impl ConfigError {
         Self { problems: vec![problem] }
     }
 
-    /// Every problem found, in the order file, environment, flags, then what is missing.
+    /// Returns all problems, in this order: file, environment, flags, missing keys.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems

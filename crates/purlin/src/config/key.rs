@@ -1,40 +1,40 @@
 use std::time::Duration;
 
-/// A key of `purlin.toml`: its name, the shape and bounds of its value, and its default.
+/// A key of `purlin.toml`: its name, the type and bounds of its value, and its default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Key {
-    /// The table it is in.
+    /// The TOML table that contains the key.
     pub section: &'static str,
-    /// Its name in that table.
+    /// The key's name within its table.
     pub name: &'static str,
-    /// Shape and bounds.
+    /// The type and bounds of the value.
     pub kind: Kind,
     /// The default as it would be written in the environment; `None` means unset.
     pub default: Option<&'static str>,
-    /// What it does, what it trades and where the default comes from.
+    /// Describes the key's effect, its trade-offs and the source of its default.
     pub doc: &'static str,
 }
 
-/// The shape of a value and its bounds.
+/// The type and bounds of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
     /// A node's name: 1 to 63 letters, digits and inner `-`.
     NodeName,
-    /// A cluster's name, same alphabet.
+    /// A cluster name, with the same allowed characters as a node name.
     ClusterName,
     /// Any text that is not empty.
     Text,
-    /// A path; relative ones start at the config file's directory.
+    /// A path. Relative paths are resolved against the config file's directory.
     Path,
     /// `IP:PORT`, or `localhost:PORT`.
     Address,
-    /// A list of texts; in the environment separated by commas.
+    /// A list of strings; comma-separated in an environment variable.
     List,
     /// A list of `HOST:PORT`.
     HostPorts,
-    /// A table of texts; in the environment `key=value,key=value`.
+    /// A table of strings; `key=value,key=value` in an environment variable.
     Labels,
     /// A whole number.
     Count {
@@ -61,7 +61,7 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     /// `true` or `false`.
     Switch,
-    /// A log level, or a filter with levels of modules: see
+    /// A log level, or a filter with per-module levels: see
     /// [`parse_log_filter`](super::parse_log_filter).
     LogFilter,
 }
@@ -248,7 +248,7 @@ const KEYS: &[Key] = &[
     Key {
         section: "limits",
         name: "frame_bytes_max",
-        // What the handshake with a peer demands.
+        // The peer handshake requires these bounds.
         kind: Kind::Bytes { min: 16 * KIB, max: 16 * MIB },
         default: Some("256KiB"),
         doc: "longer messages travel in pieces of this size, so that short ones need not wait (guess)",
@@ -401,7 +401,8 @@ const KEYS: &[Key] = &[
     Key {
         section: "raft",
         name: "singleton_lease",
-        // A program hears from its node every half second, and ends when it may have missed the end of the lease.
+        // A program gets a heartbeat from its node every 500 ms, and stops if its lease may have
+        // expired in between.
         kind: Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
         default: Some("3500ms"),
         doc: "how long a singleton is leased to its node after each renewal, the same on all nodes. When that node \
@@ -469,7 +470,7 @@ const KEYS: &[Key] = &[
 ];
 
 impl Key {
-    /// Every key there is, by section.
+    /// Returns all keys, grouped by section.
     #[must_use]
     pub const fn all() -> &'static [Self] {
         KEYS
@@ -492,10 +493,10 @@ impl Key {
         KEYS.iter().find(|key| key.section == section && key.name == name)
     }
 
-    /// Says what the writer of an unknown key most likely meant.
+    /// Builds the error text for an unknown key, suggesting the most similar known key.
     pub(super) fn suggest(unknown: &str) -> String {
         let (section, name) = unknown.split_once('.').unwrap_or((unknown, ""));
-        // A key put into the wrong table is right by its name and resembles nothing by its path.
+        // A key in the wrong table matches by name, although its full path may resemble no key.
         let misplaced = KEYS.iter().find(|key| key.name == name).map(Self::path);
         let nearest =
             misplaced.or_else(|| nearest(unknown, KEYS.iter().map(Self::path))).or_else(|| {
@@ -535,7 +536,7 @@ impl Key {
 fn nearest(word: &str, known: impl Iterator<Item = String>) -> Option<String> {
     known
         .map(|candidate| (strsim::jaro_winkler(word, &candidate), candidate))
-        // Below this two unrelated words of one section already look alike (tried on all pairs).
+        // Below this threshold, unrelated keys of one section match (checked on all pairs).
         .filter(|(likeness, _)| *likeness > 0.85)
         .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, candidate)| candidate)

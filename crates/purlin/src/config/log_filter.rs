@@ -1,18 +1,18 @@
 //! `log.level`: a level, or a filter with a level per module.
 
-/// The levels of `log.level`, the most silent first.
+/// The levels of `log.level`, from least to most verbose.
 pub const LOG_LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// Crates in a Purlin program whose names alone would pass for misspelt levels.
+/// Dependencies whose bare crate names would otherwise be rejected as misspelt levels.
 const CRATES: [&str; 9] =
     ["axum", "h2", "hyper", "openraft", "reqwest", "rustls", "tokio", "tonic", "tower"];
 
-/// Reads a level or a filter such as `info,purlin_net=debug`, and writes its levels as [`LOG_LEVELS`] has
-/// them: `WARNING` and `warn` are one.
+/// Parses a level or a filter such as `info,purlin_net=debug`, and normalizes its levels to
+/// [`LOG_LEVELS`]. For example, `WARNING` becomes `warn`.
 ///
-/// A filter of the `tracing` crates takes a word that is no level for the name of a module, logs that module
-/// and nothing else. A misspelt level would switch all logs off, errors included, so such a word is refused
-/// unless it looks like a module (`purlin_net`, `hyper::client`) or names a crate in the program (`hyper`).
+/// A `tracing` filter treats an unknown word as a module name and logs only that module. A misspelt
+/// level would therefore disable all logs, including errors. Such a word is rejected unless it
+/// looks like a module (`purlin_net`, `hyper::client`) or names a known dependency (`hyper`).
 ///
 /// ```
 /// use purlin::config::parse_log_filter;
@@ -21,7 +21,7 @@ const CRATES: [&str; 9] =
 /// ```
 ///
 /// # Errors
-/// A sentence with the word that is no level, and the levels there are.
+/// Returns a message that names the invalid level and lists the valid levels.
 pub fn parse_log_filter(text: &str) -> Result<String, String> {
     let directives = split(text)
         .into_iter()
@@ -35,7 +35,7 @@ pub fn parse_log_filter(text: &str) -> Result<String, String> {
     Ok(directives.join(","))
 }
 
-/// Cuts at the commas that stand outside of brackets and quotes: fields of a span have commas, too.
+/// Splits at commas outside brackets and quotes. Span fields can contain commas too.
 fn split(text: &str) -> Vec<&str> {
     let (mut depth, mut is_quoted) = (0_u32, false);
     text.split(|c| {
@@ -51,7 +51,7 @@ fn split(text: &str) -> Vec<&str> {
 }
 
 fn directive(text: &str) -> Result<String, String> {
-    // `target[span{field=value}]=level`: only an equals sign behind the bracket is before a level.
+    // In `target[span{field=value}]=level`, only an `=` after the `]` introduces a level.
     let spans_end = text.rfind(']').map_or(0, |at| at + 1);
     match text[spans_end..].rsplit_once('=') {
         Some((target, word)) => {
@@ -81,7 +81,7 @@ fn is_module(word: &str) -> bool {
         || is_path && word.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | ':' | '-'))
 }
 
-/// The level that people mean by `word`; numbers are as `tracing` counts them.
+/// Maps a level or one of its aliases to the canonical name. Numbers mean the same as in `tracing`.
 fn level(word: &str) -> Option<&'static str> {
     Some(match word.to_ascii_lowercase().as_str() {
         "off" | "none" | "silent" | "0" => "off",

@@ -1,8 +1,9 @@
-//! A configuration written for an earlier release is still read.
+//! Checks that configurations written for earlier releases are still accepted.
 
 use super::Key;
 
-/// The list is that of the first release; add a line when a release adds a key. None is removed.
+/// `released.txt` lists the keys of the first release. Add a line when a release adds a key, and
+/// never remove a line.
 #[test]
 fn the_configuration_knows_every_key_that_a_release_knew() {
     let known: Vec<String> = Key::all().iter().map(Key::path).collect();

@@ -1,10 +1,10 @@
-//! A config as its reader would have to write it, with origins.
+//! Renders the effective configuration as TOML values with their origins.
 
 use std::time::Duration;
 
 use super::{Key, Origin, source::Settings, value::Value};
 
-/// One key as it stands after all sources were read.
+/// The effective value of one key after all sources are merged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shown {
@@ -12,7 +12,7 @@ pub struct Shown {
     pub key: &'static Key,
     /// Its value as TOML; `None` when it is unset.
     pub value: Option<String>,
-    /// Who set it.
+    /// The source that set the value.
     pub origin: Origin,
 }
 

@@ -1,4 +1,4 @@
-//! Where settings come from, and which of several wins.
+//! Configuration sources and their precedence.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +17,11 @@ use super::{
     value::{Raw, Value},
 };
 
-/// The place a setting was made.
+/// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Origin {
-    /// Nobody said anything.
+    /// No source set the key.
     Default,
     /// A line of a file.
     File {
@@ -46,7 +46,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What to read a [`Config`] from. Later sources win: file, then environment, then flags.
+/// The sources of a [`Config`]. The environment overrides the file, and flags override both.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     file: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Nothing but defaults.
+    /// Creates an empty set of sources, so that only defaults apply.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -78,34 +78,36 @@ impl Sources {
         self
     }
 
-    /// Where relative paths start when there is no file; otherwise its directory is taken.
+    /// Sets the base directory for relative paths. If there is a config file, its paths are
+    /// resolved against its own directory instead.
     #[must_use]
     pub fn base(mut self, dir: impl AsRef<Path>) -> Self {
         self.base = Some(dir.as_ref().to_owned());
         self
     }
 
-    /// Takes `PURLIN_SECTION__KEY` variables from here. Others are not looked at.
+    /// Reads the `PURLIN_SECTION__KEY` entries of `variables` and ignores the rest.
     #[must_use]
     pub fn env(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
         let ours =
             |name: &str| name.strip_prefix("PURLIN_").is_some_and(|rest| rest.contains("__"));
         self.env.extend(variables.into_iter().filter(|(name, _)| ours(name)));
-        // The environment has no order of its own; errors should have one.
+        // The environment is unordered. Sort it so that errors have a stable order.
         self.env.sort();
         self
     }
 
-    /// Takes the variables of this process.
+    /// Reads the environment variables of this process.
     #[must_use]
     pub fn process_env(self) -> Self {
-        // A variable that is not UTF-8 cannot be one of ours.
+        // Skip variables that are not UTF-8: they cannot be valid settings.
         self.env(std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         }))
     }
 
-    /// Sets `path` (`section.key`) over file and environment; `flag` is how errors name it.
+    /// Sets `path` (`section.key`), overriding the file and the environment. Errors show `flag` as
+    /// the origin.
     #[must_use]
     pub fn set(
         mut self,
@@ -117,7 +119,7 @@ impl Sources {
         self
     }
 
-    /// As [`Sources::set`], for values a program has in their own shape.
+    /// Like [`Sources::set`], but for structured values such as lists and tables.
     pub(crate) fn give(&mut self, path: &str, value: Raw, by: &str) {
         self.flags.push((path.to_owned(), value, by.to_owned()));
     }
@@ -127,7 +129,7 @@ impl Sources {
         Self { base_settings: Some(config.settings.clone()), ..Self::default() }
     }
 
-    /// Whether `path` was set over file and environment.
+    /// Whether `path` was set by a flag, or explicitly in the base config.
     pub(crate) fn is_given(&self, path: &str) -> bool {
         let was_read = self
             .base_settings
@@ -139,21 +141,23 @@ impl Sources {
     /// Reads all sources into one checked value.
     ///
     /// # Errors
-    /// [`ConfigError`] with every problem found: unreadable or malformed file, unknown keys,
-    /// values of a wrong shape or out of bounds, required keys nobody set.
+    /// [`ConfigError`] lists every problem found: an unreadable or malformed file, unknown keys,
+    /// values of the wrong type or out of bounds, and missing required keys.
     pub fn load(self) -> Result<Config, ConfigError> {
         let (config, problems) = self.read()?;
         ConfigError::unless_empty(problems)?;
         Ok(config)
     }
 
-    /// Reads all sources and opens the files they name: everything that can be known before a start.
+    /// Reads all sources and the files they reference, and runs every check that is possible before
+    /// startup.
     ///
-    /// `demands` says what the program itself finds wrong with the values; [`Config::problem`] makes such a
-    /// problem. A key that was refused before is not refused a second time.
+    /// `demands` adds the application's own validation; create its problems with
+    /// [`Config::problem`]. A key that already has a problem is not reported again.
     ///
     /// # Errors
-    /// [`ConfigError`] with all problems of [`Sources::load`], of [`Config::check`] and of `demands`.
+    /// [`ConfigError`] with all problems found by [`Sources::load`], [`Config::check`] and
+    /// `demands`.
     pub fn check(
         self,
         demands: impl FnOnce(&Config) -> Vec<Problem>,
@@ -168,10 +172,10 @@ impl Sources {
         Ok(config)
     }
 
-    /// The config as far as it could be made, and what is wrong with it.
+    /// Returns a best-effort config and its problems.
     fn read(self) -> Result<(Config, Vec<Problem>), ConfigError> {
         let Reading { settings, mut problems } = self.settings()?;
-        // What is not TOML has no keys, and each of them would be called missing.
+        // Stop at invalid TOML, or its required keys would also be reported as missing.
         if problems.iter().any(|problem| problem.key.is_empty()) {
             return Err(ConfigError::of(problems));
         }
@@ -185,7 +189,7 @@ impl Sources {
             (None, Some(base)) => base.clone(),
             (None, None) => PathBuf::new(),
         };
-        // Flags and variables are typed by somebody who stands in the working directory.
+        // Paths in flags and variables are relative to the working directory, unless a base is set.
         let here = self.base.clone().unwrap_or_default();
         let mut reading = Reading::default();
         match self.base_settings {
@@ -296,7 +300,7 @@ fn line_of(text: &str, offset: usize) -> usize {
     1 + before.iter().filter(|&&byte| byte == b'\n').count()
 }
 
-/// Every key that has a value, with the winner's origin.
+/// The effective value and origin of every key that is set.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings {
     values: BTreeMap<String, (Value, Origin)>,

@@ -250,7 +250,7 @@ fn check_wants_a_certificate_of_this_very_node() {
     assert!(error.contains("tls.cert ") && error.contains("node.pem"), "{error}");
 }
 
-/// A folder with everything a node `n1` needs, and the text that names it.
+/// Returns a directory with credentials for node `n1`, and the TOML that references them.
 fn usable() -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     crate::DevAuthority::in_dir(dir.path()).unwrap().store_for("n1", dir.path()).unwrap();

@@ -1,4 +1,4 @@
-//! From what was written to what was meant.
+//! Parses raw configuration values into typed values.
 
 use std::{
     collections::BTreeMap,
@@ -13,12 +13,12 @@ use toml::de::DeValue;
 
 use super::{Kind, parse_log_filter};
 
-/// A value as written, before anybody asked what it should be.
+/// A value as written, before it is checked against the type of its key.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Raw {
-    /// Text of a file: says exactly what it is.
+    /// A TOML string. It is never coerced to a list, count or boolean.
     Text(String),
-    /// Text of an environment variable or flag: may stand for a list or a number.
+    /// Text from an environment variable or flag. It may also represent a list or a number.
     Word(String),
     Integer(String),
     List(Vec<Self>),
@@ -65,7 +65,7 @@ impl fmt::Display for Raw {
     }
 }
 
-/// A value of the shape its key asked for, within its bounds.
+/// A value that has the type of its key and is within its bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Value {
     NodeName(NodeName),
@@ -81,11 +81,12 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Reads `raw` as `kind`; relative paths start at `base`.
+    /// Parses `raw` as `kind`. Relative paths are resolved against `base`.
     pub(super) fn read(kind: Kind, raw: &Raw, base: &Path) -> Result<Self, String> {
         let refuse = || format!("is {raw}, but must be {}", kind.wants());
         match (kind, raw) {
-            // A node without a network may have a name of digits; `Config::check_name` refuses it elsewhere.
+            // A node without a network may have an all-digit name. `Config::check_name` rejects
+            // such a name for cluster nodes.
             (Kind::NodeName, Raw::Text(text) | Raw::Word(text)) => NodeName::recorded(text)
                 .map(Self::NodeName)
                 .map_err(|error| format!("is {raw}: {error}")),
@@ -184,7 +185,7 @@ fn address(text: &str) -> Option<SocketAddr> {
     }
 }
 
-/// `4096`, `64KiB`, `16 MiB`, `1GiB`.
+/// Parses a size such as `4096`, `64KiB`, `16 MiB` or `1GiB`.
 fn bytes(text: &str) -> Option<usize> {
     let digits_end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(digits_end);
@@ -198,9 +199,9 @@ fn bytes(text: &str) -> Option<usize> {
     digits.parse::<usize>().ok()?.checked_mul(factor)
 }
 
-/// Reads `250ms`, `5s`, `2m` or `1h`, the form every duration in `purlin.toml` has.
+/// Parses a duration in the format of `purlin.toml`: `250ms`, `5s`, `2m` or `1h`.
 ///
-/// `None` for anything else; a number without unit is refused, because nobody agrees on which.
+/// Returns `None` for any other text, including a number without a unit, which is ambiguous.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let digits_end = text.find(|c: char| !c.is_ascii_digit())?;

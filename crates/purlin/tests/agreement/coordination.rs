@@ -22,14 +22,14 @@ use purlin::{
 
 use super::{Cluster, Ledger, PATIENCE, until};
 
-/// Long enough that no stall of a busy machine takes a lock away.
+/// Long enough that a stall on a busy machine does not let a lock expire.
 const LONG: Duration = Duration::from_secs(600);
 
 fn options(ttl: Duration) -> LockOptions {
     LockOptions { ttl, ..LockOptions::default() }
 }
 
-/// How many wait for a lock, as node `n` has heard.
+/// Returns the number of waiters for `resource` in the local state of node `n`.
 fn waiting(cluster: &Cluster, n: usize, resource: &Resource) -> usize {
     let read = |machine: &Coordination| machine.held(resource).map_or(0, |held| held.queue.len());
     cluster.on(n).group().stale(read).unwrap().into_inner()
@@ -45,7 +45,7 @@ async fn what_was_written_on_one_node_is_read_on_every_other_and_conditions_hold
     let conflict = two.put_if("a/x", "2", 0).await.unwrap_err();
     assert!(matches!(conflict, KvError::Conflict { version: 1, .. }), "{conflict}");
     assert_eq!(conflict.outcome(), Done::NotDone);
-    // Every kind of read, on a member and on a node that is none.
+    // Try every kind of read, on group members and on a non-member.
     for kv in [&one, &two, &outside] {
         assert_eq!(kv.get("a/x").await.unwrap().entry.unwrap().value, "1");
         assert_eq!(kv.get_leased("a/x").await.unwrap().entry.unwrap().version, 1);
@@ -70,7 +70,7 @@ async fn what_was_written_on_one_node_is_read_on_every_other_and_conditions_hold
     assert_eq!((page.entries[0].0.as_str(), page.has_more), ("a/x", true));
     assert_eq!(two.scan("a/", Some("a/x"), 9).await.unwrap().entries.len(), 1);
     assert!(one.delete("a/x", Some(2)).await.unwrap().0);
-    // The watch saw all of it, in order, and goes on elsewhere where it was.
+    // The watch delivers all changes in order and can resume on another node.
     let changes = watch.next_revision().await.unwrap();
     assert_eq!((changes.len(), changes[0].revision), (1, first.revision));
     let changes = watch.next_revision().await.unwrap();
@@ -100,7 +100,7 @@ async fn a_node_that_is_no_member_lists_watches_and_waits_although_leaders_chang
     let mut watch = far.watch("a/", None).await.unwrap();
     let mut observer = outside.elections().observe("office");
     assert_eq!(observer.next().await.unwrap(), None);
-    // Somebody else leads in the middle of it: what is asked of one is asked of the next.
+    // Transfers leadership, so that pending requests must move to the new leader.
     let hand_on = async || {
         let leader = inside.group().leader();
         let next = (1..=3).map(|n| cluster.nodes[&n].id().name.clone());
@@ -126,7 +126,7 @@ async fn a_node_that_is_no_member_lists_watches_and_waits_although_leaders_chang
     for revision in &revisions {
         assert_eq!(watch.next().await.unwrap().revision, *revision);
     }
-    // It goes on from any revision, and is told what is no longer kept.
+    // A watch resumes from any retained revision, and fails for a compacted revision.
     let mut again = far.watch("a/", Some(revisions[3])).await.unwrap();
     assert_eq!(again.next().await.unwrap().key, "a/4");
     kv.compact(revisions[2]).await.unwrap();
@@ -145,7 +145,7 @@ async fn a_node_that_is_no_member_lists_watches_and_waits_although_leaders_chang
     until("it waits", || waiting(&cluster, 1, &door) == 1).await;
     hand_on().await;
     held.release(PATIENCE).await;
-    // Long before it would ask again by itself: it is told.
+    // The waiter is notified long before its next poll is due.
     let granted = tokio::time::timeout(PATIENCE, waits).await.unwrap().unwrap().unwrap();
     assert!(granted.is_held());
     led.resign(PATIENCE).await;
@@ -162,7 +162,7 @@ async fn a_key_ends_with_its_time_or_its_lease_and_a_lease_lives_as_long_as_its_
     kv.put_with("short", "v".into(), None, short, None).await.unwrap();
     let ends = async { while kv.get("short").await.unwrap().entry.is_some() {} };
     tokio::time::timeout(PATIENCE, ends).await.unwrap();
-    // Renewed every five seconds: a stall of fifteen would take it away.
+    // The lease is renewed every 5 s, so it takes a stall of 15 s to lose it.
     let lease = kv.lease(Duration::from_secs(20), "n1").await.unwrap();
     let number = lease.number();
     kv.put_with("with-lease", "v".into(), None, None, Some(number)).await.unwrap();
@@ -186,10 +186,10 @@ async fn a_lock_goes_round_in_the_order_in_which_it_was_asked_for() {
     let resource = Resource::new(Kind::Lock, "l");
     let first = cluster.on(1).locks().lock("l", options(LONG)).await.unwrap();
     let mut waiters = Vec::new();
-    // The last of them is no member of the group.
+    // Node 4 is not a member of the group.
     for n in [2, 3, 4] {
         let locks = cluster.on(n).locks();
-        // A node that is no member asks again four times in its time to live.
+        // A non-member polls four times per TTL.
         let ttl = if n == 4 { Duration::from_secs(30) } else { LONG };
         waiters.push(tokio::spawn(async move { locks.lock("l", options(ttl)).await }));
         until("it waits", || waiting(&cluster, 1, &resource) == waiters.len()).await;
@@ -210,7 +210,7 @@ async fn a_lock_goes_round_in_the_order_in_which_it_was_asked_for() {
         assert!(guard.token() > token, "{} after {token}", guard.token());
         token = guard.token();
         until("others wait", || waiting(&cluster, 1, &resource) == 2 - n).await;
-        // Dropped, it is given back all the same.
+        // Dropping the guard also releases the lock.
         drop(guard);
     }
     cluster.stop().await;
@@ -231,7 +231,7 @@ async fn in_a_minority_nothing_is_written_and_only_the_past_is_read() {
     kv.put("k", "after").await.unwrap();
     cluster.heal();
     let healed = cluster.on(3).kv().get("k").await.unwrap().entry.unwrap();
-    // Nobody can tell what became of a write that is unknown; one that is not done was not done.
+    // A write with an unknown outcome may have been applied. A not-done write must not have been.
     if error.outcome() == Done::NotDone {
         assert_eq!((healed.value.as_ref(), healed.version), (&b"after"[..], 2));
     }
@@ -316,8 +316,8 @@ async fn permits_are_counted_numbers_are_used_once_and_nobody_passes_a_barrier_a
     cluster.stop().await;
 }
 
-/// Asks again while the group cannot be asked: on a busy machine a leader may be gone for seconds. None of
-/// these does anything twice.
+/// Retries while the group is unreachable: on a busy machine it may have no leader for seconds. All
+/// these operations are idempotent.
 struct Patient(Arc<dyn Leases>);
 
 impl Patient {
@@ -363,7 +363,7 @@ async fn a_holder_that_is_cut_off_stops_before_another_gets_the_lock_and_writes_
         let locks = cluster.on(2).locks();
         tokio::spawn(async move { locks.lock("l", options(LONG)).await })
     };
-    // Work that would never end by itself.
+    // This work never completes, so only losing the lock can stop it.
     let work = guard.run(std::future::pending::<()>());
     assert_eq!(tokio::time::timeout(PATIENCE, work).await.unwrap(), Err(Lost));
     assert!(!guard.is_held());
@@ -371,7 +371,7 @@ async fn a_holder_that_is_cut_off_stops_before_another_gets_the_lock_and_writes_
     assert!(!guard.is_held(), "two hold it");
     assert!(next.token() > guard.token());
     next.fenced_write("data", "two").await.unwrap();
-    // It comes back, and still believes that it may write.
+    // The former holder reconnects and tries to write with its stale token.
     cluster.heal();
     let late = guard.fenced_write("data", "late").await.unwrap_err();
     assert_eq!(late, LockError::Lost(Lost));
@@ -405,12 +405,12 @@ async fn leases_of_singletons_have_one_holder_and_their_tokens_only_grow() {
     cluster.stop().await;
 }
 
-/// Leases of the group `main`, held for so long that a busy machine does not lose them.
+/// Returns leases of the group `main`, with a TTL long enough for a busy machine.
 fn fencing(node: &Node) -> Fencing {
     Fencing { leases: node.leases().unwrap(), ttl: Duration::from_secs(12) }
 }
 
-/// Says when it is dropped.
+/// Sends its token when dropped.
 struct Ended(tokio::sync::mpsc::UnboundedSender<u64>, u64);
 
 impl Drop for Ended {
@@ -442,7 +442,7 @@ async fn a_fenced_singleton_whose_node_is_cut_off_ends_there_and_goes_on_elsewhe
     cluster.cut(at);
     let (then, greater) = next().await;
     assert!(then != at && greater > token, "{greater} on n{then} after {token} on n{at}");
-    // By its own clock alone: nobody can tell it.
+    // The isolated node receives no messages, so it must stop the singleton by its own clock.
     assert_eq!(tokio::time::timeout(PATIENCE, ends.recv()).await.unwrap(), Some(token));
     cluster.heal();
     cluster.stop().await;
@@ -460,7 +460,7 @@ async fn a_leased_name_of_a_node_that_is_cut_off_goes_to_another_process() {
         AnyProcess::from(&processes.spawn::<Ledger>((), SpawnOptions::default()).await.unwrap())
     };
     let [mine, other] = [process(1).await, process(2).await];
-    // Until the group can be asked in time.
+    // Retry while the outcome is unknown.
     let register = async |n: usize, process: &AnyProcess| loop {
         match names(n).register("ledger", process, Metadata::default()).await {
             Err(error) if error.outcome() == Done::Unknown => {}

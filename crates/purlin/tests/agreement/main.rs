@@ -1,4 +1,4 @@
-//! Nodes that agree: groups with machines of one's own, and what the group `main` keeps for all.
+//! Tests Raft groups with custom state machines, and the coordination services of the group `main`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin::{DevAuthority, Node, net::FaultRule};
 
-/// Under load of a busy machine everything takes its time; a test that fails waits this long.
+/// Timeout for every wait, long enough for a busy machine. Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Cluster {
@@ -18,7 +18,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// `voters` nodes that agree, and as many more that only ask them.
+    /// Starts `voters` voters and `more` nodes that are only clients of the group.
     async fn of(voters: usize, more: usize) -> Self {
         Self::with(voters, more, &[]).await
     }
@@ -40,8 +40,8 @@ impl Cluster {
                 .data_dir(dir.path())
                 .join(seeds)
                 .set("raft.voters", names.join(","))
-                // On a busy machine threads are out of processor time for longer than leaders of one
-                // site may be silent, and these tests are not about elections.
+                // On a busy machine, threads can stall for longer than the single-site election
+                // timeout. These tests are not about elections.
                 .set("raft.timing", "wan")
                 .start()
                 .await
@@ -51,7 +51,7 @@ impl Cluster {
         }
         for node in cluster.nodes.values() {
             node.cluster().wait_for_members(voters + more, PATIENCE).await.unwrap();
-            // There is a leader, and everybody has heard of it.
+            // Wait until a leader is elected and this node can reach it.
             let kv = node.coordinator().unwrap().within(PATIENCE).kv();
             kv.get("is-there-a-leader").await.unwrap();
         }
@@ -62,7 +62,7 @@ impl Cluster {
         self.nodes[&n].coordinator().unwrap().within(PATIENCE)
     }
 
-    /// Cuts node `n` off from all others, both ways.
+    /// Isolates node `n` from all other nodes, in both directions.
     fn cut(&self, n: usize) {
         for (m, node) in &self.nodes {
             let peers: Vec<usize> = if *m == n {

@@ -1,4 +1,4 @@
-//! Groups of whole nodes: configured, drained, and without a disk.
+//! Tests Raft groups on complete nodes: configuration, drain, and a missing data dir.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use purlin::{
 
 use super::{Cluster, Ledger, PATIENCE, until};
 
-/// Counts, and tells the topic `counted` of every tenth.
+/// A counter that publishes each multiple of ten to the topic `counted`.
 #[derive(Debug, Default)]
 struct Counter(u64);
 
@@ -68,7 +68,7 @@ async fn a_drained_leader_hands_on_and_messages_of_a_machine_reach_their_topic()
     for group in ["own", "main"] {
         until("both groups have a leader", || nodes.iter().any(|node| leads(node, group))).await;
     }
-    // The one that leads is drained: its leaderships go first, and nobody misses them.
+    // Drain the leader. It transfers leadership first, so the groups stay available.
     let at = nodes.iter().position(|node| leads(node, "own")).unwrap_or(0);
     let (leader, group) = (nodes.remove(at), groups.remove(at));
     drop(group);
@@ -85,8 +85,9 @@ async fn a_drained_leader_hands_on_and_messages_of_a_machine_reach_their_topic()
     }
 }
 
-/// Tells a node something, or a topic its name; watches a process, and writes down how it ended. Told to
-/// `stumble`, it has itself told to `fall`, which it cannot bear, and then to tell the topic `risen`.
+/// A state machine that sends text to a node or to the topic of the same name, or monitors a
+/// process and records its exit. The command `stumble` appends two commands: `fall`, which panics,
+/// and `risen`, which publishes to that topic.
 #[derive(Debug, Default)]
 struct Crier(Vec<String>);
 
@@ -156,7 +157,7 @@ async fn what_a_machine_tells_a_node_arrives_behind_a_cut_and_holds_up_nobody_el
     let seen = || voter.cluster().member(&other.id().name);
     until("it is cut off", || seen().is_some_and(|it| !it.is_reachable())).await;
     let late = cry(None, Some("n2"), "while you were away").await;
-    // That is none, and stays so.
+    // This topic is invalid, so delivery fails permanently.
     cry(None, None, "no//topic").await;
     cry(None, None, "news").await;
     let news = tokio::time::timeout(PATIENCE, here.recv()).await.expect("in time");

@@ -1,4 +1,4 @@
-//! What tests of supervisors share: a kind that counts, clusters, and waiting for conditions.
+//! Fixtures for supervisor tests: child kinds, a cluster, and helpers that wait for conditions.
 
 #![expect(unreachable_pub, reason = "shared by tests, each of which uses a part")]
 
@@ -15,15 +15,15 @@ use purlin::{
     process::ExitReason,
 };
 
-/// Under load of a busy machine everything takes its time; a test that fails waits this long.
+/// Timeout for every wait, long enough for a busy machine. Only a failing test waits this long.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Counters of this start are refused by their kind.
+/// The start value that the counter kind refuses.
 pub const REFUSED: u64 = 1_000_001;
-/// The kind panics at counters of this start.
+/// The start value that makes the counter kind panic.
 pub const PANICS: u64 = 1_000_002;
 
-/// Counts what it is told to, and knows what it was told at birth.
+/// A counter that also records the arguments it started with.
 pub struct Counter {
     start: u64,
     count: u64,
@@ -38,32 +38,32 @@ impl Counter {
         Self { start, count, fence, restarts }
     }
 
-    /// Adds to the count and tells what it is now.
+    /// Adds `by` and returns the new count.
     #[call]
     pub fn add(&mut self, by: u64) -> u64 {
         self.count += by;
         self.count
     }
 
-    /// What it was started from, its fence and how often it was started again.
+    /// Returns the start value, the fencing token and the restart count.
     #[call]
     pub fn born(&self) -> (u64, u64, u32) {
         (self.start, self.fence, self.restarts)
     }
 
-    /// Tells how much it was given.
+    /// Returns the length of `cargo`.
     #[call]
     pub fn weigh(&self, cargo: String) -> usize {
         cargo.len()
     }
 
-    /// Fails.
+    /// Panics.
     #[cast]
     pub fn fail(&mut self) {
         panic!("on purpose");
     }
 
-    /// Takes its time.
+    /// Sleeps for `millis` milliseconds, then returns the count.
     #[call]
     pub async fn sleep(&mut self, millis: u64) -> u64 {
         tokio::time::sleep(Duration::from_millis(millis)).await;
@@ -71,7 +71,7 @@ impl Counter {
     }
 }
 
-/// [`Counter`]s that take their count along.
+/// A child kind of [`Counter`]s that keep their count across a handoff.
 pub struct Counters;
 
 impl Kind for Counters {
@@ -93,7 +93,7 @@ impl Kind for Counters {
     }
 }
 
-/// The same without arguments, for actors.
+/// A counter kind without arguments, for virtual actors.
 pub struct Actors;
 
 impl Kind for Actors {
@@ -112,13 +112,13 @@ impl Kind for Actors {
 }
 
 impl Counter {
-    /// What it counted since it was started from nothing.
+    /// Returns the current count.
     pub fn count(&self) -> u64 {
         self.count
     }
 }
 
-/// Takes a while to end.
+/// A process that takes 50 ms to terminate.
 pub struct Slow;
 
 #[purlin::server]
@@ -134,7 +134,7 @@ impl Slow {
     }
 }
 
-/// Children that take a while to end, and are begun once if they are temporary.
+/// A child kind that terminates slowly. Its temporary children are started at most once.
 pub struct Slows;
 
 impl Kind for Slows {
@@ -149,7 +149,7 @@ impl Kind for Slows {
     }
 }
 
-/// Fails in `init`, each time.
+/// A process whose `init` always fails or hangs.
 pub struct Poison;
 
 #[purlin::server]
@@ -180,7 +180,7 @@ impl Cluster {
         cluster
     }
 
-    /// The node `n` joins, and has the kinds.
+    /// Starts node `n`, joins it to the cluster and registers the child kinds.
     pub async fn join(&mut self, n: usize) {
         let seeds: Vec<_> = self.nodes.values().map(Node::cluster_addr).collect();
         self.life.fetch_add(1, Ordering::Relaxed);
@@ -193,7 +193,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// All see each other, and each other's kinds.
+    /// Waits until every node sees all other nodes and their registered kinds.
     pub async fn settle(&self) {
         for node in self.nodes.values() {
             let alive = || node.cluster().view().alive().count() == self.nodes.len();
@@ -212,14 +212,15 @@ impl Cluster {
         self.nodes[&n].supervisor("test").unwrap()
     }
 
-    /// As if its process had been killed: no goodbye, its address refuses.
+    /// Simulates a killed process: node `n` does not announce a leave, and its port refuses
+    /// connections.
     pub async fn kill(&mut self, n: usize) {
         let node = self.nodes.remove(&n).unwrap();
         node.cluster().stop().await;
         node.transport().close();
     }
 
-    /// Cuts the node `alone` off from all others, until all have seen it.
+    /// Isolates the node `alone` and waits until all nodes have detected the partition.
     pub async fn cut_off(&self, alone: usize) {
         let first = &self.nodes[&alone];
         let others: Vec<_> = self.nodes.iter().filter(|(n, _)| **n != alone).collect();
@@ -241,7 +242,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// Starts `count` children by turns from all nodes.
+    /// Starts `count` children, sending the requests from the nodes in round-robin order.
     pub async fn start(&self, count: usize) {
         let supervisors: Vec<_> = self.nodes.keys().map(|&n| self.at(n)).collect();
         for i in 0..count {
@@ -252,8 +253,8 @@ impl Cluster {
         }
     }
 
-    /// Whether each of `count` children runs on a node that is there, as all nodes say, and
-    /// nothing else does.
+    /// Checks that exactly `count` counters run, and that every node lists each child as running on
+    /// a live node.
     pub fn all_run(&self, count: usize) -> Result<(), String> {
         let mut running = 0;
         for node in self.nodes.values() {

@@ -1,4 +1,4 @@
-//! What befalls an etcd and its clients.
+//! Tests the etcd client under server failures, TLS and authentication.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::{
     soon,
 };
 
-/// Has `write` done. What was under way on a connection that broke is unknown: done twice it does no harm here.
+/// Retries `write` until it succeeds. A write in flight on a broken connection has an unknown
+/// outcome, but duplicates are harmless in these tests.
 async fn written(mut write: impl AsyncFnMut() -> Result<Written, Outcome>) {
     let write = async || match write().await {
         Ok(_) => true,
@@ -70,7 +71,7 @@ async fn a_lock_outlives_the_member_it_was_taken_at_and_its_leader() {
     let on = Etcd::new(EtcdConfig::at(urls.clone())).unwrap().within(PATIENCE);
     let guard = on.lock("l", options(LONG, "ada")).await.unwrap();
     let mut watch = on.watch("x", None).await.unwrap();
-    // Whichever of them leads, and whichever is connected to: each is gone once.
+    // Kill each member once, to cover both the leader and the member the client is connected to.
     for (n, url) in urls.iter().enumerate() {
         let mut member = members[n].take().unwrap();
         member.kill();
@@ -93,7 +94,7 @@ async fn a_watch_at_a_member_that_hangs_goes_on_at_another() {
     let members = Server::three();
     let well = members[1].client().within(PATIENCE);
     let before = well.put("x", "1").await.unwrap().revision;
-    // The first endpoint is connected to first.
+    // The client connects to the first endpoint first.
     let on = Etcd::new(EtcdConfig::at([members[0].url(), members[1].url()])).unwrap();
     let mut watch = on.watch("x", Some(before - 1)).await.unwrap();
     assert_eq!(soon(watch.next()).await.unwrap().revision, before);
@@ -115,7 +116,7 @@ async fn a_watch_from_before_a_compaction_is_told_so_and_from_then_on_misses_not
     for value in ["1", "2", "3"] {
         last = on.put("x", value).await.unwrap().revision;
     }
-    // Etcd keeps the state in the revision that it is compacted at.
+    // etcd retains the revision at which it compacts.
     server.post("kv/compaction", &format!(r#"{{"revision":"{last}","physical":true}}"#)).await;
     let late = soon(on.watch("x", Some(last - 2)).await.unwrap().next()).await.unwrap_err();
     assert_eq!(late, KvError::Compacted(Compacted { compacted: last - 1 }));
@@ -161,7 +162,7 @@ async fn a_write_that_was_sent_and_not_answered_is_unknown_and_one_that_found_no
     let unsent = hasty.put("x", "3").await.unwrap_err();
     assert_eq!((unsent.outcome(), unsent.advice()), (Outcome::NotDone, Advice::Retry), "{unsent}");
     server.restart();
-    // More than it takes at once, as it is shipped.
+    // Exceed etcd's default request size limit.
     let put = |n| Operation::Put {
         key: format!("vast/{n}"),
         value: vec![0; 1024 * 1024].into(),
@@ -213,7 +214,8 @@ async fn a_transaction_leaves_no_lease_behind_but_those_of_the_keys_it_wrote() {
     let (one, two) = (put("x", 1, None), vec![put("y", 1, None), put("z", 1, None)]);
     let written = Txn { then: vec![one.clone()], otherwise: two.clone(), ..Txn::default() };
     assert!(on.txn(written).await.unwrap().0);
-    // One that is refused here, after a lease was made for its first branch, and one that etcd refuses.
+    // The client refuses the first transaction after creating a lease for its first branch. etcd
+    // refuses the second.
     let over = Txn { then: two.clone(), otherwise: vec![put("x", 1, Some(0))], ..Txn::default() };
     let vast = (0..4).map(|n| put(&format!("vast/{n}"), 1024 * 1024, None)).collect();
     for refused in [over, Txn { then: vast, otherwise: two, ..Txn::default() }] {
@@ -241,7 +243,7 @@ async fn a_member_that_is_gone_is_passed_over_and_one_that_hangs_keeps_no_read_f
     silent.resume();
 }
 
-/// An authority, and certificates of it for members and clients on loopback.
+/// A CA that issues certificates for etcd members and clients on loopback.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -285,7 +287,7 @@ async fn only_who_has_a_certificate_of_the_authority_is_heard() {
     known.put("x", "1").await.unwrap();
     let foreign = Authority::new();
     for identity in [None, Some(foreign.issue("ada"))] {
-        // With TLS 1.3 it hears of that only after its first request.
+        // With TLS 1.3, the client sees its certificate rejected only after its first request.
         let stranger = client(&authority, identity).within(Duration::from_secs(1));
         stranger.put("x", "2").await.unwrap_err();
     }
@@ -310,7 +312,7 @@ async fn a_user_is_known_again_after_etcd_forgot_it_and_others_are_refused_at_on
     };
     let (root, wrong, nobody) =
         (user("root", "secret"), user("root", "guess"), server.client().within(PATIENCE));
-    // Before it is switched on, everybody is heard.
+    // Until authentication is enabled, etcd accepts every client.
     root.put("x", "1").await.unwrap();
     server.post("auth/user/add", r#"{"name":"root","password":"secret"}"#).await;
     server.post("auth/user/grant", r#"{"user":"root","role":"root"}"#).await;
@@ -326,7 +328,7 @@ async fn a_user_is_known_again_after_etcd_forgot_it_and_others_are_refused_at_on
     }
     let error = soon(nobody.watch("x", Some(0)).await.unwrap().next()).await.unwrap_err();
     assert_eq!(error.to_string(), "etcd: user name is empty");
-    // Its tokens are in memory.
+    // etcd keeps auth tokens in memory, so a restart invalidates them.
     let mut watch = root.watch("x", None).await.unwrap();
     server.kill();
     server.restart();

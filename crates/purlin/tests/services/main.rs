@@ -1,5 +1,5 @@
-//! The services of level 3 as traits: a group of the cluster and a real etcd, held to the same promises; then
-//! what befalls an etcd alone.
+//! Tests the level 3 service traits. The same guarantees are checked on a Raft group and on a real
+//! etcd. The module `etcd` adds etcd-specific failures.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -21,14 +21,14 @@ use purlin::{
 
 use server::{Server, until};
 
-/// Under load of a busy machine everything takes its time; a test that fails waits this long.
+/// Timeout for every wait, long enough for a busy machine. Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Long enough that no stall of a busy machine takes a lock away.
+/// Long enough that a stall on a busy machine does not let a lock expire.
 const LONG: Duration = Duration::from_secs(600);
 
-/// All that a program may be written against, and what a test has to know besides.
+/// All service traits, plus the introspection that the tests need.
 trait Services: KvStore + LockService + ElectionService {
-    /// How many wait for the lock `l`.
+    /// Returns the number of waiters for the lock `l`.
     fn waiting(&self) -> impl Future<Output = u64> + Send;
 }
 
@@ -45,7 +45,7 @@ impl Services for Etcd {
     }
 }
 
-/// Holds a real etcd, if there is one, and then a group of one node to a promise.
+/// Runs a test against a real etcd, if installed, and then against a single-node Raft group.
 macro_rules! on_both {
     ($promise:path) => {{
         if server::is_there() {
@@ -70,7 +70,7 @@ fn options(ttl: Duration, owner: &str) -> LockOptions {
     LockOptions { ttl, owner: owner.to_owned(), ..LockOptions::default() }
 }
 
-/// `future`, which must not take for ever.
+/// Awaits `future`, and panics on timeout.
 async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.expect("it takes for ever")
 }
@@ -105,7 +105,7 @@ async fn keys(on: impl Services) {
 
     assert!(on.delete("a/x").await.unwrap());
     assert!(!on.delete("a/x").await.unwrap());
-    // The watch saw all of it, in order, and goes on where it was.
+    // The watch delivers all changes in order and can resume from a revision.
     let value = |value: &'static str, version| Some(Versioned { value: value.into(), version });
     for (key, value) in
         [("a/x", value("1", 1)), ("a/x", value("2", 2)), ("a/y", value("1", 1)), ("a/x", None)]
@@ -141,7 +141,7 @@ async fn transactions(on: impl Services) {
         is: Relation::NotEqual,
         than: "v".into(),
     };
-    // Reads see what was before the transaction, wherever they stand in it.
+    // Reads see the state before the transaction, regardless of their position in it.
     let then = vec![put("x", "1"), get(), put("y", "v"), Operation::Delete { key: "z".to_owned() }];
     let conditions = vec![Condition::Version { key: key(), is: Relation::Equal, than: 0 }];
     let otherwise = vec![get()];
@@ -153,7 +153,8 @@ async fn transactions(on: impl Services) {
     let (succeeded, outcomes, _) = on.txn(txn).await.unwrap();
     assert!(!succeeded);
     assert!(matches!(&outcomes[..], [Outcome::Got(Some(entry))] if entry.value == "1"));
-    // What holds of x = "1", y = "v", and of z, which is absent and so not equal to anything.
+    // Evaluate conditions with x = "1", y = "v" and z absent. An absent key differs from every
+    // value.
     for (conditions, holds) in [
         (vec![], true),
         (vec![value(Relation::Equal, "1")], true),
@@ -179,7 +180,7 @@ async fn transactions(on: impl Services) {
             "{conditions:?}"
         );
     }
-    // A key that ends by itself, and a condition on a lock.
+    // Test a key with a TTL, then a condition on a lock.
     let short = Operation::Put { key: key(), value: "1".into(), ttl_ms: Some(1_000), lease: None };
     on.txn(Txn { then: vec![short], ..Txn::default() }).await.unwrap();
     until("the key is over", async || on.get("x").await.unwrap().entry.is_none()).await;
@@ -192,7 +193,7 @@ async fn transactions(on: impl Services) {
     for token in [0, guard.token() - 1, guard.token() + 1] {
         assert!(!on.txn(is_held(token)).await.unwrap().0);
     }
-    // A key that ends with the lock.
+    // A key attached to the lock's lease is deleted when the lock is released.
     let lease = Some(guard.lease());
     let bound = Operation::Put { key: key(), value: "1".into(), ttl_ms: None, lease };
     on.txn(Txn { then: vec![bound], ..Txn::default() }).await.unwrap();
@@ -223,11 +224,11 @@ async fn locks(on: impl Services) {
     let late = on.lock("l", briefly).await.map(|_| ()).unwrap_err();
     assert!(matches!(late, LockError::TimedOut { .. }), "{late}");
     assert_eq!(late.outcome(), Ended::NotDone);
-    // Another name is another lock, and an election of the same name something else.
+    // A lock conflicts neither with a lock of another name nor with an election of the same name.
     on.lock("l/x", at_once.clone()).await.unwrap().release(PATIENCE).await;
     on.campaign("l", at_once).await.unwrap().release(PATIENCE).await;
 
-    // Three more, each in the queue before the next asks.
+    // Add three waiters. Each is queued before the next requests the lock.
     let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
     let mut last = first.token();
     let mut waiting = Vec::new();
@@ -271,7 +272,7 @@ async fn elections(on: impl Services) {
     let bob = tokio::spawn(async move { other.campaign("office", stands).await.unwrap() });
     ada.release(PATIENCE).await;
     let bob = soon(bob).await.unwrap();
-    // Between the two nobody may have led, and that may have been seen.
+    // The observer may report a period without a leader between ada and bob.
     let leader = loop {
         if let Some(leader) = soon(observer.next()).await.unwrap() {
             break leader;
@@ -288,16 +289,16 @@ async fn a_holder_that_was_paused_writes_nothing_when_it_goes_on_whoever_keeps_t
 }
 
 async fn pause(on: impl Services) {
-    // What both share, such as a connection, is of this runtime and goes on.
+    // Create shared resources, such as the connection, on this runtime, which is never paused.
     on.get("x").await.unwrap();
-    // The holder has a thread and a runtime of its own, and nothing of it runs unless it is told to.
+    // The holder has its own thread and runtime, so its tasks run only inside `block_on`.
     let (ttl, contender) = (Duration::from_secs(5), on.clone());
     let main = tokio::runtime::Handle::current();
     let test = std::thread::spawn(move || {
         let holder = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let guard = holder.block_on(on.lock("l", options(ttl, "ada"))).unwrap();
         holder.block_on(guard.fenced_write("x", "ada")).unwrap();
-        // Paused from here on. Another gets the lock when the lease is over.
+        // The holder is now paused. The contender gets the lock when the lease expires.
         let next = main.block_on(soon(contender.lock("l", options(LONG, "bob")))).unwrap();
         assert!(next.token() > guard.token());
         assert!(!guard.is_held(), "by its own clock it must have known before");
@@ -309,7 +310,7 @@ async fn pause(on: impl Services) {
         let value = main.block_on(contender.get("x")).unwrap().entry.unwrap().value;
         assert_eq!(value, "bob");
         main.block_on(next.release(PATIENCE));
-        // What the holder's runtime does at its end must not wait for this thread.
+        // Shutting down the holder's runtime must not wait for this thread.
         holder.shutdown_background();
     });
     tokio::task::spawn_blocking(|| test.join().unwrap()).await.unwrap();

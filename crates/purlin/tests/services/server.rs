@@ -1,4 +1,4 @@
-//! Real servers of etcd, on loopback, and what befalls them.
+//! Runs real etcd servers on loopback, and pauses, kills and restarts them.
 
 use std::{
     fs::File,
@@ -20,8 +20,8 @@ use tokio::{
 
 use crate::PATIENCE;
 
-/// A port that nothing else will take: below the range from which the kernel hands out ports to outgoing
-/// connections, so that a server finds it free again when it is restarted.
+/// Returns a free port below the kernel's ephemeral range, so that no outgoing connection takes it
+/// while a server restarts.
 fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Other test programs may run at the same time.
@@ -34,11 +34,11 @@ fn free_port() -> u16 {
     }
 }
 
-/// The variable by which `cargo xtask test` says that there must be an etcd.
+/// The environment variable that `cargo xtask test` sets to make a missing etcd an error.
 const REQUIRED: &str = "PURLIN_ETCD_REQUIRED";
 
-/// Whether there is an etcd on this machine. Where there is none, its tests are skipped, unless it must be
-/// there.
+/// Whether etcd is installed. If not, its tests are skipped, or fail if `PURLIN_ETCD_REQUIRED` is
+/// set.
 pub(crate) fn is_there() -> bool {
     let is_there = Command::new("etcd").arg("--version").output().is_ok();
     let why = "no `etcd` runs here; install the package etcd-server";
@@ -46,24 +46,25 @@ pub(crate) fn is_there() -> bool {
     is_there
 }
 
-/// A member of an etcd. Killed when it is dropped.
+/// An etcd server process. It is killed when dropped.
 pub(crate) struct Server {
     dir: tempfile::TempDir,
     child: Child,
     port: u16,
-    /// All but the folder.
+    /// All command-line arguments except the data directory.
     arguments: Vec<String>,
 }
 
 impl Server {
-    /// An etcd of one member, as it is shipped, that answers.
+    /// Starts a single-member etcd with default settings and waits until it responds.
     pub(crate) async fn start() -> Self {
         let server = Self::launch("http", |_| Vec::new());
         server.client().within(PATIENCE).get("is-it-there").await.unwrap();
         server
     }
 
-    /// An etcd of one member with more `arguments`, made from its folder. It may not answer yet.
+    /// Starts a single-member etcd without waiting for it. `arguments` builds extra arguments from
+    /// its temporary directory.
     pub(crate) fn launch(
         scheme: &'static str,
         arguments: impl FnOnce(&Path) -> Vec<String>,
@@ -75,7 +76,7 @@ impl Server {
         Self::member(dir, scheme, ("e1", peers), &all, arguments)
     }
 
-    /// An etcd of three members. They may not answer yet.
+    /// Starts a three-member etcd cluster without waiting for it.
     pub(crate) fn three() -> [Self; 3] {
         let members = ["e1", "e2", "e3"].map(|name| (name, free_port()));
         let all = members.map(|(name, peers)| format!("{name}=http://127.0.0.1:{peers}")).join(",");
@@ -111,7 +112,7 @@ impl Server {
         format!("{}://127.0.0.1:{}", if is_secure { "https" } else { "http" }, self.port)
     }
 
-    /// A client with a connection of its own.
+    /// Creates a client with a separate connection.
     pub(crate) fn client(&self) -> Etcd {
         Etcd::new(EtcdConfig::at([self.url()])).unwrap()
     }
@@ -121,7 +122,7 @@ impl Server {
         assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
-    /// Stops it in the middle of whatever it does.
+    /// Suspends the server with SIGSTOP.
     pub(crate) fn pause(&self) {
         self.signal("-STOP");
     }
@@ -140,7 +141,8 @@ impl Server {
         self.child = run(self.dir.path(), &self.arguments);
     }
 
-    /// Asks what our client has no need for, in JSON. The answer with its head.
+    /// Posts JSON to an etcd endpoint that our client does not implement. Returns the HTTP
+    /// response, including headers.
     pub(crate) async fn post(&self, path: &str, body: &str) -> String {
         let asked = async {
             let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
@@ -163,7 +165,7 @@ fn run(dir: &Path, arguments: &[String]) -> Child {
     let mut command = Command::new("etcd");
     command.arg("--data-dir").arg(dir.join("data")).args(arguments);
     command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
-    // Settings of the user's shell are for another one.
+    // `ETCD*` variables in the user's environment are meant for a different etcd.
     for (key, _) in std::env::vars_os() {
         if key.to_string_lossy().starts_with("ETCD") {
             command.env_remove(key);
@@ -185,7 +187,7 @@ impl Drop for Server {
     }
 }
 
-/// Waits until `is_so`, which is asked again and again.
+/// Polls `is_so` until it returns true.
 pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let waited = async {
         while !is_so().await {
