@@ -1,4 +1,4 @@
-//! Faults at random, from a seed: what a sweep lets loose on a scenario.
+//! Seeded random fault injection for scenarios.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,42 +17,43 @@ use crate::{Failure, World, ms, secs};
 pub enum Fault {
     /// Up to 30 % of all packets are lost, everywhere or one way between two hosts.
     Loss,
-    /// Everything takes up to 100 ms longer and overtakes.
+    /// Latency grows by up to 50 ms plus up to 100 ms of jitter, which reorders datagrams.
     Delay,
-    /// Up to 20 % of all datagrams are doubled.
+    /// Up to 20 % of all datagrams are duplicated.
     Duplicate,
-    /// Two halves, one host alone, or a ring in which everybody sees only its neighbours.
+    /// A partition into two halves, one isolated host, or a ring in which each host reaches only
+    /// its neighbours.
     Partition,
-    /// One way between two hosts is cut.
+    /// Traffic between two hosts is blocked in one direction.
     OneWay,
-    /// Only datagrams, or only streams, are cut between two hosts.
+    /// Either datagrams or streams are blocked between two hosts.
     Partial,
-    /// One channel is cut between two hosts.
+    /// One channel is blocked between two hosts.
     Channel,
-    /// A host stands still for up to 6 s: longer than peers wait for a sign of life.
+    /// A host is paused for up to 6 s, which exceeds the failure detection timeout.
     Pause,
-    /// A host runs one step in up to 200 ms.
+    /// A host runs only one simulation step per interval of up to 200 ms.
     Slow,
-    /// A wall clock is up to 3 s wrong: two clocks differ by less than nodes accept.
+    /// A wall clock is off by up to 3 s. Any two clocks stay within the drift that nodes accept.
     Skew,
     /// A process is killed.
     Crash,
     /// A host loses power; what was not flushed is kept, lost or torn.
     PowerLoss,
-    /// A host that is down comes back with an empty disk.
+    /// A host loses power and later restarts with an empty disk.
     DiskLoss,
-    /// A disk takes nothing more.
+    /// A disk becomes full.
     DiskFull,
     /// Flushing takes up to 300 ms.
     SlowDisk,
     /// The next flush reports an error.
     FlushFailure,
-    /// A process or its machine ends right behind a step of a background job.
+    /// A process is killed, or its host loses power, immediately after a step of a background job.
     Interruption,
 }
 
 impl Fault {
-    /// Every kind.
+    /// All fault kinds.
     pub const ALL: [Self; 17] = [
         Self::Loss,
         Self::Delay,
@@ -73,7 +74,7 @@ impl Fault {
         Self::Interruption,
     ];
 
-    /// The words it is counted under, see [`World::tally`].
+    /// Returns the name of this fault's counter; see [`World::tally`].
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -98,43 +99,44 @@ impl Fault {
     }
 }
 
-/// How long a strike waits for the step behind which it ends a host.
+/// How long an interruption waits for the host to reach the chosen background job step.
 const INTERRUPTED_WITHIN: Duration = ms(300);
 
-/// What a strike did to a host, for scenarios that keep books.
+/// The effect of a fault on a host, for scenarios that track expected state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Struck {
-    /// Nothing that a book must know.
+    /// No host crashed, lost its disk or restarted.
     Nobody,
-    /// What ran on this host is gone; its disk is there.
+    /// This host crashed. It keeps its disk.
     Died(String),
-    /// What was on this host's disk is gone too.
+    /// This host is down and has lost its disk.
     LostDisk(String),
-    /// This host runs again.
+    /// This host restarted.
     Restarted(String),
 }
 
-/// Chooses faults, their places and their ends from a seed.
+/// Chooses from a seed which faults to inject, on which hosts, and when to heal them.
 ///
-/// Hosts that are down come back in the end: three strikes in ten restart one if there is one, and
-/// one in ten heals everything.
+/// Crashed hosts restart eventually. If a host is down, `strike` restarts one with probability 0.3.
+/// Otherwise it heals the world with probability 0.1.
 #[derive(Debug)]
 pub struct Chaos {
     rng: Rng,
     names: Vec<String>,
     faults: Vec<Fault>,
-    /// The furthest each clock ever was ahead. A host that comes back without its disk knows its
-    /// last incarnation by the clock alone, so that clock must not be behind where it was.
+    /// The largest forward skew of each clock so far. A host that restarts without its disk derives
+    /// its incarnation from the clock alone, so its clock must not go backwards.
     ahead: BTreeMap<String, i64>,
-    /// Hosts that lost their disks and have not come back yet.
+    /// Hosts that lost their disks and have not restarted yet.
     diskless: BTreeSet<String>,
-    /// Hosts whose disks are not lost.
+    /// Hosts that are exempt from disk loss.
     keep_disks: BTreeSet<String>,
     happened: BTreeSet<Fault>,
 }
 
 impl Chaos {
-    /// All kinds of faults for all hosts of `world` that run now, drawn from its seed.
+    /// Creates an injector of all fault kinds for the running hosts of `world`, seeded from the
+    /// world.
     #[must_use]
     pub fn new(world: &mut World) -> Self {
         Self {
@@ -148,14 +150,14 @@ impl Chaos {
         }
     }
 
-    /// Only these kinds.
+    /// Restricts injection to these fault kinds.
     #[must_use]
     pub fn only(mut self, faults: impl IntoIterator<Item = Fault>) -> Self {
         self.faults = faults.into_iter().collect();
         self
     }
 
-    /// All kinds but these.
+    /// Excludes these fault kinds.
     #[must_use]
     pub fn without(mut self, faults: impl IntoIterator<Item = Fault>) -> Self {
         let not: BTreeSet<Fault> = faults.into_iter().collect();
@@ -163,18 +165,18 @@ impl Chaos {
         self
     }
 
-    /// The kinds that have struck so far.
+    /// Returns the fault kinds injected so far.
     #[must_use]
     pub fn happened(&self) -> &BTreeSet<Fault> {
         &self.happened
     }
 
-    /// From now on this host may be struck, too.
+    /// Adds a host to the fault targets.
     pub fn add_host(&mut self, name: impl Into<String>) {
         self.names.push(name.into());
     }
 
-    /// The disk of this host is never lost: what runs there could not keep its promises without.
+    /// Exempts a host from disk loss. Use it when the host's guarantees depend on its disk.
     pub fn keep_disk(&mut self, name: impl Into<String>) {
         self.keep_disks.insert(name.into());
     }
@@ -195,10 +197,10 @@ impl Chaos {
         of * f64::from(percent + 1) / 100.0
     }
 
-    /// Something goes wrong, or ends being wrong.
+    /// Injects a random fault, restarts a crashed host, or heals the world.
     ///
     /// # Errors
-    /// [`Failure`] when a node does not come back.
+    /// [`Failure`] if a node fails to restart.
     pub fn strike(&mut self, world: &mut World) -> Result<Struck, Failure> {
         let down: Vec<String> =
             self.names.iter().filter(|name| !world.is_running(name)).cloned().collect();
@@ -217,7 +219,8 @@ impl Chaos {
         Ok(self.let_loose(fault, world))
     }
 
-    /// Ends a host behind a step that its background jobs have done before, if they do it again soon.
+    /// Picks a background job step that a random host has reached before, and crashes the host if
+    /// it reaches that step again within `INTERRUPTED_WITHIN`.
     fn interrupt(&mut self, world: &mut World) -> Result<Struck, Failure> {
         let name = self.any();
         let steps: Vec<Step> = world.disk(&name).steps().into_keys().collect();
@@ -233,10 +236,11 @@ impl Chaos {
         Ok(Struck::Died(name))
     }
 
-    /// Ends everything: faults, wrong clocks, and hosts that are down come back. Returns which did.
+    /// Heals the world, restarts all hosts that are down, and returns their names. Clock skew is
+    /// not reset.
     ///
     /// # Errors
-    /// [`Failure`] when a node does not come back.
+    /// [`Failure`] if a node fails to restart.
     pub fn end(&mut self, world: &mut World) -> Result<Vec<String>, Failure> {
         world.heal();
         let mut back = Vec::new();
@@ -250,7 +254,7 @@ impl Chaos {
     }
 
     fn bring_back(&mut self, world: &mut World, name: String) -> Result<Struck, Failure> {
-        // Somebody made room and changed the cable first: a node refuses to start on a bad disk.
+        // Clear disk faults first: a node refuses to start on a full or failing disk.
         world.disk(&name).limit(u64::MAX);
         world.disk(&name).fail_syncs(0);
         world.restart(&name)?;
@@ -328,7 +332,8 @@ impl Chaos {
         Struck::Nobody
     }
 
-    /// This host loses power and its disk, for scenarios that choose whose.
+    /// Powers off the host `name` and erases its disk. For scenarios that choose the host
+    /// themselves.
     pub fn lose_disk(&mut self, world: &mut World, name: &str) {
         let ahead = self.ahead.get(name).copied().unwrap_or_default();
         world.lose_disk(name).jump_clock(name, ahead);

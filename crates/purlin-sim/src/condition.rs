@@ -1,4 +1,4 @@
-//! What a scenario waits for.
+//! Conditions that a scenario can wait for.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -10,15 +10,16 @@ use crate::World;
 
 type Check = Box<dyn FnMut(&World) -> Result<(), String>>;
 
-/// Something that will hold: a name for failures, and a look at the world that says what it sees
-/// instead. Also made from a pair of both.
+/// A condition to wait for: a name for failure messages, and a check of the world. A
+/// `(name, check)` tuple converts into it.
 pub struct Condition {
     name: String,
     check: Check,
 }
 
 impl Condition {
-    /// The condition `name`; `check` says what it sees when it does not hold.
+    /// Creates a condition. While it does not hold, `check` returns an error that describes the
+    /// observed state.
     pub fn new(
         name: impl Into<String>,
         check: impl FnMut(&World) -> Result<(), String> + 'static,
@@ -26,7 +27,7 @@ impl Condition {
         Self { name: name.into(), check: Box::new(check) }
     }
 
-    /// What is waited for.
+    /// Returns the condition's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -36,7 +37,7 @@ impl Condition {
         (self.check)(world)
     }
 
-    /// Both.
+    /// Returns a condition that holds when both `self` and `other` hold.
     #[must_use]
     pub fn and(self, other: impl Into<Self>) -> Self {
         let (mut one, mut other) = (self, other.into());
@@ -69,7 +70,7 @@ pub fn reachable(node: &Node) -> BTreeSet<String> {
     reachable.map(|member: &Member| member.name().to_string()).collect()
 }
 
-/// Each of these hosts sees exactly these as members it can reach.
+/// Holds when each of these hosts sees exactly these hosts as reachable members.
 pub fn members<S: AsRef<str>>(these: impl IntoIterator<Item = S>) -> Condition {
     let these = names(these);
     let wanted: BTreeSet<String> = these.iter().cloned().collect();
@@ -84,7 +85,7 @@ pub fn members<S: AsRef<str>>(these: impl IntoIterator<Item = S>) -> Condition {
     })
 }
 
-/// `seer` sees `other` as one it cannot reach, or not at all.
+/// Holds when `other` is unreachable or absent in the membership view of `seer`.
 #[must_use]
 pub fn down(seer: &str, other: &str) -> Condition {
     let (seer, other) = (seer.to_owned(), other.to_owned());
@@ -115,7 +116,8 @@ fn difference(
     Err(format!("{one} alone has {}; {other} alone has {}", mine.join(", "), yours.join(", ")))
 }
 
-/// All hosts that run a node hold the same replicated data: named state, ephemeral values, flags.
+/// Holds when all running nodes have equal replicated data: named state, ephemeral values and
+/// flags.
 #[must_use]
 pub fn converged() -> Condition {
     Condition::new("all replicas to be equal", |world| {
@@ -126,7 +128,7 @@ pub fn converged() -> Condition {
         }
         for pair in nodes.windows(2) {
             let [(one, a), (other, b)] = pair else { unreachable!("windows of two") };
-            // Both are read at one moment of the world.
+            // Both replicas are read at the same virtual time.
             let equal = |which: fn(&Node) -> &ReplicaSet| {
                 let theirs = which(b);
                 world.at(one, |_| difference(one, other, which(a), theirs)).unwrap_or(Ok(()))

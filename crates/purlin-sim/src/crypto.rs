@@ -1,9 +1,9 @@
-//! Handshakes without most of their mathematics, which would be half of what a world computes.
+//! A cheap TLS crypto provider. Real handshakes would take half of a simulation's CPU time.
 //!
-//! The protocol is the real one, to the byte: rustls shakes hands, certificates are issued, signed
-//! and checked, records are encrypted. Two things are left out. A signature that this thread has
-//! made or has checked already is not computed a second time to be believed. And keys are agreed on
-//! in the open: whoever listened could follow, and nobody listens in here.
+//! The wire protocol is unchanged: rustls performs the handshake, certificates are issued, signed
+//! and checked, and records are encrypted. There are two shortcuts. A signature that this thread
+//! has already created or verified is not verified again. The key exchange offers no secrecy, which
+//! is acceptable because a simulation has no eavesdroppers.
 
 use std::{
     cell::RefCell,
@@ -25,10 +25,10 @@ use rustls::{
     sign::{Signer, SigningKey},
 };
 
-/// How many signatures a thread remembers; a later one takes the place of an earlier one, which is
-/// then checked like any other.
+/// Size of the per-thread signature cache. A new signature may evict an older signature, which is
+/// then verified normally.
 const SIGNATURES_MAX: usize = 4 << 10;
-/// The last bytes of a public key in its envelope are the key.
+/// Length of a raw public key, which is the tail of its `SubjectPublicKeyInfo`.
 const KEY_BYTES: usize = 32;
 
 #[expect(deprecated, reason = "the provider that nodes use")]
@@ -38,7 +38,8 @@ thread_local! {
     static KNOWN: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What nodes of a world compute TLS with. For the keys of a timeless authority: Ed25519.
+/// Returns the TLS provider for simulated nodes. It supports only Ed25519, the key type of
+/// `DevAuthority::timeless`.
 pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![TLS13_AES_128_GCM_SHA256],
@@ -52,7 +53,7 @@ pub(crate) fn provider() -> CryptoProvider {
     }
 }
 
-/// A signature as one number, and where it is remembered.
+/// Returns the hash of a signed message and its slot in the cache.
 fn mark(key: &[u8], message: &[u8], signature: &[u8]) -> (u64, usize) {
     let mut hasher = DefaultHasher::new();
     (key, message, signature).hash(&mut hasher);
@@ -68,7 +69,7 @@ fn remember((mark, at): (u64, usize)) {
     });
 }
 
-/// Ed25519 by ring, once for each signature.
+/// ring's Ed25519 with a cache of valid signatures.
 #[derive(Debug)]
 struct Remembering;
 
@@ -152,7 +153,7 @@ impl Signer for Signing {
     }
 }
 
-/// Keys agreed on in the open, under the name and with the sizes of X25519.
+/// An insecure XOR key exchange with the name and key sizes of X25519.
 #[derive(Debug)]
 struct Open;
 
@@ -212,7 +213,7 @@ mod tests {
             assert!(verify(public, b"hello").is_ok());
             assert!(verify(public, b"hullo").is_err());
             assert!(verify(&[7; KEY_BYTES], b"hello").is_err());
-            // The second time it is as if it had not been made here, and is checked like any other.
+            // Clear the cache, so that the second round really verifies the signature.
             KNOWN.with_borrow_mut(Vec::clear);
         }
     }

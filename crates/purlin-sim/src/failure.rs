@@ -1,9 +1,8 @@
-//! What went wrong in a simulated world, and how to see it again.
+//! Simulation failures and how to reproduce them.
 
 use std::{fmt, time::Duration};
 
-/// A simulation that did not go as it should: what, when, what had been done before, and the way
-/// to see the very same thing again.
+/// A simulation failure: its cause, its time, the preceding actions and how to reproduce it.
 ///
 /// `Debug` prints the same as `Display`, so that a test that returns one is readable.
 pub struct Failure(Box<Inner>);
@@ -20,19 +19,19 @@ impl Failure {
         Self(Box::new(Inner { what, at, notes, replay }))
     }
 
-    /// What went wrong, without the rest.
+    /// Returns only the description of the failure.
     #[must_use]
     pub fn what(&self) -> &str {
         &self.0.what
     }
 
-    /// When, in virtual time since the start of the world.
+    /// Returns the virtual time of the failure, measured from the start of the simulation.
     #[must_use]
     pub fn at(&self) -> Duration {
         self.0.at
     }
 
-    /// How to see it again.
+    /// Returns the command or expression that reproduces the failure.
     #[must_use]
     pub fn replay(&self) -> &str {
         &self.0.replay

@@ -1,4 +1,4 @@
-//! A host: a disk, a wall clock, an address, and at times a process.
+//! A simulated host: a disk, a wall clock, an address and at most one running process.
 
 use std::{fmt, future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     trace::HostId,
 };
 
-/// The next whole millisecond, or `time` itself.
+/// Rounds `time` up to a whole millisecond.
 fn up_to_millis(time: Duration) -> Duration {
     let beyond = time.subsec_nanos() % 1_000_000;
     if beyond == 0 { time } else { time + Duration::from_nanos(u64::from(1_000_000 - beyond)) }
@@ -25,7 +25,7 @@ fn up_to_millis(time: Duration) -> Duration {
 
 /// How a host's node is configured, at every start.
 pub(crate) type Setup = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
-/// What runs on a host beside its node, from every start on.
+/// Application code that starts on a host each time its node starts.
 pub(crate) type Program =
     Arc<dyn Fn(Node) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
@@ -33,11 +33,12 @@ pub(crate) type Program =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pace {
     Steady,
-    /// Not at all, until then or until somebody says so: `SIGSTOP`. Its kernel goes on.
+    /// Suspended as by `SIGSTOP`, until `until` or until the world heals. The kernel still handles
+    /// packets.
     Paused {
         until: Option<Duration>,
     },
-    /// One step in every so much time: a machine whose processor is taken by others.
+    /// Runs one simulation step per interval `every`, like a CPU-starved machine.
     Slow {
         every: Duration,
         next: Duration,
@@ -55,7 +56,7 @@ pub(crate) struct Host {
     pub(crate) program: Option<Program>,
     pub(crate) pace: Pace,
     pub(crate) life: Option<Life>,
-    /// Cuts of single channels, which a restart must not undo.
+    /// Rules that block single channels. They are reapplied after a restart.
     pub(crate) channel_cuts: Vec<FaultRule>,
 }
 
@@ -67,7 +68,7 @@ impl fmt::Debug for Host {
     }
 }
 
-/// One life of a process on a host.
+/// One incarnation of the process on a host.
 pub(crate) struct Life {
     pub(crate) number: u64,
     net: SharedNet,
@@ -107,13 +108,13 @@ impl Life {
         }
     }
 
-    /// What this life's code may touch.
+    /// Returns the simulated environment of this incarnation.
     pub(crate) fn environment(&self, rng: Rng) -> Environment {
         let (clock, network) = (Arc::clone(&self.clock) as _, Arc::clone(&self.network) as _);
         Environment::new(clock, rng, network, Arc::clone(&self.disk))
     }
 
-    /// Does something as this host, without time passing.
+    /// Runs `act` in this host's runtime context without advancing time.
     pub(crate) fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
         let _running = Running::enter(self.number);
         let _inside = self.runtime.enter();
@@ -133,8 +134,8 @@ impl Life {
         self.runtime.block_on(ended).ok()
     }
 
-    /// Lets its code run until the world's time is `end`. What lies between where it stood and
-    /// `from` is skipped at once, as for a process that was stopped.
+    /// Runs the host's tasks until virtual time `end`. If the host last ran before `from`, its
+    /// clock first jumps to `from`, as for a resumed process.
     pub(crate) fn step(&self, from: Duration, end: Duration, wake: &mut Wake) {
         let _running = Running::enter(self.number);
         self.runtime.block_on(async {
@@ -142,7 +143,7 @@ impl Life {
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
             }
-            // The clock is not read here: it stands where the last sleep ended.
+            // Track the time instead of reading the clock, which stays where the last sleep ended.
             let mut now = from;
             loop {
                 let next = self.net.lock().deliver(self.host, now, wake);
@@ -152,7 +153,7 @@ impl Life {
                 if now >= end {
                     break;
                 }
-                // A whole millisecond, as timers are.
+                // Round up to the timer resolution of one millisecond.
                 now = next.map_or(end, |next| up_to_millis(next).min(end));
                 tokio::time::sleep_until(self.time.reading(now)).await;
             }
@@ -161,7 +162,7 @@ impl Life {
         self.time.stand(end);
     }
 
-    /// Everything this process had is gone, without any of its code having a say.
+    /// Drops the process and all its tasks without a graceful shutdown.
     pub(crate) fn end(mut self) {
         let node = self.node.take();
         let processes = node.as_ref().map(|node| node.processes().clone());

@@ -1,10 +1,9 @@
-//! A simulated world for whole clusters: real nodes, virtual time, one thread, one seed.
+//! A deterministic cluster simulator: real nodes run in virtual time, on one thread, from one seed.
 //!
-//! A test of a distributed program on real machines sees the network it happens to get and the
-//! timing it happens to have; what it found once it will not find again. Here the program is
-//! the real one, down to the channel and its TLS sessions, and what surrounds it is not: network,
-//! clocks, disks and power are simulated, fail on purpose in every way that real ones do by
-//! accident, and do it again exactly when the seed is given again.
+//! A distributed test on real machines depends on network conditions and timing, so its failures
+//! are hard to reproduce. This simulator runs the real code, including channels and TLS sessions,
+//! but simulates the network, clocks, disks and power. It injects the faults that real hardware
+//! has, and the same seed reproduces them exactly.
 //!
 //! ```
 //! use purlin_sim::{World, condition::{converged, members}, secs};
@@ -20,29 +19,28 @@
 //! ```
 //!
 //! # How it works
-//! Each host has a tokio runtime of its own with a paused clock; all run on one thread. The world
-//! advances in steps as long as the shortest way through the network: in a step every host runs by
-//! itself, and what it sends arrives in the next step at the earliest, so that no host can have
-//! missed anything. A crash drops a runtime with everything in it; a restart makes a new one on the
-//! same disk.
+//! Each host has its own tokio runtime with a paused clock, and all runtimes share one thread. The
+//! simulation advances in steps equal to the minimum network latency. Hosts can run independently
+//! within a step, because a message arrives in the next step at the earliest. A crash drops a
+//! runtime and all its tasks. A restart creates a new runtime with the same disk.
 //!
-//! # What it does not show
-//! Code takes no time in here: throughput and contention are for benches. A host is one thread:
-//! races between threads of one process are for loom and for stress tests. The memory model, the
-//! kernel's sockets and real disks are what `cargo xtask test` covers with real processes.
+//! # What it does not test
+//! Code takes no virtual time to run, so use benchmarks for throughput and contention. Each host is
+//! single-threaded, so use loom and stress tests for races between threads. `cargo xtask test`
+//! covers the memory model, kernel sockets and real disks with real processes.
 //!
 //! # In reading order
 //! - [`World`]: hosts, faults, time
 //! - [`condition`]: what a scenario waits for
-//! - [`Chaos`]: faults at random; [`scenarios`]: Purlin's own promises, held against them
+//! - [`Chaos`]: random faults; [`scenarios`]: checks of Purlin's guarantees under those faults
 //! - [`Trace`]: what happened; [`Failure`]: what went wrong
 //! - [`Latency`], [`net`]: how the network behaves
 //! - Clocks are in [`time`]
 //!
 //! # Source
-//! Zhou et al. 2021 (FoundationDB: one thread, one seed, faults as a matter of course); TigerBeetle's
+//! Zhou et al. 2021 (FoundationDB: one thread, one seed, routine fault injection); TigerBeetle's
 //! simulator (safety under faults first, then liveness after healing); Chandy and Misra 1979 (time
-//! steps no longer than the least latency).
+//! steps no longer than the minimum latency).
 
 pub mod chaos;
 pub mod condition;
@@ -79,11 +77,11 @@ pub const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// The seed that `text` stands for, such as a commit's hash: the same in every process.
+/// Derives a seed from `text`, such as a commit hash. The result is the same in every process.
 #[must_use]
 pub fn seed_of(text: &str) -> u64 {
     use std::hash::Hasher as _;
-    // Its keys are fixed.
+    // `DefaultHasher::new` uses fixed keys.
     let mut hasher = std::collections::hash_map::DefaultHasher::new();
     hasher.write(text.as_bytes());
     hasher.finish()

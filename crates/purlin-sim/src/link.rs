@@ -1,4 +1,4 @@
-//! The way from one host to another, and what is wrong with it.
+//! Directed links between hosts, with their latency and faults.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,18 +6,18 @@ use purlin_core::Rng;
 
 use crate::trace::HostId;
 
-/// How long a message takes when nothing is wrong: evenly distributed.
+/// The message latency without faults, distributed uniformly between two bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Latency {
-    /// At least; whole milliseconds, 1 or more. Hosts are stepped so far at once: a larger
-    /// minimum makes a simulation faster.
+    /// Minimum latency: a whole number of milliseconds, at least 1. It is also the length of a
+    /// simulation step, so a larger minimum makes a simulation faster.
     pub min: Duration,
-    /// At most.
+    /// Maximum latency.
     pub max: Duration,
 }
 
 impl Latency {
-    /// From `min` to `max`.
+    /// Creates a latency range from `min` to `max`.
     ///
     /// # Panics
     /// When `min` is less than a millisecond or not a whole number of them, or above `max`.
@@ -37,7 +37,7 @@ impl Default for Latency {
     }
 }
 
-/// What is wrong with a way, beyond latency. The default is nothing.
+/// The faults on a link. The default has none.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Wrong {
     pub(crate) streams_cut: bool,
@@ -66,7 +66,7 @@ impl Wrong {
     }
 }
 
-/// All ways of a world.
+/// The links between all hosts.
 #[derive(Debug)]
 pub(crate) struct Links {
     latency: Latency,
@@ -88,7 +88,7 @@ impl Links {
         self.ways.clear();
     }
 
-    /// What is wrong with the way, all in all. A host always reaches itself.
+    /// Returns the link's faults combined with the global faults. A host always reaches itself.
     pub(crate) fn wrong(&self, from: HostId, to: HostId) -> Wrong {
         if from == to {
             return Wrong::default();
@@ -99,7 +99,7 @@ impl Links {
         }
     }
 
-    /// How long a message takes that is sent now.
+    /// Draws the latency of one message.
     pub(crate) fn delay(&self, wrong: &Wrong, rng: &mut Rng) -> Duration {
         let usual = self.latency.min + rng.jitter(self.latency.max - self.latency.min);
         if wrong.jitter.is_zero() {

@@ -1,14 +1,14 @@
-//! The simulated network: what is under way, where, and what becomes of it.
+//! The simulated network: packets in flight, their delivery and their loss.
 //!
-//! One state for the whole world, behind one lock that is never contended, because a world is one
-//! thread. Sending puts an arrival on the receiver's queue; the receiver takes it off when its own
-//! time has come to it. Nothing arrives before the next step of the world, so the order in which
-//! hosts are stepped is never seen by them.
+//! All network state is behind one lock, which is never contended because the simulation is
+//! single-threaded. Sending adds an arrival to the receiver's queue, and the receiver removes it
+//! when its clock reaches the arrival time. Nothing arrives before the next simulation step, so
+//! hosts cannot observe the order in which they run.
 //!
-//! Datagrams may be lost, doubled and overtaken. A stream is what TCP makes of such a network: in
-//! order, complete, late. A piece that is lost or meets a cut is sent again after 200 ms, 400 ms
-//! and so on, and everything behind it waits; after [`GIVE_UP_AFTER`] the stream is broken. Of TCP
-//! are left out: handshakes of its own beyond one round trip, congestion windows, packet sizes.
+//! Datagrams may be lost, duplicated and reordered. Streams behave like TCP: data arrives complete
+//! and in order, but may be late. A lost or blocked segment is retransmitted after 200 ms, 400 ms
+//! and so on, and later segments wait for it. After [`GIVE_UP_AFTER`] the stream times out. The TCP
+//! handshake is a single round trip. Congestion windows and packet sizes are not modelled.
 
 mod sockets;
 
@@ -31,22 +31,22 @@ use crate::{
 
 pub(crate) use sockets::{HostNetwork, node_addr};
 
-/// How long a stream tries to get something through before it is broken, as Linux does with
-/// `tcp_user_timeout` or `tcp_retries2` set for a cluster; its defaults take 15 minutes.
+/// How long a stream retransmits before it times out. This models Linux with `tcp_user_timeout` or
+/// `tcp_retries2` tuned for a cluster; the Linux default is 15 minutes.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(15);
 
-/// The first wait before something is sent again; doubled each time.
+/// Initial retransmission timeout. It doubles with each retry.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// The same for opening a stream.
+/// Initial retransmission timeout while connecting.
 const REDIAL_AFTER: Duration = Duration::from_secs(1);
-/// What a stream takes from its writer beyond what the other side has read.
+/// Send window: the maximum bytes written to a stream that the peer has not read.
 const STREAM_BYTES_MAX: usize = 512 << 10;
-/// How much room a reader makes before the writer hears of it.
+/// Bytes that a reader consumes before it sends a window update.
 const ROOM_BYTES: usize = 64 << 10;
-/// What a socket keeps of datagrams nobody has read.
+/// Maximum number of unread datagrams per socket.
 const DATAGRAMS_MAX: usize = 1 << 10;
 
-/// One end of a stream: 0 dialled, 1 accepted.
+/// One end of a stream. Side 0 is the dialling end, and side 1 is the accepting end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EndId {
     stream: u64,
@@ -59,7 +59,7 @@ impl EndId {
     }
 }
 
-/// Something on its way through a stream.
+/// A stream segment. The variants correspond to SYN, SYN-ACK, data and FIN.
 #[derive(Debug)]
 enum Piece {
     Dial,
@@ -75,7 +75,7 @@ enum Arrival {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// For this end, from the other.
+    /// A segment addressed to the given end.
     Piece(EndId, Piece),
     Reset(EndId),
     Refused(EndId),
@@ -95,11 +95,11 @@ enum Broken {
 struct Pipe {
     /// Taken from the writer and not yet read by the other side.
     outstanding: usize,
-    /// Waits for a retry, in order.
+    /// Segments that await retransmission, in order.
     stalled: VecDeque<Piece>,
-    /// When the next retry is due and how long the one after that waits.
+    /// The time of the next retry, and the backoff after that retry.
     retry: Option<(Duration, Duration)>,
-    /// Since when nothing has got through, or nothing was acknowledged.
+    /// When segments stopped being delivered or acknowledged.
     stuck_since: Option<Duration>,
     last_arrival: Duration,
     is_shut: bool,
@@ -108,16 +108,16 @@ struct Pipe {
 #[derive(Debug)]
 struct End {
     host: HostId,
-    /// The life of the host it belongs to.
+    /// The host incarnation that owns this end.
     life: u64,
     addr: SocketAddr,
     is_open: bool,
-    /// Its owner has dropped it: whatever comes now is answered by a reset.
+    /// The owner has dropped this end. Incoming data is answered with a reset.
     is_closed: bool,
     received: VecDeque<Bytes>,
     at_end: bool,
     broken: Option<Broken>,
-    /// Read and not yet told to the writer.
+    /// Bytes read since the last window update.
     room: usize,
     read: Option<Waker>,
     write: Option<Waker>,
@@ -155,7 +155,7 @@ impl End {
 /// Wakers to be called once the lock is released.
 pub(crate) type Wake = Vec<Waker>;
 
-/// A port somebody listens on.
+/// A bound port.
 #[derive(Debug, Default)]
 struct Port {
     life: u64,
@@ -169,12 +169,12 @@ struct Port {
     recv: Option<Waker>,
 }
 
-/// A host as the network sees it: a kernel, with or without power and a process.
+/// A host's network stack. It keeps working without a process as long as the host has power.
 #[derive(Debug)]
 struct Kernel {
     ip: IpAddr,
     has_power: bool,
-    /// The process that may use sockets; 0 is none.
+    /// The incarnation that may use sockets; 0 if no process runs.
     life: u64,
     arrivals: BTreeMap<(Duration, u64), Arrival>,
     ports: BTreeMap<u16, Port>,
@@ -191,11 +191,11 @@ pub(crate) struct Net {
     by_ip: BTreeMap<IpAddr, HostId>,
     streams: BTreeMap<u64, [End; 2]>,
     retries: BTreeSet<(Duration, EndId)>,
-    /// Ends whose reader made room that the writer could not be told of.
+    /// Ends with a pending window update that a blocked link prevented.
     owing: BTreeSet<EndId>,
-    /// Ends whose writer got something through that was not acknowledged.
+    /// Ends that sent a segment which was delivered but not acknowledged.
     unacknowledged: BTreeSet<EndId>,
-    /// When acknowledgements are looked at next.
+    /// When to next check unacknowledged segments and pending window updates.
     look_again: Duration,
     next_stream: u64,
     next_arrival: u64,
@@ -227,7 +227,7 @@ impl Net {
         }
     }
 
-    /// A new host without power.
+    /// Adds a host, initially powered off.
     pub(crate) fn add_host(&mut self, name: &str) -> HostId {
         let id = HostId(u32::try_from(self.kernels.len()).expect("fewer hosts than addresses"));
         let ip = ip_of(id);
@@ -248,14 +248,14 @@ impl Net {
         self.kernels[host.index()].ip
     }
 
-    /// A process starts on a host: power is on, and sockets are this life's.
+    /// Powers on `host` and lets the incarnation `life` use sockets.
     pub(crate) fn start(&mut self, host: HostId, life: u64) {
         let kernel = &mut self.kernels[host.index()];
         kernel.has_power = true;
         kernel.life = life;
     }
 
-    /// The process on `host` ends without a word; its kernel closes its streams as kernels do.
+    /// Kills the process on `host`. The kernel closes its ports and streams.
     pub(crate) fn kill(&mut self, host: HostId, now: Duration) {
         let life = std::mem::take(&mut self.kernels[host.index()].life);
         self.kernels[host.index()].ports.clear();
@@ -264,7 +264,7 @@ impl Net {
         }
     }
 
-    /// The power of `host` goes: nobody is told, and what is under way to it is lost.
+    /// Powers off `host`. Peers are not notified, and packets in flight to it are lost.
     pub(crate) fn power_off(&mut self, host: HostId) {
         let kernel = &mut self.kernels[host.index()];
         kernel.has_power = false;
@@ -299,7 +299,7 @@ impl Net {
         self.streams.get_mut(&id.stream).map(|ends| &mut ends[id.side])
     }
 
-    /// From the host of `id` to the host of the other end.
+    /// Returns the host of `id` and the host of the other end.
     fn way(&self, id: EndId) -> Option<(HostId, HostId)> {
         let ends = self.streams.get(&id.stream)?;
         Some((ends[id.side].host, ends[1 - id.side].host))
@@ -361,7 +361,7 @@ impl Net {
         let stream = self.next_stream;
         self.next_stream += 1;
         let addr = SocketAddr::new(self.ip(host), self.port(host));
-        // The other end belongs to nobody until somebody accepts it.
+        // The accepting end has no owner (incarnation 0) until a listener receives the connection.
         self.streams.insert(stream, [End::new(host, life, addr), End::new(receiver, 0, to)]);
         let id = EndId { stream, side: 0 };
         self.note(now, id, Traffic::Dialled(stream));
@@ -369,7 +369,7 @@ impl Net {
         Some(id)
     }
 
-    /// Sends a piece, or lets it wait behind those that did not get through.
+    /// Sends a segment, or queues it behind segments that await retransmission.
     fn push(&mut self, now: Duration, id: EndId, piece: Piece) {
         let Some(end) = self.end_mut(id) else { return };
         end.pipe.stalled.push_back(piece);
@@ -378,7 +378,7 @@ impl Net {
         }
     }
 
-    /// Tries to get everything through that waits.
+    /// Tries to send all queued segments.
     fn transmit(&mut self, now: Duration, id: EndId) {
         let Some((from, to)) = self.way(id) else { return };
         let wrong = self.links.wrong(from, to);
@@ -413,7 +413,7 @@ impl Net {
         self.retries.insert((due, id));
     }
 
-    /// What nobody's code has to run for: sends again, gives up, tells writers of room.
+    /// Runs the kernel timers: retransmissions, timeouts and pending window updates.
     pub(crate) fn tend(&mut self, now: Duration, wake: &mut Wake) {
         while let Some(&(due, id)) = self.retries.first()
             && due <= now
@@ -429,7 +429,7 @@ impl Net {
                 self.transmit(now, id);
             }
         }
-        // Acknowledgements are repeated all the time; it is enough to look now and then.
+        // Real TCP repeats acknowledgements constantly. A periodic check is a sufficient model.
         if now < self.look_again {
             return;
         }
@@ -462,11 +462,11 @@ impl Net {
         self.forget_if_over(id);
     }
 
-    /// Tells the other side, if it hears it, that this stream is no more.
+    /// Sends a reset to the other end.
     fn reset(&mut self, now: Duration, id: EndId) {
         let Some((from, to)) = self.way(id) else { return };
         let wrong = self.links.wrong(from, to);
-        // One packet that nobody sends again.
+        // A reset is a single packet and is never retransmitted.
         if wrong.streams_cut || self.rng.chance(wrong.loss) {
             return;
         }
@@ -474,7 +474,7 @@ impl Net {
         self.arrive(at, to, Arrival::Reset(id.other()));
     }
 
-    /// The owner of an end drops it.
+    /// Closes an end that its owner has dropped.
     fn close(&mut self, id: EndId, now: Duration) {
         let Some(end) = self.end_mut(id) else { return };
         if end.is_closed {
@@ -499,13 +499,13 @@ impl Net {
     /// Removes a stream that both sides are done with.
     fn forget_if_over(&mut self, id: EndId) {
         let is_over = |end: &End| end.is_closed && end.pipe.stalled.is_empty();
-        // The accepting end of a stream nobody has accepted yet belongs to nobody.
+        // The accepting end has no owner until a listener receives the connection.
         let is_nobodys = |end: &End| end.life == 0;
         let over = self.streams.get(&id.stream).is_some_and(|ends| {
             ends.iter().all(|end| is_over(end) || (is_nobodys(end) && is_over(&ends[0])))
         });
         if over && let Some(ends) = self.streams.remove(&id.stream) {
-            // Whoever still dials here hears at once that nobody does any more.
+            // Also remove the stream from the listener's accept queue.
             let host = ends[1].host;
             for port in self.kernels[host.index()].ports.values_mut() {
                 port.dialled.retain(|end| end.stream != id.stream);
@@ -527,7 +527,7 @@ impl Net {
 
     // ---- arriving ----
 
-    /// Hands `host` what has arrived by `now`. Returns when the next thing arrives.
+    /// Delivers everything that has reached `host` by `now`. Returns the time of the next arrival.
     pub(crate) fn deliver(
         &mut self,
         host: HostId,
@@ -596,7 +596,7 @@ impl Net {
 
     fn on_piece(&mut self, now: Duration, id: EndId, piece: Piece, wake: &mut Wake) {
         let Some((here, there)) = self.way(id) else { return };
-        // The acknowledgement goes the other way, which may be cut.
+        // The acknowledgement uses the reverse link, which may be blocked.
         if self.links.wrong(here, there).streams_cut {
             let sender = self.end_mut(id.other()).expect("a stream has two ends");
             sender.pipe.stuck_since.get_or_insert(now);
@@ -610,7 +610,7 @@ impl Net {
         }
         let end = self.end_mut(id).expect("it has a way");
         if end.is_closed {
-            // Whose end this was is gone; an end needs no answer.
+            // A closed end answers every segment except a FIN with a reset.
             if !matches!(piece, Piece::End) {
                 self.reset(now, id);
             }

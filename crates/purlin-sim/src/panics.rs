@@ -1,4 +1,4 @@
-//! Panics of tasks, which tokio catches and a simulation must not miss.
+//! Records task panics, which tokio catches but a simulation must report.
 
 use std::{
     cell::RefCell,
@@ -10,7 +10,7 @@ thread_local! {
     static SEEN: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// From now on panics on any thread are remembered there, and shown as before.
+/// Installs a panic hook that records the panic in a thread-local and then calls the previous hook.
 pub(crate) fn watch() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -24,14 +24,14 @@ pub(crate) fn watch() {
 
 fn remember(info: &PanicHookInfo<'_>) {
     let text = info.to_string();
-    // A thread that is ending has nowhere to keep it and nobody who would ask.
+    // The thread-local is unavailable while the thread exits, when it would not be read anyway.
     SEEN.try_with(|seen| {
         seen.borrow_mut().get_or_insert(text);
     })
     .ok();
 }
 
-/// The first panic on this thread since the last time somebody asked.
+/// Returns the first panic on this thread since the previous call.
 pub(crate) fn take() -> Option<String> {
     SEEN.take()
 }

@@ -1,8 +1,8 @@
-//! Scenarios with a name: what Purlin promises, held against every fault.
+//! Named scenarios that check Purlin's guarantees under faults.
 //!
-//! Each is a function of a seed and a number of steps, in a file of its own. `cargo xtask sim --list`
-//! shows them, `cargo xtask sim --scenario replica --seed 7` plays one again, and a sweep plays them
-//! for many seeds.
+//! Each scenario is a function of a seed and a number of steps, defined in a submodule.
+//! `cargo xtask sim --list` lists them, `cargo xtask sim --scenario replica --seed 7` replays one,
+//! and a sweep runs them with many seeds.
 
 use std::collections::BTreeMap;
 
@@ -20,38 +20,39 @@ mod singleton;
 mod steady;
 mod supervised;
 
-/// What a scenario is played with.
+/// The parameters of one scenario run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Play {
-    /// Everything random comes from it.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// How many things are done before the world heals; what a step is, each scenario says.
+    /// Number of workload steps before faults are healed. Each scenario defines what a step is.
     pub steps: u32,
 }
 
-/// How a scenario ended well.
+/// The result of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Played {
-    /// How much virtual time it took, in milliseconds.
+    /// Virtual duration of the run, in milliseconds.
     pub virtual_millis: u64,
-    /// How many events its trace has.
+    /// Number of events in the trace.
     pub events: u64,
     /// The trace's digest: equal for equal runs.
     pub digest: u64,
-    /// What struck, and what came of it: see [`World::tally`].
+    /// Counts of injected faults and observed outcomes: see [`World::tally`].
     pub tallies: BTreeMap<&'static str, u64>,
 }
 
-/// A scenario.
+/// A named workload with its faults and checks.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
-    /// What it is called on the command line.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// What it is about, in one sentence.
+    /// A one-sentence description.
     pub about: &'static str,
-    /// How many steps it has when nobody says otherwise; 0 for one that always does the same.
+    /// The default number of steps; 0 if the scenario ignores the step count.
     pub steps: u32,
-    /// A sweep plays it for one in so many seeds: 1 but for the largest.
+    /// A sweep runs this scenario for one in every `one_in` seeds. This is 1 except for the largest
+    /// scenarios.
     pub one_in: u64,
     run: fn(&mut World, u32) -> Result<(), Failure>,
     build: fn(Builder) -> Builder,
@@ -81,12 +82,12 @@ pub const ALL: &[Scenario] = &[
     steady::SCENARIO,
 ];
 
-/// `count` names of hosts.
+/// Returns `count` host names, starting with `n1`.
 fn names(count: usize) -> Vec<String> {
     (1..=count).map(|n| format!("n{n}")).collect()
 }
 
-/// Starts `count` nodes; they need not have met when it returns.
+/// Starts `count` nodes without waiting for them to form a cluster.
 fn start_all(world: &mut World, count: usize) -> Result<Vec<String>, Failure> {
     let names = names(count);
     for name in &names {
@@ -95,7 +96,7 @@ fn start_all(world: &mut World, count: usize) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-/// Starts those again that do not run.
+/// Restarts the hosts in `names` that are down.
 fn restart_dead(world: &mut World, names: &[String]) -> Result<(), Failure> {
     for name in names {
         if !world.is_running(name) {
@@ -105,22 +106,23 @@ fn restart_dead(world: &mut World, names: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The scenario `name`.
+/// Looks up a scenario by name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Scenario> {
     ALL.iter().find(|scenario| scenario.name == name)
 }
 
 impl Scenario {
-    /// Plays it. The same `play` gives the same trace.
+    /// Runs the scenario. The same `play` produces the same trace.
     ///
     /// # Errors
-    /// [`Failure`] when a promise was broken, with the command that shows it again.
+    /// [`Failure`] if a guarantee is violated. It includes the replay command.
     pub fn play(&self, play: Play) -> Result<Played, Failure> {
         self.play_tracing(play, 0, |_| ())
     }
 
-    /// Plays it and shows the last `lines` lines of its trace, however it ends.
+    /// Runs the scenario and passes the last `lines` lines of its trace to `show`, on success or
+    /// failure.
     ///
     /// # Errors
     /// As [`Scenario::play`].
@@ -133,7 +135,8 @@ impl Scenario {
         self.play_looking(play, lines, show, |_| ())
     }
 
-    /// As [`Scenario::play_tracing`]; `look` is shown the world as it is in the end, however that came.
+    /// Like [`Scenario::play_tracing`], but also passes the final world to `look`, on success or
+    /// failure.
     ///
     /// # Errors
     /// As [`Scenario::play`].

@@ -1,7 +1,7 @@
-//! How large things are in a world, and how soon background jobs begin: drawn from its seed.
+//! Value sizes and background job thresholds, drawn from a world's seed.
 //!
-//! With the sizes of production a simulated minute compacts nothing, changes no segment and takes no
-//! snapshot, so that no crash can come between two of their steps.
+//! With production thresholds, a simulated minute has no compaction, segment rotation or snapshot,
+//! so no crash could interrupt these jobs.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use purlin_core::Rng;
 
 use crate::ms;
 
-/// Keeps these draws apart from all others of the same seed.
+/// Salt that makes these draws independent of other uses of the seed.
 const APART: u64 = 0x7369_7a65_7321;
 
 /// The sizes of one world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sizes {
-    /// How long a flush takes on a disk that is well.
+    /// Flush latency of a healthy disk.
     pub(crate) flush_takes: Duration,
-    /// The most bytes a scenario's values have.
+    /// Maximum size of the values that a scenario writes.
     pub(crate) value_bytes_max: usize,
     replica_segment_kib: usize,
     compact_after_kib: usize,
@@ -43,7 +43,7 @@ impl Sizes {
         }
     }
 
-    /// Has a node go by them, unless its scenario says otherwise afterwards.
+    /// Applies these sizes to a node. A scenario can override them afterwards.
     pub(crate) fn apply(&self, node: NodeBuilder) -> NodeBuilder {
         node.set("replica.segment_bytes", format!("{}KiB", self.replica_segment_kib))
             .set("replica.compact_after", format!("{}KiB", self.compact_after_kib))

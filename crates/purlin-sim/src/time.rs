@@ -1,11 +1,11 @@
-//! Virtual time: one for the world, and what each host makes of it.
+//! Virtual time: the simulation's global time and each host's clocks.
 //!
-//! A host's tokio runtime is paused: its clock stands still while anything can run and then jumps
-//! to the next timer. So a host's time is its runtime's, as long as its code runs; when it does
-//! not, it is the moment at which it stopped. Code of one host must never read the clock of
-//! another's runtime, which began elsewhere; [`HostTime`] knows whose code runs.
+//! Each host's tokio runtime has a paused clock, which jumps to the next timer when no task can
+//! run. While a host runs, its time comes from that clock. Otherwise its time is the moment at
+//! which it last ran. Runtimes have different time origins, so a host must never read another
+//! host's runtime clock. [`HostTime`] checks which host is running.
 //!
-//! tokio's timers have a resolution of one millisecond, so virtual time moves in whole ones.
+//! Virtual time advances in whole milliseconds, the resolution of tokio's timers.
 
 use std::{
     cell::Cell,
@@ -17,15 +17,15 @@ use std::{
 
 use purlin_core::{Clock, Instant, WallTime};
 
-/// What every wall clock in a world shows at its start: 2026-01-01 00:00 UTC.
+/// The wall-clock time at the start of a simulation: 2026-01-01 00:00 UTC.
 pub const EPOCH: WallTime = WallTime::from_millis(1_767_225_600_000);
 
 thread_local! {
-    /// The life whose code runs on this thread; 0 is none.
+    /// The host incarnation that is running on this thread; 0 if none.
     static RUNNING: Cell<u64> = const { Cell::new(0) };
 }
 
-/// While it lives, code on this thread belongs to a life of a host.
+/// A guard that marks a host incarnation as running on this thread.
 pub(crate) struct Running {
     before: u64,
 }
@@ -42,15 +42,15 @@ impl Drop for Running {
     }
 }
 
-/// The time of one life of a host, on the world's axis.
+/// Converts between the runtime clock of one host incarnation and simulation time.
 #[derive(Debug)]
 pub(crate) struct HostTime {
     life: u64,
-    /// The world's time when this life began.
+    /// The simulation time at which this incarnation started.
     began: Duration,
-    /// What the runtime's clock showed then.
+    /// The runtime clock's reading at that time.
     base: OnceLock<tokio::time::Instant>,
-    /// Where it stood when its code last ran, in nanoseconds.
+    /// The simulation time at which the host last ran, in nanoseconds.
     stood: AtomicU64,
 }
 
@@ -63,12 +63,13 @@ impl HostTime {
         Self { life, began, base: OnceLock::new(), stood: AtomicU64::new(nanos(began)) }
     }
 
-    /// Takes the present reading of this life's runtime as its beginning; call it inside.
+    /// Records the runtime clock's current reading as the origin. Must be called inside the
+    /// runtime.
     pub(crate) fn begin(&self) {
         self.base.get_or_init(tokio::time::Instant::now);
     }
 
-    /// The reading of the runtime's clock at `at`.
+    /// Converts the simulation time `at` to an instant of the runtime clock.
     pub(crate) fn reading(&self, at: Duration) -> tokio::time::Instant {
         let base = self.base.get().expect("a life begins before it runs");
         *base + at.saturating_sub(self.began)
@@ -81,23 +82,23 @@ impl HostTime {
         }
     }
 
-    /// Remembers where the runtime stands, for whoever asks from outside.
+    /// Stores the host's current time for callers outside its runtime.
     pub(crate) fn stand(&self, at: Duration) {
         self.stood.store(nanos(at), Ordering::Relaxed);
     }
 
-    /// Where the runtime stands while its code does not run.
+    /// Returns the time at which the host last ran.
     pub(crate) fn stood(&self) -> Duration {
         Duration::from_nanos(self.stood.load(Ordering::Relaxed))
     }
 }
 
-/// How far a host's wall clock is from the truth; outlives the host's lives.
+/// The offset of a host's wall clock from true time. It persists across restarts.
 #[derive(Debug, Default)]
 pub(crate) struct Skew(AtomicI64);
 
 impl Skew {
-    /// Sets the distance, in milliseconds: positive is ahead.
+    /// Sets the offset in milliseconds. A positive offset is ahead.
     pub(crate) fn set(&self, millis: i64) {
         self.0.store(millis, Ordering::Relaxed);
     }
@@ -107,7 +108,7 @@ impl Skew {
     }
 }
 
-/// A host's clocks: the monotonic one is right, the wall clock as wrong as its [`Skew`] says.
+/// A host's clocks. The monotonic clock is exact, and the wall clock is offset by its [`Skew`].
 pub(crate) struct HostClock {
     pub(crate) time: Arc<HostTime>,
     pub(crate) skew: Arc<Skew>,

@@ -1,8 +1,8 @@
-//! What happened, in order: the proof that a run can be repeated.
+//! The ordered event log of a simulation, used to verify that runs are reproducible.
 //!
-//! A trace names every message, connection, fault, start and end with its virtual time. It holds no
-//! byte of what TLS made of a message and no size of a piece of a stream: keys and signatures come
-//! from the operating system and differ from run to run, although nothing depends on them.
+//! A trace records every message, connection, fault, start and crash with its virtual time. It
+//! omits TLS ciphertext and stream segment sizes. Keys and signatures use the operating system's
+//! randomness and differ between runs, although no behaviour depends on them.
 
 use std::{
     collections::{VecDeque, hash_map::DefaultHasher},
@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-/// How many of the last events are kept when not all are.
+/// Number of recent events retained unless full recording is enabled.
 pub(crate) const KEPT: usize = 2_000;
 
-/// A host, by its number.
+/// The index of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct HostId(pub(crate) u32);
 
@@ -25,25 +25,25 @@ impl HostId {
     }
 }
 
-/// Something that happened on the network.
+/// A network event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Traffic {
     DatagramSent(usize),
     DatagramLost(usize),
     DatagramDoubled(usize),
     DatagramArrived(usize),
-    /// Its queue was full, or nobody listens.
+    /// The receive queue was full, or no socket was bound to the port.
     DatagramDropped(usize),
     Dialled(u64),
     Accepted(u64),
     Opened(u64),
     Refused(u64),
-    /// A piece of a stream did not get through; it is sent again.
+    /// A stream segment was lost and will be retransmitted.
     Stalled(u64),
     PieceArrived(u64),
     Ended(u64),
     Reset(u64),
-    /// Nothing got through for too long.
+    /// The stream made no progress within the timeout.
     TimedOut(u64),
 }
 
@@ -80,10 +80,10 @@ struct Event {
     what: What,
 }
 
-/// What happened in a world so far.
+/// The event log of a simulation.
 ///
-/// The digest covers everything; of the events themselves the last 2,000 are kept, or all of them
-/// when the world was built with [`record`](crate::Builder::record). Notes are always kept.
+/// The digest covers all events. Only the last 2,000 events are retained, unless the world was
+/// built with [`record`](crate::Builder::record). Notes are always retained.
 #[derive(Debug)]
 pub struct Trace {
     names: Vec<String>,
@@ -102,7 +102,7 @@ impl Trace {
             notes: Vec::new(),
             keeps_all,
             total: 0,
-            // Its keys are fixed: the same events give the same digest in every process.
+            // This hasher has fixed keys, so the same events give the same digest in every process.
             hasher: DefaultHasher::new(),
         }
     }
@@ -130,24 +130,25 @@ impl Trace {
         self.events.push_back(event);
     }
 
-    /// A number that is equal for equal traces, and for others almost never.
+    /// Returns a hash of all events. Equal traces have equal digests, and collisions are very
+    /// unlikely.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.hasher.finish()
     }
 
-    /// How many events there were.
+    /// Returns the total number of events.
     #[must_use]
     pub fn events(&self) -> u64 {
         self.total
     }
 
-    /// The events that are kept, one line each.
+    /// Returns the retained events, one line each.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.last_lines(self.events.len())
     }
 
-    /// The last `count` of them.
+    /// Returns the last `count` retained events, one line each.
     pub fn last_lines(&self, count: usize) -> impl Iterator<Item = String> {
         let skipped = self.events.len().saturating_sub(count);
         self.events.iter().skip(skipped).map(|event| match &event.what {
@@ -159,7 +160,7 @@ impl Trace {
         })
     }
 
-    /// All events that are kept, as text.
+    /// Returns all retained events as text.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
@@ -170,7 +171,7 @@ impl Trace {
         text
     }
 
-    /// The last `count` notes: what the scenario did, which hosts started and ended, which faults.
+    /// Returns the last `count` notes: scenario actions, host starts and crashes, and faults.
     pub fn last_notes(&self, count: usize) -> impl Iterator<Item = String> {
         let skipped = self.notes.len().saturating_sub(count);
         self.notes[skipped..].iter().map(|(at, note)| line(*at, note))

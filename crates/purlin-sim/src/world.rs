@@ -34,9 +34,9 @@ use crate::{
     trace::{HostId, Trace},
 };
 
-/// How long [`World::on`] and [`World::start`] let the world go on for a result.
+/// How much virtual time [`World::on`] and [`World::start`] wait for a result.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How often [`World::until`] looks.
+/// How often [`World::until`] checks its condition.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// How many notes a failure shows.
 const NOTES_SHOWN: usize = 25;
@@ -44,7 +44,7 @@ const NOTES_SHOWN: usize = 25;
 /// A safety property: checked after every step.
 type Invariant = Box<dyn FnMut(&World) -> Result<(), String>>;
 
-/// What a [`World`] is made from.
+/// Collects the settings of a [`World`].
 #[derive(Debug)]
 pub struct Builder {
     seed: u64,
@@ -55,7 +55,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// How long messages take when nothing is wrong. Default 1 to 2 ms.
+    /// Sets the message latency without faults. Default: 1 to 2 ms.
     #[must_use]
     pub fn latency(mut self, min: Duration, max: Duration) -> Self {
         self.latency = Latency::new(min, max);
@@ -69,25 +69,26 @@ impl Builder {
         self
     }
 
-    /// A panic in a task is no failure: for programs whose processes may crash.
+    /// Ignores panics in tasks instead of failing. For programs whose processes are expected to
+    /// crash.
     #[must_use]
     pub fn tolerate_panics(mut self) -> Self {
         self.tolerates_panics = true;
         self
     }
 
-    /// The command that a failure names for seeing it again. The default names the seed.
+    /// Sets the replay command that failures print. By default they print the seed.
     #[must_use]
     pub fn replay(mut self, command: impl Into<String>) -> Self {
         self.replay = Some(command.into());
         self
     }
 
-    /// The world, at its beginning: no host, time 0.
+    /// Creates the world, with no hosts and at time 0.
     #[must_use]
     pub fn build(self) -> World {
         panics::watch();
-        // One left over from before is not this world's.
+        // Discard any panic recorded before this world existed.
         drop(panics::take());
         let mut rng = Rng::from_seed(self.seed);
         let net = Net::new(Links::new(self.latency), Trace::new(self.records), rng.fork());
@@ -113,16 +114,17 @@ impl Builder {
     }
 }
 
-/// Hosts with whole nodes on them in virtual time, on this thread, from one seed.
+/// A simulation of hosts that run complete nodes, in virtual time, on the current thread, from one
+/// seed.
 ///
-/// Time passes only inside [`World::run_for`], [`World::until`], [`World::on`] and
-/// [`World::start`]. Everything random comes from the seed: the same seed and the same calls give
-/// the same [`Trace`], byte by byte, also in another process.
+/// Time advances only inside methods that wait, such as [`World::run_for`], [`World::until`],
+/// [`World::on`] and [`World::start`]. All randomness comes from the seed. The same seed and calls
+/// produce a byte-identical [`Trace`], even in another process.
 ///
-/// Must not be used inside a tokio runtime: it brings its own, one for each host.
+/// Must not be used inside a tokio runtime, because it runs one runtime per host.
 ///
-/// Methods that name a host panic when there is none of that name: a scenario that names one is
-/// wrong, whatever the seed.
+/// Methods that take a host name panic if the host does not exist. That is a bug in the scenario,
+/// regardless of the seed.
 ///
 /// ```
 /// use purlin_sim::{World, condition::members, ms, secs};
@@ -157,7 +159,7 @@ pub struct World {
     invariants: Vec<(String, Invariant)>,
     tallies: BTreeMap<&'static str, u64>,
     sizes: Sizes,
-    /// What background jobs did on disks that were replaced.
+    /// Background job step counts from disks that were replaced.
     steps_on_lost_disks: BTreeMap<Step, StepCount>,
     wake: Wake,
 }
@@ -172,7 +174,7 @@ impl fmt::Debug for World {
     }
 }
 
-/// Adds what background jobs did on one disk to what they did on others.
+/// Adds the background job step counts in `more` to `sums`.
 pub fn add_steps(sums: &mut BTreeMap<Step, StepCount>, more: &BTreeMap<Step, StepCount>) {
     for (step, count) in more {
         let sum = sums.entry(*step).or_default();
@@ -181,7 +183,8 @@ pub fn add_steps(sums: &mut BTreeMap<Step, StepCount>, more: &BTreeMap<Step, Ste
     }
 }
 
-/// One authority for all worlds of a process: keys are expensive and no part of a scenario.
+/// Returns the CA that all worlds in this process share. Keys are expensive to generate and do not
+/// affect scenarios.
 fn authority() -> &'static DevAuthority {
     static AUTHORITY: OnceLock<DevAuthority> = OnceLock::new();
     AUTHORITY.get_or_init(|| {
@@ -190,16 +193,16 @@ fn authority() -> &'static DevAuthority {
     })
 }
 
-// ---- making it and letting time pass ----
+// ---- construction and time ----
 
 impl World {
-    /// A world with the default network.
+    /// Creates a world with the default network latency.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self::builder(seed).build()
     }
 
-    /// For other networks, and for recording.
+    /// Returns a builder, to change settings such as latency and trace recording.
     #[must_use]
     pub fn builder(seed: u64) -> Builder {
         Builder {
@@ -211,7 +214,7 @@ impl World {
         }
     }
 
-    /// The seed everything comes from.
+    /// Returns the seed of this world.
     #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed
@@ -229,18 +232,18 @@ impl World {
         self.rng.fork()
     }
 
-    /// Looks at what happened so far.
+    /// Calls `look` with the trace so far.
     pub fn with_trace<T>(&self, look: impl FnOnce(&Trace) -> T) -> T {
         look(&self.net.lock().trace)
     }
 
-    /// Writes a line into the trace, and into failures.
+    /// Adds a note to the trace. Failures show the most recent notes.
     pub fn note(&mut self, note: impl AsRef<str>) -> &mut Self {
         self.net.lock().trace.note(self.now, note.as_ref());
         self
     }
 
-    /// Counts `count` more of `what`: so that whoever plays many seeds sees what they were about.
+    /// Adds `count` to the counter `what`. A sweep prints the totals to show what its runs covered.
     pub fn tally(&mut self, what: &'static str, count: u64) -> &mut Self {
         if count > 0 {
             *self.tallies.entry(what).or_default() += count;
@@ -248,14 +251,14 @@ impl World {
         self
     }
 
-    /// What was counted so far.
+    /// Returns the counters.
     #[must_use]
     pub fn tallies(&self) -> &BTreeMap<&'static str, u64> {
         &self.tallies
     }
 
-    /// The steps that background jobs have done on all hosts so far, and how often a crash came right behind
-    /// one: see [`World::interrupt`].
+    /// Returns how often each background job step was reached on all hosts, and how often a crash
+    /// followed it; see [`World::interrupt`].
     #[must_use]
     pub fn steps(&self) -> BTreeMap<Step, StepCount> {
         let mut sums = self.steps_on_lost_disks.clone();
@@ -269,7 +272,8 @@ impl World {
         self.sizes
     }
 
-    /// A failure of the scenario's own finding, with everything a failure shows.
+    /// Creates a failure for a violation that the scenario found, with the current time, recent
+    /// notes and replay command.
     #[must_use]
     pub fn failure(&self, what: impl Into<String>) -> Failure {
         let net = self.net.lock();
@@ -277,7 +281,8 @@ impl World {
         Failure::new(what.into(), self.now, notes, self.replay.clone())
     }
 
-    /// From now on `check` must hold after every step of the world, whatever fails. Keep it cheap.
+    /// Adds an invariant that must hold under all faults. `check` runs after every simulation step,
+    /// so keep it cheap.
     pub fn always(
         &mut self,
         property: impl Into<String>,
@@ -287,7 +292,7 @@ impl World {
         self
     }
 
-    /// Lets `time` pass, rounded up to whole steps.
+    /// Advances the simulation by `time`, rounded up to whole steps.
     ///
     /// # Errors
     /// [`Failure`] when an invariant does not hold or a task panics.
@@ -299,11 +304,11 @@ impl World {
         Ok(self)
     }
 
-    /// Lets time pass until `condition` holds, looking every 10 ms.
+    /// Advances the simulation until `condition` holds, checking every 10 ms.
     ///
     /// # Errors
-    /// [`Failure`] when `within` has passed first: it says what was waited for and what was seen
-    /// instead. Also as [`World::run_for`].
+    /// [`Failure`] if `within` elapses first, with the condition's name and the observed state.
+    /// Also fails like [`World::run_for`].
     pub fn until(
         &mut self,
         condition: impl Into<Condition>,
@@ -321,14 +326,15 @@ impl World {
         }
     }
 
-    /// One step: every host runs for as long as nothing that another does now can reach it.
+    /// Runs each host for the minimum network latency, so that no message sent in this step can
+    /// arrive within it.
     fn step(&mut self) -> Result<(), Failure> {
         let (from, end) = (self.now, self.now + self.window);
         self.net.lock().tend(from, &mut self.wake);
         self.call_wakers();
         for host in &mut self.hosts {
             let Some(life) = &host.life else {
-                // Nobody is there, but its kernel answers while there is power.
+                // No process runs, but the kernel still responds while the host has power.
                 self.net.lock().deliver(host.id, from, &mut self.wake);
                 continue;
             };
@@ -404,20 +410,20 @@ impl World {
         self.host(name).id
     }
 
-    /// All hosts, in the order in which they were made.
+    /// Returns the names of all hosts, in creation order.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.hosts.iter().map(|host| host.name.clone()).collect()
     }
 
-    /// The hosts on which something runs, in the order in which they were made.
+    /// Returns the hosts with a running process, in creation order.
     #[must_use]
     pub fn running(&self) -> Vec<String> {
         let running = self.hosts.iter().filter(|host| host.life.is_some());
         running.map(|host| host.name.clone()).collect()
     }
 
-    /// Whether something runs on `name`.
+    /// Whether a process runs on the host `name`.
     #[must_use]
     pub fn is_running(&self, name: &str) -> bool {
         self.host(name).life.is_some()
@@ -429,7 +435,7 @@ impl World {
         self.host(name).addr
     }
 
-    /// The disk of `name`: how it may fail, and how often it did.
+    /// Returns the disk of `name`, for injecting faults and reading fault counts.
     #[must_use]
     pub fn disk(&self, name: &str) -> &FaultyDisk {
         &self.host(name).disk
@@ -458,19 +464,19 @@ impl World {
         });
     }
 
-    /// Makes the host `name` with a node on it: durable, joined to the hosts made so far. Returns
-    /// when the node listens.
+    /// Creates the host `name` and starts a node on it, with a data dir and the existing hosts as
+    /// seeds. Returns when the node listens.
     ///
     /// # Errors
     /// [`Failure`] when the node refuses to start; also as [`World::run_for`].
     ///
     /// # Panics
-    /// When there is a host of that name.
+    /// If the host already exists.
     pub fn start(&mut self, name: &str) -> Result<&mut Self, Failure> {
         self.start_with(name, |node| node)
     }
 
-    /// As [`World::start`], with settings of your own, at this and every later start.
+    /// Like [`World::start`], but applies `setup` to the node's builder at every start.
     ///
     /// # Errors
     /// As [`World::start`].
@@ -483,8 +489,7 @@ impl World {
         self.boot(name)
     }
 
-    /// As [`World::start`], with a program of your own that runs beside the node from this and
-    /// every later start on: the service under test.
+    /// Like [`World::start`], but also spawns `program`, the service under test, at every start.
     ///
     /// # Errors
     /// As [`World::start`].
@@ -498,23 +503,23 @@ impl World {
         self.boot(name)
     }
 
-    /// Makes a host without a node: for code that needs no more than a network, a disk and a clock.
+    /// Creates a host without a node, for code that needs only a network, a disk and a clock.
     ///
     /// # Panics
-    /// When there is a host of that name.
+    /// If the host already exists.
     pub fn start_bare(&mut self, name: &str) -> &mut Self {
         self.add(name, None, None);
         self.begin(name);
         self
     }
 
-    /// Starts `name` again after a crash, on its disk.
+    /// Restarts `name` after a crash, with its current disk.
     ///
     /// # Errors
     /// As [`World::start`].
     ///
     /// # Panics
-    /// When it runs.
+    /// If the host is still running.
     pub fn restart(&mut self, name: &str) -> Result<&mut Self, Failure> {
         assert!(!self.is_running(name), "{name:?} runs; crash it first");
         self.host_mut(name).pace = Pace::Steady;
@@ -576,17 +581,18 @@ impl World {
         Ok(self)
     }
 
-    /// What a host without a node has to work with, for [`World::on_bare`].
+    /// Returns the environment of a running host, for [`World::on_bare`].
     fn environment(&mut self, name: &str) -> Option<Environment> {
         let rng = self.rng.fork();
         Some(self.host(name).life.as_ref()?.environment(rng))
     }
 
-    /// Runs `act` on the host `name` with its node and lets the world go on until it is done.
+    /// Runs `act` with the node on the host `name`, and advances the simulation until `act`
+    /// completes.
     ///
     /// # Errors
-    /// [`Failure`] when nothing runs on `name`, when it ends meanwhile, or when `act` takes
-    /// longer than two virtual minutes; also as [`World::run_for`].
+    /// [`Failure`] if no node runs on `name`, if the host crashes meanwhile, or if `act` takes
+    /// longer than two virtual minutes. Also fails like [`World::run_for`].
     pub fn on<T, F>(&mut self, name: &str, act: impl FnOnce(Node) -> F) -> Result<T, Failure>
     where
         T: Send + 'static,
@@ -646,7 +652,8 @@ impl World {
         }
     }
 
-    /// Starts `act` on the host `name` and does not wait for it. It ends with the process.
+    /// Spawns `act` on the host `name` without waiting for it. The task is dropped when the host
+    /// crashes.
     ///
     /// # Panics
     /// When no node runs on `name`.
@@ -678,8 +685,8 @@ impl World {
         self
     }
 
-    /// Looks at, or writes through, the node of `name` now, without time passing; `None` when none
-    /// runs there.
+    /// Calls `look` with the node on `name`, to read or write without advancing time. Returns
+    /// `None` if no node runs there.
     pub fn at<T>(&self, name: &str, look: impl FnOnce(&Node) -> T) -> Option<T> {
         let life = self.host(name).life.as_ref()?;
         let node = life.node.as_ref()?;
@@ -687,19 +694,19 @@ impl World {
     }
 }
 
-// ---- ends ----
+// ---- crashes ----
 
 impl World {
     fn end(&mut self, name: &str) {
         if let Some(life) = self.host_mut(name).life.take() {
             life.end();
         }
-        // Whatever its remains have said while they were cleared away.
+        // Ignore panics raised while the process was being dropped.
         drop(panics::take());
     }
 
-    /// The process on `name` is killed: no code of its own has a say, its kernel closes its
-    /// sockets, and what it wrote to disk is there although it may not be flushed.
+    /// Kills the process on `name` without a graceful shutdown. The kernel closes its sockets. Its
+    /// disk writes remain readable, but may not be flushed.
     pub fn crash(&mut self, name: &str) -> &mut Self {
         self.note(format!("{name} is killed"));
         let host = self.host(name);
@@ -709,8 +716,8 @@ impl World {
         self
     }
 
-    /// The power of `name` goes: nobody is told, and what was not flushed is kept, lost or torn,
-    /// write by write, as the seed decides.
+    /// Powers off `name`. Peers are not notified. The seed decides whether each unflushed write is
+    /// kept, lost or torn.
     pub fn power_off(&mut self, name: &str) -> &mut Self {
         self.note(format!("{name} loses power"));
         let host = self.host(name);
@@ -720,7 +727,7 @@ impl World {
         self
     }
 
-    /// The disk of `name` is replaced by an empty one. What runs there loses power first.
+    /// Replaces the disk of `name` with an empty disk. Powers the host off first if it is running.
     pub fn lose_disk(&mut self, name: &str) -> &mut Self {
         if self.is_running(name) {
             self.power_off(name);
@@ -733,11 +740,11 @@ impl World {
         self
     }
 
-    /// Lets the world go on until a background job on `name` has done `step`, and ends the process right
-    /// there: killed, or by a loss of power. Whether that was so before `within` had passed.
+    /// Advances the simulation until a background job on `name` completes `step`, then kills the
+    /// process or powers off the host. Returns whether this happened before `within` elapsed.
     ///
-    /// Its disk takes nothing behind the step; the rest of the process goes with the end of the world's step,
-    /// so that others may hear from it for a millisecond more.
+    /// The disk accepts no writes after `step`. The process runs until the end of the current
+    /// simulation step (1 ms by default), and may send messages until then.
     ///
     /// # Errors
     /// As [`World::run_for`].
@@ -768,8 +775,8 @@ impl World {
 // ---- faults of hosts ----
 
 impl World {
-    /// The code on `name` stops for `time` while everything else goes on, as with `SIGSTOP`, a long
-    /// collection of garbage or a migration of a virtual machine.
+    /// Pauses the process on `name` for `time` while other hosts keep running. Models `SIGSTOP`, a
+    /// long garbage collection pause or a virtual machine migration.
     pub fn pause(&mut self, name: &str, time: Duration) -> &mut Self {
         self.note(format!("{name} pauses for {time:?}"));
         let until = Some(self.now + time);
@@ -777,7 +784,8 @@ impl World {
         self
     }
 
-    /// The code on `name` runs one step in every `every`: a machine without enough processor.
+    /// Runs the process on `name` for only one simulation step per interval `every`. Models CPU
+    /// starvation.
     pub fn slow(&mut self, name: &str, every: Duration) -> &mut Self {
         self.note(format!("{name} runs once in {every:?}"));
         let next = self.now;
@@ -785,13 +793,14 @@ impl World {
         self
     }
 
-    /// The wall clock of `name` is ahead by `ahead` from now on.
+    /// Sets the wall clock of `name` ahead of true time by `ahead`.
     pub fn skew(&mut self, name: &str, ahead: Duration) -> &mut Self {
         let millis = i64::try_from(ahead.as_millis()).unwrap_or(i64::MAX);
         self.jump_clock(name, millis)
     }
 
-    /// The wall clock of `name` jumps to `millis` away from the truth: positive is ahead.
+    /// Sets the offset of the wall clock of `name` from true time, in milliseconds. A positive
+    /// offset is ahead.
     pub fn jump_clock(&mut self, name: &str, millis: i64) -> &mut Self {
         self.note(format!("the wall clock of {name} is {millis} ms off"));
         self.host(name).skew.set(millis);
@@ -804,7 +813,7 @@ impl World {
         self.host(name).skew.get()
     }
 
-    /// The disk of `name` is full: it takes nothing beyond what it holds.
+    /// Makes the disk of `name` full by limiting it to its current size.
     pub fn fill_disk(&mut self, name: &str) -> &mut Self {
         self.note(format!("the disk of {name} is full"));
         let disk = &self.host(name).disk;
@@ -812,14 +821,14 @@ impl World {
         self
     }
 
-    /// Flushing on `name` takes `time` from now on.
+    /// Sets the flush latency of the disk of `name`.
     pub fn slow_disk(&mut self, name: &str, time: Duration) -> &mut Self {
         self.note(format!("flushing on {name} takes {time:?}"));
         self.host(name).disk.slow_down(time);
         self
     }
 
-    /// The next `count` flushes on `name` fail, and take what they were to flush with them.
+    /// Makes the next `count` flushes on `name` fail and lose the data they should have flushed.
     pub fn fail_flushes(&mut self, name: &str, count: u32) -> &mut Self {
         self.note(format!("the next {count} flushes on {name} fail"));
         self.host(name).disk.fail_syncs(count);
@@ -843,8 +852,8 @@ impl World {
         change(self.net.lock().links.way(from, to));
     }
 
-    /// Cuts every way between one side and the other. What was sent before still arrives; streams
-    /// find out as they would: by silence.
+    /// Blocks all traffic between the two sides. Packets already in flight still arrive. Streams
+    /// are not reset, so they detect the partition only by timeout.
     pub fn partition<A: AsRef<str>, B: AsRef<str>>(
         &mut self,
         one: impl IntoIterator<Item = A>,
@@ -861,13 +870,13 @@ impl World {
         self
     }
 
-    /// Cuts `name` off from everybody.
+    /// Partitions `name` from all other hosts.
     pub fn isolate(&mut self, name: &str) -> &mut Self {
         let others: Vec<String> = self.names().into_iter().filter(|other| other != name).collect();
         self.partition([name], others)
     }
 
-    /// Nothing gets from `from` to `to` any more; the other way is open.
+    /// Blocks traffic from `from` to `to`. The reverse direction is unaffected.
     pub fn cut_one_way(&mut self, from: &str, to: &str) -> &mut Self {
         self.note(format!("cut from {from} to {to}"));
         let (from, to) = (self.id(from), self.id(to));
@@ -875,7 +884,7 @@ impl World {
         self
     }
 
-    /// No datagram gets through between `a` and `b`; streams do.
+    /// Blocks datagrams between `a` and `b`. Streams are unaffected.
     pub fn cut_datagrams(&mut self, a: &str, b: &str) -> &mut Self {
         self.note(format!("datagrams cut between {a} and {b}"));
         let (a, b) = (self.id(a), self.id(b));
@@ -885,7 +894,7 @@ impl World {
         self
     }
 
-    /// No stream gets anything through between `a` and `b`; datagrams do.
+    /// Blocks streams between `a` and `b`. Datagrams are unaffected.
     pub fn cut_streams(&mut self, a: &str, b: &str) -> &mut Self {
         self.note(format!("streams cut between {a} and {b}"));
         let (a, b) = (self.id(a), self.id(b));
@@ -895,11 +904,11 @@ impl World {
         self
     }
 
-    /// Loses every message on one channel between `a` and `b`, both ways, inside their transports;
-    /// the other channels go on. Survives restarts until [`World::heal`].
+    /// Makes the transports of `a` and `b` drop every message between them on `channel`. Other
+    /// channels are unaffected. The fault survives restarts until [`World::heal`].
     ///
     /// # Panics
-    /// When there is no such channel on a node that runs.
+    /// If either host is not running a node with this channel.
     pub fn cut_channel(&mut self, a: &str, b: &str, channel: &ChannelName) -> &mut Self {
         self.note(format!("channel {channel} cut between {a} and {b}"));
         for (here, there) in [(a, b), (b, a)] {
@@ -919,8 +928,8 @@ impl World {
         self
     }
 
-    /// So many of all packets are lost, from 0 to 1: datagrams for good, pieces of streams until
-    /// they are sent again.
+    /// Sets the packet loss probability on all links, from 0 to 1. Lost stream segments are
+    /// retransmitted; lost datagrams are not.
     pub fn loss(&mut self, probability: f64) -> &mut Self {
         self.note(format!("{:.0} % of all packets are lost", probability * 100.0));
         self.net.lock().links.everywhere.loss = probability;
@@ -935,15 +944,15 @@ impl World {
         self
     }
 
-    /// So many of all datagrams arrive twice, from 0 to 1. (Streams are not doubled: TCP sees to
-    /// that.)
+    /// Sets the probability that a datagram is duplicated, from 0 to 1. Streams are unaffected,
+    /// because TCP removes duplicates.
     pub fn duplicate(&mut self, probability: f64) -> &mut Self {
         self.note(format!("{:.0} % of all datagrams are doubled", probability * 100.0));
         self.net.lock().links.everywhere.duplicate = probability;
         self
     }
 
-    /// Everything takes `by` longer, and up to `jitter` more: datagrams overtake each other then.
+    /// Adds `by` and up to `jitter` to the latency of all links. Jitter reorders datagrams.
     pub fn delay(&mut self, by: Duration, jitter: Duration) -> &mut Self {
         self.note(format!("everything takes {by:?} longer, and up to {jitter:?} more"));
         let mut net = self.net.lock();
@@ -966,8 +975,8 @@ impl World {
         self
     }
 
-    /// Ends what is wrong with the network, and with the speed and the disks of hosts. Hosts that
-    /// are down stay down, clocks that are wrong stay wrong.
+    /// Clears all network faults, pauses, slowdowns and disk faults. Does not restart hosts or
+    /// reset clock skew.
     pub fn heal(&mut self) -> &mut Self {
         self.note("healed");
         self.net.lock().links.heal();

@@ -7,11 +7,12 @@ use purlin_sim::{Failure, World, condition::members, ms, secs};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Whole nodes with traffic on every service, and faults of every kind; the trace as text.
+/// Runs complete nodes with traffic on every service and many kinds of fault. Returns the trace as
+/// text.
 fn run(seed: u64) -> Result<String, Failure> {
     let mut world = World::builder(seed).record().build();
     for name in NAMES {
-        // Three agree, the fourth only asks.
+        // Three nodes are voters, and the fourth is only a client.
         world.start_with(name, |node| node.raft_voters(&NAMES[..3]))?;
     }
     world.until(members(NAMES), secs(10))?;
@@ -69,7 +70,7 @@ fn run(seed: u64) -> Result<String, Failure> {
     Ok(world.with_trace(|trace| format!("{}{:x}\n", trace.text(), trace.digest())))
 }
 
-/// Set for the process that only writes down its trace.
+/// Set in the child process to the file in which it writes its trace.
 const INTO: &str = "PURLIN_SIM_TRACE_INTO";
 
 fn assert_equal(one: &str, other: &str) {

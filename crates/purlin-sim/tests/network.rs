@@ -1,4 +1,4 @@
-//! The simulated network, clocks and disks by themselves: hosts without nodes.
+//! Tests the simulated network, clocks and disks on hosts without nodes.
 #![expect(clippy::unwrap_used, reason = "a simulation that cannot go on should fail loudly")]
 
 use std::{
@@ -17,7 +17,7 @@ use purlin_sim::{Failure, World, ms, secs};
 use purlin_store::disk;
 
 type Socket = Box<dyn StreamSocket>;
-/// What a host wrote down, with the moment on its own clock.
+/// What a host received, with timestamps from its own clock.
 type Log = Arc<Mutex<Vec<(Duration, String)>>>;
 
 fn socket(stream: Stream) -> Socket {
@@ -46,7 +46,7 @@ fn now(env: &Environment) -> Duration {
     env.clock.now().since_start()
 }
 
-/// Writes down every datagram that arrives on `name`.
+/// Records every datagram that arrives on `name`.
 fn hear_datagrams(world: &mut World, name: &str) -> Log {
     let (log, addr) = (Log::default(), here(world, name));
     let into = Arc::clone(&log);
@@ -63,7 +63,7 @@ fn hear_datagrams(world: &mut World, name: &str) -> Log {
     log
 }
 
-/// Writes down every piece of every stream that arrives on `name`, and how each ends.
+/// Records all stream data that arrives on `name`, and how each stream ends.
 fn hear_streams(world: &mut World, name: &str) -> Log {
     let (log, addr) = (Log::default(), here(world, name));
     let into = Arc::clone(&log);
@@ -149,7 +149,7 @@ fn datagrams_are_lost_doubled_and_overtaken_when_the_network_says_so() -> Result
     Ok(())
 }
 
-/// Opens a stream from `a` to `b` and says `words` on it, one every 10 ms, then ends it.
+/// Opens a stream from `a` to `b`, writes one of `words` every 10 ms, then closes it.
 fn say(world: &mut World, words: &'static [&'static str]) {
     let to = here(world, "b");
     world.spawn_bare("a", async move |env| {

@@ -1,4 +1,4 @@
-//! Whole nodes in a simulated world.
+//! Tests complete nodes in the simulator.
 
 use std::{
     collections::BTreeSet,
@@ -61,7 +61,8 @@ fn both_sides_of_a_cut_write_and_are_equal_after_the_heal() -> Result<(), Failur
 #[test]
 fn interest_is_known_again_when_only_one_side_had_lost_the_other() -> Result<(), Failure> {
     let mut world = three(3)?;
-    // `b` hears nothing of `a` and takes it for gone; `a` hears `b` all the time.
+    // `b` receives nothing from `a` and considers it unreachable, while `a` still receives from
+    // `b`.
     world.cut_one_way("a", "b").run_for(secs(5))?.heal();
     world.until(members(["a", "b", "c"]), secs(10))?.run_for(secs(5))?;
     let heard = Arc::new(AtomicBool::new(false));
@@ -95,8 +96,8 @@ fn the_end_of_a_name_that_the_clock_refuses_to_tell_is_told_later_without_haste(
         other => Err(format!("b finds {other:?}")),
     };
     world.until(("b to find it", seen), secs(10))?;
-    // Nothing may be issued beyond the mark on disk, and the disk takes no higher one. Whoever
-    // retries at once never lets time pass.
+    // The clock issues no timestamp beyond the high-water mark, and the full disk cannot store a
+    // higher mark. A retry loop without a delay would stop virtual time from advancing.
     world.fill_disk("a").jump_clock("a", 600_000);
     world.at("a", |node| node.registry().unregister(key).expect("it is there"));
     world.run_for(secs(2))?;
@@ -137,7 +138,7 @@ fn all_that_a_life_left_behind_is_removed_however_much_it_is() -> Result<(), Fai
     Ok(())
 }
 
-/// Somebody to have a name.
+/// An idle process to register under a name.
 struct Desk;
 
 #[purlin::server]
@@ -148,7 +149,8 @@ impl Desk {
     }
 }
 
-/// Writes one of each kind of replicated data; which were done, and the last refusal.
+/// Writes each kind of replicated data once. Adds successful writes to `done` and returns the last
+/// error.
 async fn write_all(node: &Node, n: usize, done: &Mutex<BTreeSet<String>>) -> Option<StateError> {
     let reason = Reason { who: "a test".to_owned(), why: "to see it arrive".to_owned() };
     let config = CacheConfig::replicated();
@@ -179,7 +181,7 @@ async fn write_all(node: &Node, n: usize, done: &Mutex<BTreeSet<String>>) -> Opt
     refused
 }
 
-/// What of `done` the node has.
+/// Checks that the node has every write in `done`.
 async fn has_all(node: Node, done: BTreeSet<String>) -> Result<(), String> {
     let cache = node.cache::<usize>("copies", CacheConfig::replicated()).expect("as elsewhere");
     let counted = node.crdt().get(b"counter").map_or(0, |cell| cell.count());
@@ -203,7 +205,7 @@ async fn has_all(node: Node, done: BTreeSet<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// A node writes all the time while it leaves.
+/// Writes continuously on a leaving node, and checks that each write is replicated or refused.
 fn writes_arrive_or_are_refused(seed: u64, is_drain: bool) -> Result<(), Failure> {
     let mut world = three(seed)?;
     let (done, refused) = (Arc::new(Mutex::new(BTreeSet::new())), Arc::new(Mutex::new(None)));

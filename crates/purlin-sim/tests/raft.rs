@@ -1,4 +1,4 @@
-//! Groups in simulated worlds: what once broke others of their kind.
+//! Tests Raft groups against failures known from other consensus systems.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ fn led(world: &World) -> Result<(), String> {
     leader(world).map(drop).ok_or_else(|| "nobody leads".to_owned())
 }
 
-/// What key `key` holds, asked of node `name`.
+/// Reads `key` through the node `name`.
 fn get(world: &mut World, name: &str, key: &'static str) -> Result<Option<Vec<u8>>, Failure> {
     let got = world.on(name, async move |node| node.kv().expect("it has voters").get(key).await)?;
     let got = got.map_err(|error| world.failure(error.to_string()))?;
@@ -56,7 +56,7 @@ fn the_loss_of_all_power_loses_no_answered_write() -> Result<(), Failure> {
     let mut world = three(5)?;
     for round in 0..10_u32 {
         for name in NAMES {
-            // The flush that an answer waits for is what takes time.
+            // Slow flushes expose a reply that is sent before its flush completes.
             world.slow_disk(name, ms(20));
         }
         put(&mut world, NAMES[round as usize % 3], "round", round.to_string())?;
@@ -73,7 +73,7 @@ fn the_loss_of_all_power_loses_no_answered_write() -> Result<(), Failure> {
     Ok(())
 }
 
-/// One that can send and not hear would depose a healthy leader again and again.
+/// A voter that can send but not receive could otherwise depose a healthy leader repeatedly.
 #[test]
 fn a_voter_that_hears_nobody_deposes_no_leader() -> Result<(), Failure> {
     let mut world = three(6)?;
@@ -94,7 +94,7 @@ fn a_voter_that_hears_nobody_deposes_no_leader() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Jepsen's finding in etcd 3.4: a lease alone stops no writer that was paused.
+/// Jepsen found in etcd 3.4 that a lease alone does not stop a paused writer.
 #[test]
 fn a_paused_holder_of_a_lock_is_refused_when_it_goes_on() -> Result<(), Failure> {
     let mut world = three(7)?;
@@ -107,7 +107,8 @@ fn a_paused_holder_of_a_lock_is_refused_when_it_goes_on() -> Result<(), Failure>
         world.spawn(name, async move |node| {
             let locks = node.locks().expect("it has voters");
             let guard = locks.lock("l", options).await.expect("it is its turn some time");
-            // Longer than the lease, which is renewed meanwhile; one of them is paused in it.
+            // Sleep for longer than the TTL, so the lease needs renewal. One holder is paused
+            // during this sleep.
             tokio::time::sleep(secs(3)).await;
             let written = guard.fenced_write("file", node.id().name.to_string()).await;
             heard.lock().push((node.id().name.to_string(), guard.token(), written));

@@ -1,10 +1,10 @@
-//! The scenarios themselves: each holds, and can be played again.
+//! Checks that the scenarios pass and are reproducible.
 
 use purlin_sim::scenarios::{self, Play};
 
 #[test]
 fn every_scenario_holds_and_plays_the_same_again() {
-    // The largest are left to `cargo xtask sim`.
+    // The largest scenarios run only in `cargo xtask sim`.
     for scenario in scenarios::ALL.iter().filter(|scenario| scenario.one_in == 1) {
         let play = Play { seed: 1, steps: scenario.steps };
         let first = scenario.play(play).unwrap_or_else(|failure| panic!("{failure}"));

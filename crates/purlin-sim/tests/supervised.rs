@@ -1,4 +1,4 @@
-//! Children of a supervisor in simulated worlds: what once lost or doubled one.
+//! Regression tests for bugs that lost or duplicated supervised children.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,7 +48,7 @@ fn rooms(node: &Node) -> Supervisor {
     node.supervisor("rooms").expect("one supervisor of a plain name")
 }
 
-/// Three nodes that all take children from their start on; `a` plans.
+/// Starts three nodes that register the child kind at every start. `a` is the planner.
 fn three(seed: u64, starts: &Starts) -> Result<World, Failure> {
     let mut world = World::builder(seed).record().build();
     for name in ["a", "b", "c"] {
@@ -59,7 +59,7 @@ fn three(seed: u64, starts: &Starts) -> Result<World, Failure> {
         })?;
     }
     world.until(members(["a", "b", "c"]), secs(10))?;
-    // No child moves but for its node.
+    // Pause rebalancing, so that a child moves only when its node fails or leaves.
     world.at("a", |node| rooms(node).pause().expect("its disk is well"));
     world.run_for(secs(1))?;
     Ok(world)
@@ -72,7 +72,7 @@ fn start(world: &mut World, id: &'static str) -> Result<(), Failure> {
     })
 }
 
-/// Where `host` says that the child runs.
+/// Returns the pid of the child `id` according to `host`.
 fn at(world: &World, host: &str, id: &str) -> Option<Pid> {
     world.at(host, |node| rooms(node).which(id)?.pid()).flatten()
 }
@@ -88,7 +88,7 @@ fn on(world: &World, host: &str) -> Vec<String> {
 
 const IDS: [&str; 6] = ["r1", "r2", "r3", "r4", "r5", "r6"];
 
-/// Each runs on `a` or `b`, as both see it.
+/// Returns a check that both `a` and `b` see every child in `ids` running on `a` or `b`.
 fn run_on_the_others(ids: Vec<String>) -> impl Fn(&World) -> Result<(), String> {
     move |world| {
         for host in ["a", "b"] {
@@ -117,7 +117,8 @@ fn a_node_that_is_back_does_not_start_from_old_records_what_runs_elsewhere() -> 
         world.run_for(secs(1))?.crash("c");
         let elsewhere = run_on_the_others(moved.clone());
         world.until(("its children to run on the others", elsewhere), secs(10))?;
-        // Its disk says that they ran on its earlier life. It is alone until it has joined.
+        // The stored records of `c` place the children on its previous incarnation, and `c` sees no
+        // other members until it has joined.
         world.restart("c")?.until(members(["a", "b", "c"]), secs(20))?.run_for(secs(10))?;
         for id in &moved {
             assert_eq!(starts.lock()[id], 2, "seed {seed}: {id} was started again");
@@ -135,7 +136,8 @@ fn a_place_that_a_full_disk_refused_is_written_once_there_is_room() -> Result<()
     }
     let moved = on(&world, "c");
     assert!(!moved.is_empty(), "none of six is on c");
-    // `a` plans. It can say nothing new once what its clock may issue is used up.
+    // `a` is the planner. With a full disk, it cannot write once its clock reaches the high-water
+    // mark.
     world.fill_disk("a").run_for(secs(20))?;
     let is_refused = world.at("a", |node| rooms(node).pause().is_err());
     assert_eq!(is_refused, Some(true), "there was still room");
@@ -148,7 +150,7 @@ fn a_place_that_a_full_disk_refused_is_written_once_there_is_room() -> Result<()
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 
-/// Reads a key before it answers anybody.
+/// A process whose `init` reads a key from the Raft group.
 struct Order;
 
 #[purlin::server(kind = "test.Order")]
@@ -231,7 +233,7 @@ fn actors_whose_init_needs_a_majority_come_back_with_it() -> Result<(), Failure>
     Ok(())
 }
 
-/// Counts as long as it is there.
+/// A guard that counts running instances.
 struct Running(Arc<Mutex<i32>>);
 
 impl Running {

@@ -1,7 +1,7 @@
-//! Plays scenarios in simulated worlds: one seed, or many.
+//! Runs simulation scenarios with one seed or many.
 //!
-//! `cargo xtask sim` builds and runs it. Exit code 0 when every promise held, 1 when one was broken,
-//! 2 for arguments that make no sense.
+//! `cargo xtask sim` builds and runs this binary. It exits with 0 if all checks pass, 1 if a check
+//! fails, and 2 for invalid arguments.
 #![expect(clippy::print_stdout, reason = "what it finds is what it prints")]
 
 use std::{
@@ -26,38 +26,39 @@ use purlin_sim::{
 use purlin_store::disk::{Step, StepCount};
 use serde::Deserialize;
 
-/// Plays scenarios in simulated worlds.
+/// Runs scenarios on a simulated cluster.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask sim", bin_name = "cargo xtask sim")]
 struct Arguments {
-    /// Which scenario; without it, all of them.
+    /// The scenario to run. Default: all scenarios.
     #[arg(long)]
     scenario: Option<String>,
-    /// Plays this seed only, and prints its trace's digest.
+    /// Runs only this seed and prints the digest of its trace.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Plays so many seeds of each scenario.
+    /// Number of seeds to run for each scenario.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// The first of them.
+    /// The first seed of the range.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// How many things are done before the world heals. Each scenario has its own default.
+    /// Number of workload steps before faults are healed. Each scenario has its own default.
     #[arg(long)]
     steps: Option<u32>,
-    /// Plays past offenders from this file first.
+    /// First runs the previously failing seeds listed in this file.
     #[arg(long, value_name = "FILE")]
     offenders: Option<PathBuf>,
-    /// One more seed of each scenario, new for each commit or run: any text.
+    /// Also runs a seed derived from this text, such as a commit hash. The largest scenarios skip
+    /// it.
     #[arg(long, value_name = "TEXT")]
     fresh: Option<String>,
-    /// Worlds at once. Default: one for each processor.
+    /// Number of simulations to run in parallel. Default: one per processor.
     #[arg(long)]
     threads: Option<usize>,
-    /// Prints the last so many lines of the trace of a single seed.
+    /// Prints this many lines from the end of the trace. Use it with a single seed.
     #[arg(long, default_value_t = 0)]
     trace: usize,
-    /// Fails also when no crash came behind some step of a background job.
+    /// Also fails if any step of a background job was never followed by an injected crash.
     #[arg(long)]
     every_step: bool,
     /// Lists the scenarios.
@@ -65,7 +66,7 @@ struct Arguments {
     list: bool,
 }
 
-/// The file of past offenders.
+/// The file of previously failing seeds.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Offenders {
@@ -73,20 +74,20 @@ struct Offenders {
     offender: Vec<Offender>,
 }
 
-/// A seed that once broke a promise.
+/// A seed that failed in the past.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Offender {
     scenario: String,
     seed: u64,
     steps: u32,
-    /// What it found.
+    /// The bug that the seed found.
     #[expect(dead_code, reason = "for people who read the file")]
     found: String,
 }
 
 type Job = (&'static Scenario, Play);
-/// What background jobs did.
+/// How often each background job step was reached and interrupted.
 type Steps = BTreeMap<Step, StepCount>;
 
 fn main() -> ExitCode {
@@ -129,11 +130,11 @@ fn jobs(arguments: &Arguments) -> Result<Vec<Job>, String> {
             jobs.push((*scenario, play(scenario, seed)));
             continue;
         }
-        // The largest have one seed in a short sweep anyway.
+        // The largest scenarios skip the fresh seed: a short sweep already runs one seed of each.
         let fresh = fresh.filter(|_| scenario.one_in == 1);
         jobs.extend(fresh.map(|seed| (*scenario, play(scenario, seed))));
     }
-    // Seed by seed over all scenarios: an interrupted sweep has seen something of each.
+    // Order by seed first, so that an interrupted sweep has covered every scenario.
     let alone = u64::from(arguments.seed.is_none() && fresh.is_none());
     let seeds = arguments.seeds.unwrap_or(alone);
     for seed in arguments.from..arguments.from.saturating_add(seeds) {
@@ -153,7 +154,7 @@ fn offenders(path: &PathBuf) -> Result<Vec<Job>, String> {
     read.offender.into_iter().map(job).collect()
 }
 
-/// How often a sweep says how far it is.
+/// How often a sweep prints its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
@@ -235,8 +236,8 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
     if failed.is_empty() && is_covered { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints how often each step of each background job was done, and how often a crash came right behind it.
-/// Whether one came behind each.
+/// Prints how often each background job step was reached, and how often a crash followed it.
+/// Returns whether every step was interrupted at least once.
 fn show_steps(steps: &Steps) -> bool {
     println!("  {:<16} {:<26} {:>9} {:>11}", "background job", "step", "done", "interrupted");
     let mut is_covered = true;

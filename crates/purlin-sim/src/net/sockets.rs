@@ -1,4 +1,4 @@
-//! Sockets of the simulated network, as the transport wants them.
+//! Implements the transport's socket traits on the simulated network.
 
 use std::{
     fmt,
@@ -18,7 +18,7 @@ use purlin_net::{
 use super::{Broken, EndId, Net, Piece, Port, ROOM_BYTES, STREAM_BYTES_MAX, SharedNet};
 use crate::{time::HostTime, trace::HostId};
 
-/// What sockets of one life of a host have in common.
+/// State shared by all sockets of one host incarnation.
 #[derive(Clone)]
 struct Process {
     net: SharedNet,
@@ -32,8 +32,8 @@ impl Process {
         self.time.now()
     }
 
-    /// Does something with the network, unless this process is dead: then nothing has an effect
-    /// any more, whatever its remains do while they are cleared away.
+    /// Runs `act` on the network, or fails if this process has crashed. Destructors that run after
+    /// a crash must have no effect on the network.
     fn with<T>(&self, act: impl FnOnce(&mut Net, Duration) -> io::Result<T>) -> io::Result<T> {
         let now = self.now();
         let mut net = self.net.lock();
@@ -44,7 +44,7 @@ impl Process {
     }
 }
 
-/// The network as one life of a host sees it.
+/// The network interface of one host incarnation.
 pub(crate) struct HostNetwork(Process);
 
 impl HostNetwork {
@@ -62,7 +62,7 @@ impl fmt::Debug for HostNetwork {
 fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) -> Option<Waker> {
     match slot {
         Some(waker) if waker.will_wake(cx.waker()) => None,
-        // The old one is dropped by the caller, outside the lock.
+        // The caller drops the old waker outside the lock.
         other => other.replace(cx.waker().clone()),
     }
 }
@@ -98,7 +98,7 @@ impl Network for HostNetwork {
             let dialled =
                 self.0.with(|net, now| Ok(net.dial(now, self.0.host, self.0.life, addr)))?;
             let Some(id) = dialled else {
-                // Nobody has that address, so nobody answers.
+                // No host has this address, so the connection attempt hangs.
                 return std::future::pending().await;
             };
             // Dropping the future drops the stream, which closes it.
@@ -163,7 +163,7 @@ impl Drop for SimListener {
             }
             Ok(waker)
         });
-        // Dead already: its kernel has closed everything.
+        // An error means that the process has crashed and its kernel has already closed the port.
         drop(closed);
     }
 }
@@ -203,7 +203,7 @@ impl DatagramSocket for SimDatagrams {
             Ok(received)
         });
         match received {
-            // A dead process waits for nothing; an error would only make its remains try again.
+            // Stay pending after a crash: an error would only make leftover tasks retry.
             Err(_) | Ok(None) => Poll::Pending,
             Ok(Some((bytes, from))) => {
                 let size = bytes.len().min(into.len());

@@ -1,4 +1,4 @@
-//! Nodes that leave on purpose while faults are about, drained or just so.
+//! Makes nodes leave the cluster during faults, by drain or by shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,30 +14,31 @@ use purlin_core::Rng;
 
 use crate::{World, ms, secs};
 
-/// Who is on the way out, and who has been.
+/// Tracks the nodes that are leaving or have left.
 #[derive(Default)]
 pub(super) struct Departures {
-    /// Hosts that are on their way out, and whether they have left.
+    /// Hosts that were asked to leave, and whether they have finished leaving.
     leaving: BTreeMap<String, Arc<AtomicBool>>,
-    /// Lives that have left or are about to, and whether they were drained.
+    /// Incarnations that have left or are leaving, and whether they were drained.
     pub(super) departed: BTreeMap<NodeId, bool>,
-    /// Hosts that never leave on purpose.
+    /// Hosts that are never chosen to leave.
     stay: BTreeSet<String>,
 }
 
 impl Departures {
-    /// Nobody has left, and these never will of themselves.
+    /// Creates a tracker that never chooses the hosts in `stay`.
     pub(super) fn but(stay: &[&str]) -> Self {
         let stay = stay.iter().map(|&host| host.to_owned()).collect();
         Self { stay, ..Self::default() }
     }
 
-    /// The hosts that run and are not on their way out.
+    /// Returns the running hosts that are not leaving.
     pub(super) fn in_service(&self, world: &World) -> Vec<String> {
         world.running().into_iter().filter(|host| !self.leaving.contains_key(host)).collect()
     }
 
-    /// A node leaves in peace, drained or just so, if enough others are there; which.
+    /// Drains or shuts down a random node and returns its host. Does nothing if fewer than three
+    /// hosts are eligible.
     pub(super) fn depart(&mut self, world: &mut World, rng: &mut Rng) -> Option<String> {
         let mut hosts = self.in_service(world);
         hosts.retain(|host| !self.stay.contains(host));
@@ -49,7 +50,7 @@ impl Departures {
         Some(host)
     }
 
-    /// The node of `host` leaves now.
+    /// Starts a drain or a shutdown of the node on `host`.
     pub(super) fn leave(&mut self, world: &mut World, host: &str, is_drain: bool) {
         let has_left = Arc::new(AtomicBool::new(false));
         self.leaving.insert(host.to_owned(), Arc::clone(&has_left));
@@ -66,7 +67,7 @@ impl Departures {
         });
     }
 
-    /// Ends the processes of nodes that have left, or of all that were asked to.
+    /// Kills the processes of nodes that have left. With `all`, also kills those still leaving.
     pub(super) fn let_go(&mut self, world: &mut World, all: bool) {
         self.leaving.retain(|host, has_left| {
             let is_running = world.is_running(host);
@@ -79,14 +80,14 @@ impl Departures {
     }
 }
 
-/// How long nothing is done after a step: mostly a moment, and now and then long enough for
-/// verdicts about whoever is cut off.
+/// Draws the delay after a step. It is usually short, but sometimes long enough for unreachable
+/// nodes to be declared down.
 pub(super) fn pause(rng: &mut Rng) -> Duration {
     let most = if rng.chance(0.1) { secs(4) } else { ms(150) };
     rng.jitter(most)
 }
 
-/// The lives that run now.
+/// Returns the ids of the running incarnations.
 pub(super) fn lives(world: &World) -> BTreeSet<NodeId> {
     let hosts = world.running();
     hosts.iter().filter_map(|host| world.at(host, |node| node.id().clone())).collect()

@@ -1,9 +1,10 @@
-//! A crash behind every step of every background job: what was durable is there as soon as the node is back.
+//! Crashes a node after each step of each background job, and checks that durable data is present
+//! immediately after the restart.
 //!
-//! Three nodes write registers and keys, so much that their logs are compacted, change segments and are
-//! pruned all the time. One step after the other is waited for on some node, which is killed or loses power
-//! right behind it. It starts again while nobody can reach it, and must show everything that its disk had
-//! confirmed: what others would bring back later does not count.
+//! Three nodes write enough registers and keys to trigger constant log compaction, segment rotation
+//! and pruning. For each step, the scenario waits until a random node reaches it, then kills the
+//! node or powers it off. The node must still have every write that its disk acknowledged. It
+//! restarts in isolation, so that replication cannot hide a loss.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,15 +31,15 @@ pub(super) const SCENARIO: Scenario = Scenario {
     build: |world| world,
 };
 
-/// How long some node may take to get to a step.
+/// How long a node may take to reach a step.
 const REACHED_WITHIN: Duration = secs(60);
 
-/// What was confirmed.
+/// The acknowledged writes.
 #[derive(Debug, Default)]
 struct Book {
     /// Registers on disk, by the host that wrote them.
     registers: BTreeMap<String, BTreeSet<String>>,
-    /// Keys that a majority has.
+    /// Keys committed by a majority.
     keys: BTreeSet<String>,
 }
 
@@ -48,7 +49,7 @@ fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
         let voters = names.clone();
         let (snapshot_every, keep_behind) = (10 + rng.below(40), rng.below(10));
         world.start_with(name, move |node| {
-            // Every job runs within seconds.
+            // These small limits trigger every background job within seconds.
             node.raft_voters(&voters)
                 .set("replica.segment_bytes", "16KiB")
                 .set("replica.compact_after", "8KiB")
@@ -104,14 +105,14 @@ fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
     }
 }
 
-/// Writes on `name` until it ends.
+/// Writes continuously on the host `name` until it crashes.
 fn write(world: &mut World, name: &str, book: &Arc<Mutex<Book>>, mut rng: Rng) {
     let (host, book) = (name.to_owned(), Arc::clone(book));
     let (keys, sizes) = (Arc::clone(&book), rng.fork());
     world.spawn(name, async move |node: Node| {
         let life = node.id().incarnation;
         for n in 0_u64.. {
-            // A few hundred of them stay, and are replaced over and over.
+            // Overwrite 64 keys per incarnation, which keeps the state at a few hundred keys.
             let key = format!("{host}/{life}/{}", n % 64);
             let value = vec![b'x'; rng.below(1_200)];
             if node.crdt().put(key.clone(), value, None).is_ok()

@@ -1,4 +1,4 @@
-//! Who is here, under faults: the scenarios that membership alone can answer for.
+//! Scenarios that test cluster membership under faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,8 @@ use crate::{
     ms, secs,
 };
 
-/// After this long nobody may still be wrong about a cut that has healed (the promise is 5 s) or
-/// about nodes that were restarted, on a network that loses nothing.
+/// Deadline for all views to converge after a partition heals or nodes restart, on a network
+/// without loss. The guarantee for a healed partition is 5 s.
 const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) const CHAOS: Scenario = Scenario {
@@ -86,7 +86,7 @@ pub(super) const SILENT: Scenario = Scenario {
     build: |world| world.latency(ms(2), ms(5)),
 };
 
-/// No view goes back: not in its epoch, and for no name to an earlier life.
+/// Adds the invariant that neither a view's epoch nor any member's incarnation in it decreases.
 fn never_backwards(world: &mut World) {
     let mut epochs: BTreeMap<(String, Incarnation), Epoch> = BTreeMap::new();
     let mut lives: BTreeMap<(String, Incarnation, String), Incarnation> = BTreeMap::new();
@@ -135,13 +135,13 @@ fn unreachable_member(world: &mut World, _steps: u32) -> Result<(), Failure> {
     let names = start_all(world, 4)?;
     world.until(members(&names), secs(20))?;
     let lost = names[rng.below(4)].clone();
-    // Gone without a word, or there and not to be reached.
+    // The node either loses power, or keeps running in isolation.
     if rng.chance(0.5) {
         world.power_off(&lost);
     } else {
         world.isolate(&lost);
     }
-    // Right away: the others may not even have noticed.
+    // Join soon, possibly before the other nodes have detected the failure.
     world.run_for(rng.jitter(secs(4)))?;
     world.start("late")?;
     world.isolate(&lost);
@@ -183,7 +183,7 @@ fn mass_restart(world: &mut World, _steps: u32) -> Result<(), Failure> {
             world.power_off(name);
         }
         world.run_for(rng.jitter(ms(1_000)))?;
-        // Some come back while others still go.
+        // Restart some nodes while others are still crashing.
         if rng.chance(0.5) {
             let back = bring_one_back(world, &mut waiting, &mut rng)?;
             world.run_for(if back { rng.jitter(ms(300)) } else { ms(1) })?;
@@ -194,7 +194,7 @@ fn mass_restart(world: &mut World, _steps: u32) -> Result<(), Failure> {
     }
     restart_dead(world, &names)?;
     world.until(members(&names), SETTLED_WITHIN)?;
-    // And it stays so.
+    // Membership must now stay stable.
     let all: BTreeSet<String> = names.iter().cloned().collect();
     world.always("nobody is dead for anybody after the restart", move |world| {
         for name in world.running() {
@@ -265,7 +265,7 @@ fn dead_incarnations(world: &mut World, steps: u32) -> Result<(), Failure> {
             world.power_off(&looping);
         }
         world.run_for(rng.jitter(ms(600)))?;
-        // Every third time without its disk: another life that nobody can tell of.
+        // Every third restart loses the disk, and with it the record of the previous incarnation.
         if round % 3 == 2 {
             world.lose_disk(&looping);
         }
@@ -299,7 +299,7 @@ fn whole_cluster_power_loss(world: &mut World, steps: u32) -> Result<(), Failure
         if is_durable {
             acknowledged.insert(key);
         }
-        // One more that nobody waits for.
+        // Add a write without waiting for it to become durable.
         world.at(&name, |node| node.crdt().put(format!("{step}"), "x", None).is_ok());
     }
     for name in &names {
@@ -365,12 +365,12 @@ fn stuck_partition(world: &mut World, steps: u32) -> Result<(), Failure> {
     let cuts = [Fault::Partition, Fault::OneWay, Fault::Partial, Fault::Channel];
     let mut chaos = Chaos::new(world).only(cuts);
     for round in 0..steps {
-        // One cut for long, or several that come and go.
+        // Inject one to three network faults or heals.
         for _ in 0..=rng.below(3) {
             chaos.strike(world)?;
             world.run_for(rng.jitter(secs(4)))?;
         }
-        // Longer than anybody waits before giving up a stream, now and then.
+        // Sometimes keep the faults for longer than the stream timeout.
         if rng.chance(0.3) {
             world.run_for(secs(18))?;
         }

@@ -1,15 +1,15 @@
-//! Names under faults: nothing is lost without a reason, one's own is always found, and of two
-//! holders one stays, with what both knew.
+//! Tests the name registry under faults. A registration ends only for a valid reason, a node always
+//! finds its own registrations, and a conflict leaves one holder with the merged state.
 //!
-//! Three to five nodes, and one that joins later; a step is something done to a few contested
-//! names, sometimes a fault or a departure, and a pause. Every holder keeps numbers. The book
-//! follows the events of every node and holds them against what was really done and against what
-//! can be looked up, at every step.
+//! The cluster has three to five nodes, and another joins later. Each step operates on one of a few
+//! contended names, may inject a fault or a departure, and then waits. The state of a holder is a
+//! set of numbers. After every step, `Book` checks each node's events against the operations
+//! performed and against lookups.
 //!
-//! In the end everything heals. Healed is when every node sees every other as one it can reach;
-//! from then on there are 5 s until every name has one holder, all nodes agree on who that is,
-//! every loser has ended, and nothing that a loser knew is missing. After that names go from hand
-//! to hand without faults, and no two own one at a time.
+//! Finally all faults are healed. Within 5 s after all nodes see each other as reachable, every
+//! name must have one holder that all nodes agree on. Every conflict loser must have stopped, and
+//! its state must be preserved. Names are then passed between nodes without faults, and must never
+//! have two owners at once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,36 +54,36 @@ pub(super) const SCENARIO: Scenario = Scenario {
     build: |world| world.latency(ms(2), ms(5)),
 };
 
-/// So few that nodes meet under them all the time.
+/// Few enough names that nodes conflict often.
 const KEYS: usize = 6;
 /// How long a merge may take, see `purlin::dist::Merge`.
 const MERGE_WITHIN: Duration = secs(5);
 
-/// What a node has told in this life of it.
+/// Tracks the registry events of one node incarnation.
 struct Follower {
     of: NodeId,
     watch: Watch,
-    /// Who has which name, by its events alone.
+    /// The holder of each name, reconstructed from events only.
     told: BTreeMap<String, Arc<Entry>>,
 }
 
 #[derive(Default)]
 struct Book {
     made: Arc<Mutex<Vec<Registration>>>,
-    /// Shared with every attempt to register that is under way: on a host that stood still some wait.
+    /// Each pending registration holds a clone. Registrations can stay pending on a paused host.
     under_way: Arc<()>,
     followers: BTreeMap<String, Follower>,
     departures: Departures,
-    /// Nothing is wrong any more.
+    /// Whether all faults have been healed.
     is_calm: Arc<AtomicBool>,
-    /// What a task has found wrong.
+    /// The first violation that a spawned task found.
     broken: Arc<Mutex<Option<String>>>,
     whys: BTreeMap<&'static str, u64>,
     next: u32,
 }
 
 impl Book {
-    /// Something is done to a random name on a random node.
+    /// Performs a random operation on a random name and node.
     fn act(&mut self, world: &mut World, rng: &mut Rng) {
         let hosts = self.departures.in_service(world);
         if hosts.is_empty() {
@@ -104,7 +104,7 @@ impl Book {
         }
     }
 
-    /// A new process takes the name, unless its node knows that somebody has it.
+    /// Registers a new process under `key`, unless its node already sees a holder.
     fn register(&mut self, world: &mut World, host: &str, key: String) {
         self.next += 1;
         let (number, made, broken) = (self.next, Arc::clone(&self.made), Arc::clone(&self.broken));
@@ -142,7 +142,8 @@ impl Book {
         });
     }
 
-    /// The name is taken from its holder, which ends a while later. Whether there was one here.
+    /// Unregisters `key` on `host` and stops its holder one second later. Returns whether `host`
+    /// had the holder.
     fn unregister(&mut self, world: &mut World, host: &str, key: &str) -> bool {
         let now = world.now();
         let taken = world.at(host, |node| {
@@ -161,7 +162,7 @@ impl Book {
         true
     }
 
-    /// A process of this node ends, one way or another.
+    /// Kills, stops or drains a random registered process on `host`.
     fn end(&mut self, world: &World, host: &str, rng: &mut Rng) {
         let mut made = self.made.lock();
         let mine = |it: &&mut Registration| it.on.name.as_str() == host && it.process.is_alive();
@@ -179,7 +180,7 @@ impl Book {
         });
     }
 
-    /// Whoever has the name is given a number.
+    /// Sends a new number to the holder of `key`.
     fn tell(&mut self, world: &mut World, host: &str, key: String) {
         self.next += 1;
         let number = self.next;
@@ -190,8 +191,8 @@ impl Book {
         });
     }
 
-    /// Reads what every node has told since the last look, and holds it against what was done and
-    /// against what it shows.
+    /// Reads each node's new events, and checks them against the operations performed and the
+    /// node's registry.
     fn look(&mut self, world: &World) -> Result<(), String> {
         let lives = lives(world);
         let hosts = self.departures.in_service(world);
@@ -202,7 +203,7 @@ impl Book {
             let ended = ended.map_err(|what| format!("{host}: {what}"))?;
             elsewhere.extend(ended.into_iter().map(|change| (host, change)));
         }
-        // Only now is it known why each ended by its own node's word.
+        // Check remote removals last, once the reason reported by each owner node is known.
         for (host, change) in elsewhere {
             let made = self.made.lock();
             let ended = ended(&change).expect("only ends were kept");
@@ -218,7 +219,7 @@ impl Book {
         self.broken.lock().take().map_or(Ok(()), Err)
     }
 
-    /// Takes in what a node has told; returns the ends that are not its own.
+    /// Applies a node's new events. Returns the removals of registrations owned by other nodes.
     fn read(&mut self, now: Duration, host: &str, node: &Node) -> Result<Vec<Change>, String> {
         let registry = node.registry();
         if self.followers.get(host).is_none_or(|follower| follower.of != *node.id()) {
@@ -250,7 +251,7 @@ impl Book {
         Ok(elsewhere)
     }
 
-    /// Holds what a node has told against what it shows, and that against what it has itself.
+    /// Checks that a node's registry matches its events and contains its own registrations.
     fn compare(&self, host: &str, node: &Node) -> Result<(), String> {
         let (registry, follower) = (node.registry(), &self.followers[host]);
         let made = self.made.lock();
@@ -259,7 +260,7 @@ impl Book {
             .into_iter()
             .map(|entry| (entry.key.to_string(), entry))
             .collect();
-        // A process that has ended is hidden at once, and its end told a moment later.
+        // Lookups hide an exited process immediately, but its event follows slightly later.
         let is_over = |entry: &Entry| {
             let own = made.iter().find(|it| it.at == entry.at && it.on == follower.of);
             own.is_some_and(|it| !it.process.is_alive())
@@ -280,8 +281,8 @@ impl Book {
         Ok(())
     }
 
-    /// That every name has one holder, that all nodes agree on who it is, that no loser runs and
-    /// that what losers knew is not lost.
+    /// Checks that every name has one holder that all nodes agree on, that all conflict losers have
+    /// stopped, and that their state is preserved.
     fn is_settled(&self, world: &World) -> Result<(), String> {
         if Arc::strong_count(&self.under_way) > 1 {
             return Err("somebody registers at this moment".to_owned());
@@ -311,7 +312,7 @@ impl Book {
             if rows != truth {
                 return Err(format!("{host} sees {rows:?}, and there is {truth:?}"));
             }
-            // Their metadata and versions, too.
+            // Metadata and versions must also match.
             if let Some((other, theirs)) = before.replace((host.clone(), seen))
                 && before.as_ref().is_some_and(|(_, seen)| *seen != theirs)
             {
@@ -324,7 +325,7 @@ impl Book {
         })
     }
 
-    /// Writes down what has happened, for whoever plays many seeds.
+    /// Adds this run's counts to the sweep statistics.
     fn tally(&self, world: &mut World) {
         let made = self.made.lock();
         let count = |is: fn(&Registration) -> bool| {
@@ -340,7 +341,7 @@ impl Book {
         }
     }
 
-    /// Who owned which name when since `since`, as their own nodes see it.
+    /// Returns the ownership periods after `since`, as seen by each owner's node.
     fn periods(&self, since: Duration) -> Vec<Held<String, RowKey>> {
         let made = self.made.lock();
         let lasted = made.iter().filter(|it| it.until.is_none_or(|until| until > since));
@@ -355,7 +356,8 @@ impl Book {
     }
 }
 
-/// That what a loser knew is with the holder, or with somebody who went with it for a reason.
+/// Checks that a conflict loser's state reached the current holder, or another holder that lost it
+/// for a valid reason.
 fn is_kept(
     it: &Registration,
     holder: Option<&Registration>,
@@ -370,11 +372,11 @@ fn is_kept(
         How::CutShort(after) if merged.in_calm || after < MERGE_WITHIN => {
             return Err(format!("its merge was cut short after {after:?}"));
         }
-        // Who took the name later was not there to be found.
+        // The merge only had to find a holder that was registered before it began searching.
         How::ToNobody(since) if merged.in_calm && holder.is_some_and(|it| it.from <= since) => {
             return Err("its merge found nobody".to_owned());
         }
-        // Faults have kept it from whoever had the name, or nobody had it.
+        // Faults kept the merge from reaching the holder, or the name had no holder.
         How::CutShort(_) | How::ToNobody(_) => return Ok(()),
     }
     let mut missing = it.numbers.lock().clone();
@@ -394,7 +396,7 @@ fn is_kept(
 }
 
 impl Follower {
-    /// Takes in a change, which must begin where the last one ended.
+    /// Applies a change, and checks that its previous value matches the tracked value.
     fn hear(&mut self, change: &Change) -> Result<(), String> {
         let key = change.entry().key.to_string();
         let told = match &change.now {
@@ -408,7 +410,7 @@ impl Follower {
     }
 }
 
-/// The registration that is not shown any more after `change`.
+/// Returns the registration that `change` removes or replaces.
 fn ended(change: &Change) -> Option<&Arc<Entry>> {
     let is_same = |entry: &Entry| change.now.as_ref().is_some_and(|now| now.at == entry.at);
     change.before.as_ref().filter(|entry| !is_same(entry))
@@ -424,7 +426,7 @@ fn is_own_reason(it: &Registration, why: &Why) -> bool {
     }
 }
 
-/// Whether a node may give this reason for not showing another's registration.
+/// Whether `change` has a valid reason for removing a registration owned by another node.
 fn is_reason(
     it: &Registration,
     change: &Change,
@@ -433,15 +435,15 @@ fn is_reason(
 ) -> bool {
     let is_over = !lives.contains(&it.on);
     match &change.why {
-        // It cannot be reached from there, which is for the membership to say.
+        // Membership decides whether a node is reachable, so this reason is always accepted.
         Why::NodeDown => true,
         Why::NodeDrained => departed.get(&it.on) == Some(&true),
         Why::NodeLeft => departed.contains_key(&it.on),
         Why::NodeRestarted | Why::NodeForgotten => is_over,
         Why::Unregistered => it.is_unregistered,
         Why::Normal | Why::Crashed(_) => is_over || !it.process.is_alive(),
-        // To a later one that is shown now; or its own node has said so, because of one that need
-        // not be known here.
+        // Either a later registration is now visible, or the owner node reported a conflict with a
+        // registration that this node may not have received.
         Why::Conflict => {
             let beats =
                 |now: &Entry| change.before.as_ref().is_some_and(|it| it.since <= now.since);
@@ -491,7 +493,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Within five seconds.
+/// Waits up to five seconds for the registry to converge.
 fn until_settled(world: &mut World, book: &Arc<Mutex<Book>>) -> Result<(), Failure> {
     let book = Arc::clone(book);
     let settled = move |world: &World| {
@@ -503,7 +505,8 @@ fn until_settled(world: &mut World, book: &Arc<Mutex<Book>>) -> Result<(), Failu
     Ok(())
 }
 
-/// Names change hands without faults: whoever sees that one is free takes it.
+/// Passes each name to a new owner without faults. A random node registers the name once it sees
+/// that the name is free.
 fn pass_around(
     world: &mut World,
     book: &Arc<Mutex<Book>>,

@@ -1,13 +1,15 @@
-//! Presence under faults: everybody who is there is listed everywhere in the end, diffs add up to
-//! what is listed, a drain is no flicker, and who was on a dead node goes with the verdict about it.
+//! Tests presence under faults. Every node eventually lists every client, diffs reproduce the
+//! listing, a drain causes no spurious leave and join, and a node's clients are removed when it is
+//! declared down.
 //!
-//! Three to five nodes, and one that joins later; clients come, say something else and go, each
-//! kept by a process, by a handle or by a lease. When a node is drained, its clients are back on
-//! others within 3 s. Every node tells its diffs to a callback; applied to what was listed when it
-//! began they must make sense one by one, and add up to what is listed in the end.
+//! The cluster has three to five nodes, and another joins later. Clients join, update their
+//! metadata and leave. Each presence is tied to a process, a handle or a lease. The clients of a
+//! drained node reconnect to other nodes within 3 s. A callback on each node records diffs.
+//! Starting from the initial listing, each diff must apply cleanly, and the result must equal the
+//! final listing.
 //!
-//! Healed is when every node sees every other as one it can reach; from then on there are 5 s until
-//! all list exactly the clients there are, with what they said last.
+//! Within 5 s after all nodes see each other as reachable again, every node must list exactly the
+//! current clients with their latest metadata.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -44,16 +46,17 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const TOPIC: &str = "room";
-/// So few that several clients share one.
+/// Few enough keys that several clients share a key.
 const KEYS: usize = 5;
-/// How long the clients of a drained node take to be back; shorter than their leaves are held back.
+/// Maximum reconnect delay for the clients of a drained node. Shorter than the time for which their
+/// leave events are delayed.
 const BACK_WITHIN: Duration = secs(3);
-/// For how long a client leases its place.
+/// The TTL of a leased presence.
 const LEASE: Duration = secs(2);
-/// Until a node whose power is gone is down for all others, and with it whoever was there.
+/// Deadline for all nodes to declare a powered-off node down and remove its presences.
 const GONE_WITHIN: Duration = secs(3);
 
-/// A process that a client may have.
+/// A process to which a client's presence can be tied.
 struct Session;
 
 #[purlin::server(kind = "sim.Session")]
@@ -72,25 +75,25 @@ enum Keeper {
     Lease,
 }
 
-/// What a client is told to do.
+/// A command for a simulated client.
 #[derive(Debug, Clone, Copy)]
 enum Order {
     Say(u32),
     Leave,
-    /// It is gone without a word: its process is killed, its lease is not renewed.
+    /// Disconnect abruptly: kill the process, or stop renewing the lease.
     Vanish,
 }
 
-/// Whether a presence is to be seen on its own node.
+/// Whether a presence must be visible on its own node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Here,
-    /// It ends, but that may not have happened yet.
+    /// The presence is ending, and may or may not be visible.
     Going,
     Over,
 }
 
-/// A presence that there was.
+/// The expected state of a presence that a client created.
 #[derive(Debug)]
 struct Present {
     on: NodeId,
@@ -106,7 +109,7 @@ fn said(number: u32) -> Metadata {
     Metadata::from_iter([("says", number.to_string())])
 }
 
-/// Notes what a client was answered.
+/// Records the entry that was returned to a client.
 fn note(register: &Register, node: &Node, key: &str, said: &Entry) {
     let (on, at, version) = (node.id().clone(), said.at.clone(), said.version);
     let (key, stage) = (key.to_owned(), Stage::Here);
@@ -120,7 +123,7 @@ fn set(register: &Register, at: &RowKey, stage: Stage) {
     }
 }
 
-/// A client on a node, from its coming to its going.
+/// Runs one client on a node until it leaves.
 async fn client(
     node: Node,
     (key, keeper, number): (String, Keeper, u32),
@@ -128,7 +131,7 @@ async fn client(
     register: Register,
 ) {
     let presence = node.presence();
-    // Whoever has no order any more stays until the node ends.
+    // If the command channel closes, the client stays until the node stops.
     let mut next = async || match orders.recv().await {
         Some(order) => order,
         None => std::future::pending().await,
@@ -164,7 +167,7 @@ async fn client(
         }
         Keeper::Handle => {
             let Ok(tracked) = presence.track_while_held(TOPIC, &key, said(number)) else { return };
-            // A handle says what it is when it says something.
+            // Update once to obtain the handle's entry.
             let Ok(mut here) = tracked.update(said(number)) else { return };
             note(&register, &node, &key, &here);
             loop {
@@ -192,20 +195,20 @@ async fn client(
             };
             let Ok(mut here) = renew(&says) else { return };
             loop {
-                // Long before it is over, unless the host stands still.
+                // Renew well before expiry. A paused host can still miss the deadline.
                 let order = tokio::time::timeout(LEASE / 4, next()).await;
                 let before = here.at.clone();
                 match order {
                     Err(_) => match renew(&says) {
                         Ok(entry) => here = entry,
-                        // Refused for now: the lease may run out before the next time.
+                        // The renewal was refused, so the lease may expire before the next attempt.
                         Err(_) => set(&register, &before, Stage::Going),
                     },
                     Ok(Order::Say(number)) => {
                         match renew(&said(number)) {
                             Ok(entry) => (here, says) = (entry, said(number)),
-                            // What is refused is not said, and what was said before is renewed on,
-                            // for which it may be too late already.
+                            // The update was refused. Keep renewing with the old metadata, although
+                            // the lease may expire first.
                             Err(_) => set(&register, &before, Stage::Going),
                         }
                     }
@@ -227,24 +230,24 @@ async fn client(
     }
 }
 
-/// What a node has told since its life began.
+/// The presence events of one node incarnation.
 #[derive(Default)]
 struct Told {
-    /// Who was listed before the first.
+    /// The listing before the first diff.
     first: Vec<Arc<Entry>>,
     diffs: Vec<(Duration, Diff)>,
-    /// Every change as it is, and when.
+    /// Every raw change, with its time.
     changes: Vec<(Duration, Change)>,
-    /// Up to where the diffs were looked at.
+    /// Number of diffs applied so far.
     read: usize,
-    /// What they add up to.
+    /// The listing reconstructed from the diffs.
     sum: BTreeMap<RowKey, Arc<Entry>>,
-    /// When the node of the last of a key went in peace, of keys that nobody has now.
+    /// For each currently absent key, when a drain or leave removed its last presence.
     left: BTreeMap<Arc<str>, Duration>,
 }
 
 impl Told {
-    /// Applies the diffs that came since the last time.
+    /// Applies the diffs received since the previous call.
     fn add_up(&mut self) -> Result<(), String> {
         if self.read == 0 {
             self.sum = self.first.drain(..).map(|entry| (entry.at.clone(), entry)).collect();
@@ -297,12 +300,12 @@ impl Told {
         Ok(())
     }
 
-    /// The last changes, for failures.
+    /// Returns the latest changes, for failure messages.
     fn last(&self) -> &[(Duration, Change)] {
         &self.changes[self.changes.len().saturating_sub(5)..]
     }
 
-    /// When this node saw that `entry` was there, before `at`.
+    /// Returns when this node last saw `entry` join, no later than `at`.
     fn came(&self, entry: &Entry, at: Duration) -> Duration {
         let is_it = |change: &Change| {
             change.before.is_none() && change.now.as_ref().is_some_and(|now| now.at == entry.at)
@@ -311,7 +314,7 @@ impl Told {
         found.map_or(at, |(when, _)| *when)
     }
 
-    /// When this node saw that `entry` was gone, before `at`.
+    /// Returns when this node last saw `entry` leave, no later than `at`.
     fn went(&self, entry: &Entry, at: Duration) -> Duration {
         let is_it = |change: &Change| {
             change.now.is_none() && change.before.as_ref().is_some_and(|it| it.at == entry.at)
@@ -323,10 +326,10 @@ impl Told {
 
 type Story = Arc<Mutex<Told>>;
 
-/// Writes down what the node tells, until it ends.
+/// Records the node's presence events until the node stops.
 async fn follow(node: Node, story: Story) {
     let (presence, clock) = (node.presence(), Arc::clone(node.clock()));
-    // In one breath, so that nothing falls between.
+    // List and subscribe without an `await` in between, so that no change is missed.
     story.lock().first = presence.list(TOPIC, None, usize::MAX);
     let mut watch = presence.watch(TOPIC, presence.revision());
     let (into, time) = (Arc::clone(&story), Arc::clone(&clock));
@@ -351,7 +354,7 @@ struct Book {
 }
 
 impl Book {
-    /// Somebody comes, goes or says something on a random node.
+    /// Makes a client join, leave or update its metadata on a random node.
     fn act(&mut self, world: &mut World, rng: &mut Rng) {
         let hosts = self.departures.in_service(world);
         if hosts.is_empty() {
@@ -372,7 +375,7 @@ impl Book {
         match order {
             Some(order) if !here.is_empty() => {
                 let at = here[rng.below(here.len())];
-                // It may have failed to come, or the node is about to end.
+                // The client may have failed to join, or its node may be stopping.
                 self.clients[at].2.send(order).ok();
                 if !matches!(order, Order::Say(_)) {
                     self.clients.remove(at);
@@ -385,7 +388,7 @@ impl Book {
         }
     }
 
-    /// A client comes to `host` after `pause`.
+    /// Connects a new client to `host` after `pause`.
     fn come(&mut self, world: &mut World, host: &str, key: String, rng: &mut Rng, pause: Duration) {
         self.next += 1;
         let keeper = [Keeper::Process, Keeper::Handle, Keeper::Lease][rng.below(3)];
@@ -398,7 +401,7 @@ impl Book {
         });
     }
 
-    /// A node leaves; if it was drained, its clients connect to others.
+    /// Makes a node leave. If it is drained, its clients reconnect to other nodes.
     fn depart(&mut self, world: &mut World, rng: &mut Rng) {
         let Some(host) = self.departures.depart(world, rng) else { return };
         let Some(life) = world.at(&host, |node| node.id().clone()) else { return };
@@ -415,7 +418,7 @@ impl Book {
         }
     }
 
-    /// Follows nodes that have started anew.
+    /// Starts recording events on newly started nodes.
     fn enlist(&mut self, world: &mut World) {
         for host in self.departures.in_service(world) {
             let Some(life) = world.at(&host, |node| node.id().clone()) else { continue };
@@ -428,8 +431,8 @@ impl Book {
         }
     }
 
-    /// Holds what every node shows against its own clients and against the membership, and applies
-    /// what it has told.
+    /// Checks each node's listing against its own clients and its membership view, and applies its
+    /// new diffs.
     fn look(&mut self, world: &World) -> Result<(), String> {
         for host in self.departures.in_service(world) {
             let looked = world.at(&host, |node| self.look_at(node));
@@ -477,7 +480,7 @@ impl Book {
         outlived.map_or(Ok(()), |it| Err(format!("shows {it:?}, whose node is gone for it")))
     }
 
-    /// That all nodes list exactly who is there, as they said last.
+    /// Checks that all nodes list exactly the current clients, at their latest versions.
     fn is_settled(&self, world: &World) -> Result<(), String> {
         let lives = lives(world);
         let register = self.register.lock();
@@ -496,7 +499,7 @@ impl Book {
         Ok(())
     }
 
-    /// That what each node has told adds up to what it lists.
+    /// Checks that each node's diffs reproduce its listing.
     fn adds_up(&self, world: &World) -> Result<(), String> {
         for (host, (_, story)) in &self.stories {
             let listed = world.at(host, |node| node.presence().list(TOPIC, None, usize::MAX));
@@ -576,11 +579,12 @@ fn settle(world: &mut World, book: Book, names: &[String], rng: &mut Rng) -> Res
         }
     };
     world.until(("all to list exactly who is there", settled()), secs(5))?;
-    // What is held back after a drain is told by then, and nobody is slow to judge any more.
+    // Wait until leave events delayed by a drain are delivered and failure detection is back to
+    // normal speed.
     world.run_for(CALM_FOR + secs(1))?;
     let seen = book.lock().adds_up(world);
     seen.map_err(|what| world.failure(what))?;
-    // Whoever is lost with a node goes with it, at once for all who call it down.
+    // A crashed node's presences must disappear on each node as soon as it declares that node down.
     let dead = names[rng.below(names.len())].clone();
     for _ in 0..3 {
         let key = format!("user-{}", rng.below(KEYS));

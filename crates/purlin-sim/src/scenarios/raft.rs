@@ -1,19 +1,21 @@
-//! A group under faults: its answers fit one order, one node leads a term, nothing answered is lost, and
-//! it goes on soon after the heal.
+//! Tests a Raft group under faults. The history is linearizable, each term has at most one leader,
+//! no acknowledged write is lost, and the group recovers soon after faults are healed.
 //!
-//! Three or five nodes vote, one or two more ask, or may be made members. Clients on all of them put,
-//! compare and put, delete and read keys, two at once too, take numbers, and hold locks under which they
-//! write. Meanwhile members are changed, leadership is handed on, snapshots are taken, and everything
-//! fails: the network, disks, machines and clocks, all machines at once, and whoever leads in particular.
-//! A node whose disk failed under its group is started again, as an operator would.
+//! Three or five nodes are voters. One or two more are clients that may become members. Clients on
+//! all nodes put, compare-and-set, delete and read keys, run two-key transactions, take sequence
+//! numbers, and write under locks. Meanwhile the scenario changes members, transfers leadership and
+//! takes snapshots. It injects network, disk, host and clock faults, cluster-wide power losses, and
+//! faults aimed at the leader. If a disk failure stops a group, the scenario restarts that node, as
+//! an operator would.
 //!
-//! In half of the worlds voters lose their disks, too, as many at a time as a group survives. There members
-//! are changed only in the end: a change to fewer voters, one of which then loses its disk, has no majority.
+//! In half of the runs, voters also lose their disks, but only a minority at a time. These runs
+//! change members only at the end, because a disk loss after a change to fewer voters could destroy
+//! the majority.
 //!
-//! What everybody did and heard is a history, with every outcome that nobody can tell left open. In the
-//! end everything heals. Then every node writes within [`WRITES_WITHIN`], every member reads every key,
-//! all have equal states, a voter that hears nobody for a while deposes no leader, and the history is
-//! checked.
+//! All requests and replies form a history, in which unknown outcomes stay open. After the final
+//! heal, every node must complete a write within [`WRITES_WITHIN`], every member must read every
+//! key, and all members must have equal states. A voter that temporarily receives no messages must
+//! not depose the leader. Then the history is checked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,28 +55,28 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const PAIR: &str = "pair";
 const LOCKS: [&str; 2] = ["l", "m"];
-/// A group beside the main one, which nodes may join that its founders do not know.
+/// A second group besides `main`. Nodes that are not among its initial voters may join it.
 const BESIDE: &str = "ledger";
-/// From the heal until every node has had a write answered.
+/// Deadline after the heal for every node to complete a write.
 const WRITES_WITHIN: Duration = secs(10);
 /// How long a change of members may take.
 const CHANGES_WITHIN: Duration = secs(4);
-/// How long a voter hears nobody in the end.
+/// How long the final check blocks all incoming traffic of one voter.
 const DEAF_FOR: Duration = secs(3);
 
-/// The world, the group and its book.
+/// The state of one run: the world, the group under test and its history.
 struct Story<'a> {
     world: &'a mut World,
     rng: Rng,
     place: Place,
-    /// Hosts that are members or may become some.
+    /// Hosts that are or may become group members.
     pool: Vec<String>,
     all: Vec<String>,
     book: Shared,
     lives: BTreeMap<String, NodeId>,
     /// Whether disks are lost in this world.
     loses_disks: bool,
-    /// Who has lost its disk, and no vote yet.
+    /// Hosts that lost their disks and are not voting again yet.
     diskless: BTreeSet<String>,
 }
 
@@ -87,7 +89,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let voting = if rng.chance(0.6) { 3 } else { 5 };
     let all = names(voting + 1 + rng.below(2));
     let voters = all[..voting].to_vec();
-    // Beside the main group is another one, or none: a group costs what it costs.
+    // Only some runs test a second group, because each group adds simulation time.
     let group = if rng.chance(0.3) { BESIDE } else { MAIN };
     let (pool, joiners) = match group {
         BESIDE => (all.clone(), all[voting..].to_vec()),
@@ -95,7 +97,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     };
     for name in &all {
         let voters = voters.clone();
-        // So few that members which lag are sent snapshots.
+        // Keep the log short, so that lagging members need snapshots.
         let (every, behind) = (10 + rng.below(60), rng.below(20));
         world.start_with(name, move |node| {
             let node = node.set("raft.snapshot_every", every.to_string());
@@ -111,7 +113,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let terms = story.watch_terms();
     let all = story.all.clone();
     story.world.until(members(&all), secs(20))?;
-    // Which disks may be lost depends on who votes: see `lose_disk`.
+    // Which disks may be lost depends on the current voters: see `lose_disk`.
     let mut chaos = Chaos::new(story.world).without([Fault::DiskLoss]);
     for _ in 0..steps {
         story.step(&mut chaos)?;
@@ -122,7 +124,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Who led which term of the group.
+/// The leader of each term.
 type Terms = Arc<Mutex<BTreeMap<u64, String>>>;
 
 impl Story<'_> {
@@ -142,9 +144,10 @@ impl Story<'_> {
         if self.loses_disks && self.rng.chance(0.1) {
             self.lose_disk(chaos)?;
         }
-        // Who has no disk knows by its clock alone which life this is.
+        // No clock jumps in runs with disk loss: a node without its disk derives its incarnation
+        // from the clock alone.
         if !self.loses_disks && self.rng.chance(0.02) {
-            // Nothing here may depend on what day it is.
+            // Raft must not depend on the wall clock.
             let host = self.any_host();
             let off = if self.rng.chance(0.5) { 3_600_000 } else { -3_600_000 };
             self.world.jump_clock(&host, off);
@@ -170,7 +173,7 @@ impl Story<'_> {
         self.all[self.rng.below(self.all.len())].clone()
     }
 
-    /// Every life of a node takes its part in the group.
+    /// Starts or joins the group on each new node incarnation.
     fn enlist(&mut self) {
         for host in self.world.running() {
             let Some(life) = self.world.at(&host, |node| node.id().clone()) else { continue };
@@ -195,7 +198,7 @@ impl Story<'_> {
         number
     }
 
-    /// Somebody does something.
+    /// Starts a random client operation on a random host.
     fn act(&mut self) {
         let hosts = self.world.running();
         if hosts.is_empty() {
@@ -212,7 +215,7 @@ impl Story<'_> {
                 self.ask(&host, key, Ask::Delete);
             }
             31..43 => {
-                // Mostly of something that was there not long ago.
+                // Usually expect a recently generated value.
                 let expected = self.book.lock().recent(1 + self.rng.below(12));
                 self.ask(&host, key, Ask::Cas(expected, new));
             }
@@ -223,7 +226,7 @@ impl Story<'_> {
                 self.ask(&host, key, Ask::Get);
             }
             62..74 => {
-                // Whoever believes to lead: it may be wrong.
+                // Read on a node that considers itself leader. It may be a stale leader.
                 let leaders = self.leaders();
                 let host = match leaders.len() {
                     0 => host,
@@ -247,7 +250,8 @@ impl Story<'_> {
                 let group = self.place.group;
                 self.world.spawn(&host, async move |node| {
                     if let Some(raft) = node.raft() {
-                        // It may be no member, or have stopped.
+                        // Ignore errors: the node may not be a member, or its group may have
+                        // stopped.
                         drop(raft.snapshot(group).await);
                     }
                 });
@@ -264,7 +268,7 @@ impl Story<'_> {
         }
     }
 
-    /// A failure that shows how the group stands.
+    /// Builds a failure that includes the group's status on every host.
     fn failure(&self, what: &str) -> Failure {
         let seen = |host: &String| match self.status(host) {
             Some(it) => format!(
@@ -292,13 +296,13 @@ impl Story<'_> {
         status(self.world, host, self.place.group)
     }
 
-    /// Who believes to lead.
+    /// Returns the hosts that consider themselves leader.
     fn leaders(&self) -> Vec<String> {
         let leads = |host: &String| self.status(host).is_some_and(|status| is_leader(status.role));
         self.world.running().into_iter().filter(leads).collect()
     }
 
-    /// Whoever leads loses others one way or both ways, stands still, or loses power.
+    /// Partitions the leader in one or both directions, pauses it, or powers it off.
     fn strike_leader(&mut self) {
         let Some(leader) = self.leaders().pop() else { return };
         let others: Vec<String> =
@@ -324,7 +328,7 @@ impl Story<'_> {
         self.world.tally("strikes at leaders", 1);
     }
 
-    /// The power of all machines goes at one moment, and is soon back.
+    /// Powers off all hosts at once, then restarts them.
     fn lose_all_power(&mut self) -> Result<(), Failure> {
         for host in self.world.running() {
             self.world.power_off(&host);
@@ -336,7 +340,7 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// A voter loses its disk, if a majority of all that vote keeps its own meanwhile.
+    /// Erases a random voter's disk, provided that a majority of voters keep theirs.
     fn lose_disk(&mut self, chaos: &mut Chaos) -> Result<(), Failure> {
         let leader = self.leaders().pop().and_then(|leader| self.status(&leader));
         let is_settled = |status: &GroupStatus| !status.is_joint;
@@ -364,14 +368,14 @@ impl Story<'_> {
     }
 
     fn start_again(&mut self, host: &str) -> Result<(), Failure> {
-        // Somebody made room and changed the cable: a node refuses to start on a bad disk.
+        // Clear disk faults first: a node refuses to start on a full or failing disk.
         self.world.disk(host).limit(u64::MAX);
         self.world.disk(host).fail_syncs(0);
         self.world.restart(host)?;
         Ok(())
     }
 
-    /// Nodes whose groups have stopped because their disk failed are started again.
+    /// Restarts nodes whose groups have stopped after a disk failure.
     fn restart_stopped(&mut self) -> Result<(), Failure> {
         for host in self.world.running() {
             let is_stopped = self.world.at(&host, |node| {
@@ -387,7 +391,7 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Others are to be the members from now on.
+    /// Requests a change to a random set of voters and learners.
     fn change_members(&mut self) {
         let mut hosts = self.pool.clone();
         self.rng.shuffle(&mut hosts);
@@ -399,7 +403,7 @@ impl Story<'_> {
         if running.is_empty() {
             return;
         }
-        // Whoever is asked finds the leader.
+        // Any node can forward the request to the leader.
         let host = running[self.rng.below(running.len())].clone();
         self.world.note(format!("members are to be {voters:?} and, without a vote, {learners:?}"));
         let (group, book) = (self.place.group, Arc::clone(&self.book));
@@ -432,13 +436,13 @@ impl Story<'_> {
         });
     }
 
-    /// From now on no term of the group has two leaders. Another beside it may lose all its disks, and begin
-    /// anew.
+    /// Adds the invariant that no term has two leaders. Checks only the group under test, because
+    /// another group may lose all its disks and start over.
     fn watch_terms(&mut self) -> Terms {
         let (terms, group) = (Terms::default(), self.place.group);
         let (known, mut next) = (Arc::clone(&terms), Duration::ZERO);
         self.world.always("a term has one leader", move |world| {
-            // A leader leads for far longer.
+            // Sampling every 10 ms is enough, because leadership lasts much longer.
             if world.now() < next {
                 return Ok(());
             }
@@ -475,7 +479,7 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Every node has a write answered within [`WRITES_WITHIN`], retrying what is not.
+    /// Checks that every node completes a write within [`WRITES_WITHIN`], retrying as needed.
     fn all_write(&mut self) -> Result<(), Failure> {
         let until = self.world.now() + WRITES_WITHIN;
         let mut waiting: BTreeMap<String, Option<usize>> =
@@ -506,18 +510,18 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Whether a question was answered; `None` when it has not ended.
+    /// Whether operation `number` ended as done; `None` while it is pending.
     fn is_done(&self, number: usize) -> Option<bool> {
         let book = self.book.lock();
         let ended = book.asked[number].ended.as_ref();
         ended.map(|Ended { how, .. }| matches!(how, How::Done(..)))
     }
 
-    /// Members are changed once more, and then all have equal states.
+    /// Changes the members once more, then waits until all members have equal states.
     fn members_end_equal(&mut self) -> Result<(), Failure> {
         let before = self.book.lock().changes;
         let until = self.world.now() + secs(20);
-        // Of those asked for before, none is under way any more.
+        // Wait for earlier membership changes to finish or time out.
         self.world.run_for(clients::WITHIN)?;
         while self.book.lock().changes == before {
             if self.world.now() >= until {
@@ -549,7 +553,7 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Every member reads every key, and whoever is none reads one.
+    /// Checks that every member can read every key, and that non-members can read the key pair.
     fn all_read(&mut self) -> Result<(), Failure> {
         let mut asked = Vec::new();
         let leader = self.leaders().pop();
@@ -575,8 +579,8 @@ impl Story<'_> {
         Err(self.failure(&format!("last reads were not answered: {}", unanswered.join(", "))))
     }
 
-    /// A voter that hears nobody, and is heard, does not depose whom the others follow; neither when it
-    /// hears again.
+    /// Checks that a voter that can send but not receive does not depose the leader, either during
+    /// the fault or after it heals.
     fn a_deaf_voter_deposes_nobody(&mut self) -> Result<(), Failure> {
         let (all, group) = (self.all.clone(), self.place.group);
         let leads = move |world: &World| {
@@ -589,7 +593,7 @@ impl Story<'_> {
             return Err(self.failure("nobody leads at last"));
         };
         if voters.len() < 3 {
-            // Without one of two there is no majority.
+            // With two voters, losing either loses the majority.
             return Ok(());
         }
         let deaf: Vec<&NodeName> = voters.iter().filter(|name| name.as_str() != leader).collect();

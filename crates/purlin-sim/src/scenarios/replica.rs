@@ -1,12 +1,12 @@
-//! Replicated data under every fault: replicas become equal, no acknowledged write is lost, none
-//! that was removed comes back.
+//! Tests replicated data under all faults. Replicas converge, no acknowledged write is lost, and no
+//! removed value reappears.
 //!
-//! Three to five nodes; a step is a write of a random kind on a random node, sometimes a fault, and
-//! a pause. Every write carries its number, so that what can be read tells who wrote it. For each
-//! write the book says what its author had seen and what may have become of it: a write may be
-//! missing in the end only if its author died before its disk had it *and* nobody alive showed it
-//! then, or if the only ones who had it died later. In the end everything heals, and the book is
-//! held against what can be read, by the checkers of `purlin-check`.
+//! The cluster has three to five nodes. Each step writes a random data type on a random node, may
+//! inject a fault, and then waits. Every value contains its operation number, so a read identifies
+//! the write. For each write, `Book` records what the writer had observed and whether the write may
+//! be lost. A loss is allowed only if the writer crashed before persisting the write *and* no
+//! running node had it, or if all nodes that had it crashed later. After the final heal, the
+//! checkers of `purlin-check` compare this history with the readable state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,14 +56,14 @@ pub(super) const MERGE: Scenario = Scenario {
     build: |world| world.latency(ms(2), ms(5)),
 };
 
-/// Which kind of value a key holds, and so which promises hold for it.
+/// The data type of a key, which determines its guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Family {
     Register,
     MultiValue,
     /// An element of a set in one cell, inserted by one write and removable.
     Element,
-    /// A field of a map in one cell that everybody writes and nobody removes.
+    /// A field of a single-cell map. All nodes write it, and it is never removed.
     SharedField,
     /// A field of a map in one cell, written once and removable.
     OwnField,
@@ -71,18 +71,18 @@ enum Family {
     Entry,
     /// An element of a set of any size.
     Member,
-    /// An element of a set of any size from which nothing is removed.
+    /// An element of a grow-only set of any size.
     Kept,
-    /// An element of a set of any size in which removals win.
+    /// An element of a remove-wins set of any size.
     Barred,
     /// A leaf of a nested map.
     Leaf,
-    /// A word in a text that everybody edits.
+    /// A word in a text that all nodes edit.
     Word,
     Counter,
     Growing,
-    /// Counters that are reset and switches: what they show names no write, so for these it only
-    /// matters that all nodes show the same in the end.
+    /// A resettable counter. Like the switches below, its value does not identify writes, so only
+    /// convergence is checked.
     Resettable,
     Enabling,
     Disabling,
@@ -112,7 +112,7 @@ const FAMILIES: [Family; 18] = [
 ];
 
 impl Family {
-    /// What the store did with concurrent writes that nobody ended.
+    /// How this type resolves concurrent writes that were not overwritten or removed.
     fn concurrent(self) -> Concurrent {
         match self {
             Self::SharedField | Self::Flag => Concurrent::OneWins,
@@ -128,7 +128,8 @@ impl Family {
         }
     }
 
-    /// What has no value of its own to carry its number is written once, under its number.
+    /// Whether each key is written once and named after its operation number. Types without a value
+    /// to hold the number need this.
     fn is_numbered_by_name(self) -> bool {
         matches!(
             self,
@@ -142,25 +143,25 @@ impl Family {
         )
     }
 
-    /// Whether what can be read tells which writes it comes from.
+    /// Whether a read identifies the writes that produced its value.
     fn tells_writes(self) -> bool {
         !self.is_counted() && !matches!(self, Self::Resettable | Self::Enabling | Self::Disabling)
     }
 
-    /// Whether what can be read is the sum of what was written.
+    /// Whether the value is the sum of all writes.
     fn is_counted(self) -> bool {
         matches!(self, Self::Counter | Self::Growing)
     }
 }
 
-/// Where a write went: the family, and a name within it.
+/// The target of a write: the data type and a name within it.
 type Key = (Family, String);
 
-/// A line of the book.
+/// One operation in the history.
 struct Line {
     did: Did<Key>,
     host: String,
-    /// Which life of the host wrote it.
+    /// The host incarnation that performed the operation.
     life: u32,
     adds: i64,
     at: Option<HlcTimestamp>,
@@ -168,18 +169,18 @@ struct Line {
 
 struct Book {
     lines: Vec<Line>,
-    /// Which life each host is in, and whether it runs.
+    /// The latest incarnation number of each host.
     lives: BTreeMap<String, u32>,
-    /// Writes whose authors' disks have them.
+    /// Writes that are persisted on the writer's disk.
     durable: Arc<Mutex<BTreeSet<Op>>>,
     rng: Rng,
 }
 
-/// The number at the beginning of a value; what follows only makes it larger.
+/// Parses the operation number at the start of a value. The rest is padding.
 fn number(bytes: &[u8]) -> Op {
     let end = bytes.iter().position(|byte| *byte == b' ').unwrap_or(bytes.len());
     let digits = std::str::from_utf8(&bytes[..end]).ok().and_then(|text| text.parse().ok());
-    // No write has this number: the checker calls it invented.
+    // No write has the number `Op::MAX`, so the checker reports a value that was never written.
     digits.unwrap_or(Op::MAX)
 }
 
@@ -216,7 +217,8 @@ fn readable(node: &Node, key: &Key) -> BTreeSet<Op> {
                 .collect()
         }
         Family::Entry => {
-            // The map shows the latest write; those that lost against it are under its key.
+            // The map returns only the latest write. Read the underlying cell to get the concurrent
+            // writes too.
             values(cell(node, family, &format!("entries\0m{name}")))
         }
         Family::Member => {
@@ -257,7 +259,7 @@ fn set_of(crdt: &ReplicaSet, family: Family) -> Result<Set, StateError> {
     }
 }
 
-/// Where the leaf of this name is in the nested map.
+/// Returns the path of the leaf `name` in the nested map.
 fn leaf(name: &str) -> [Bytes; 2] {
     let branch = ["oak", "elm", "ash"][name.len() % 3];
     [Bytes::from_static(branch.as_bytes()), Bytes::copy_from_slice(name.as_bytes())]
@@ -265,12 +267,12 @@ fn leaf(name: &str) -> [Bytes; 2] {
 
 const TEXT: &[u8] = b"text";
 
-/// The word of this name: nothing but a write of its own may come between its letters.
+/// Returns the delimited word for `name`. Other writes must not interleave with its characters.
 fn word(name: &str) -> String {
     format!("<{name}>")
 }
 
-/// Adds a word at a place between words that the number decides.
+/// Inserts a word at a word boundary selected by `op`.
 fn write_word(crdt: &ReplicaSet, name: &str, op: Op) -> Result<(), StateError> {
     let text = crdt.text(TEXT);
     let ends = text.chars().enumerate().filter(|(_, letter)| *letter == '>').map(|(at, _)| at + 1);
@@ -280,7 +282,7 @@ fn write_word(crdt: &ReplicaSet, name: &str, op: Op) -> Result<(), StateError> {
 
 fn remove_word(crdt: &ReplicaSet, name: &str) -> Result<bool, StateError> {
     let (text, word) = (crdt.text(TEXT), word(name));
-    // All letters are of one byte.
+    // The text is ASCII, so byte offsets equal character offsets.
     let Some(at) = text.find(&word) else { return Ok(false) };
     crdt.delete_text(TEXT, at..at + word.len())?;
     Ok(true)
@@ -290,7 +292,7 @@ fn field_map(family: Family) -> &'static str {
     if family == Family::SharedField { "shared-fields" } else { "own-fields" }
 }
 
-/// What a write came to.
+/// The result of a write or removal.
 enum Wrote {
     /// Done; with the version where the type has one.
     Done(Option<HlcTimestamp>),
@@ -343,7 +345,7 @@ fn remove(node: &Node, key: &Key) -> Result<Wrote, StateError> {
         Family::Entry => crdt.map("entries")?.remove(name)?,
         Family::Member => crdt.set("members")?.remove(name)?,
         Family::Ephemeral => node.ephemeral().remove(name.clone())?,
-        // Also where the element has not arrived yet.
+        // A remove-wins removal takes effect even if this node has not received the element yet.
         Family::Barred => set_of(crdt, *family)?.remove(name).map(|_was_there| true)?,
         Family::Leaf => crdt.remove_at("nested", leaf(name))?,
         Family::Word => remove_word(crdt, name)?,
@@ -373,7 +375,7 @@ impl Book {
         (family, if family.is_numbered_by_name() { op.to_string() } else { shared })
     }
 
-    /// Something that was written before, to be removed if it can be read.
+    /// Picks a previously used key as a candidate for removal.
     fn old_key(&mut self) -> Option<Key> {
         if self.lines.is_empty() {
             return None;
@@ -382,7 +384,7 @@ impl Book {
         Some(line.did.key.clone())
     }
 
-    /// One write or removal on a random node that runs.
+    /// Performs one write or removal on a random running node.
     fn act(&mut self, world: &mut World) -> Result<(), Failure> {
         let running = world.running();
         if running.is_empty() {
@@ -393,10 +395,10 @@ impl Book {
         let removes = self.rng.chance(0.3);
         let key = if removes { self.old_key() } else { None };
         let key = key.unwrap_or_else(|| self.key(op));
-        // A key that was numbered by its name is written once.
+        // A key named after its operation is written once, so any later operation is a removal.
         let removes = removes && op > 0 || key.0.is_numbered_by_name() && key.1 != op.to_string();
         let adds = i64::try_from(self.rng.below(9)).expect("small") + 1;
-        // Mostly small, and now and then as large as they get.
+        // Most values are small. Some range up to this world's maximum size.
         let most = if self.rng.chance(0.2) { world.sizes().value_bytes_max } else { 16 };
         let bytes = self.rng.below(most);
         let acted = world.at(&host, |node| {
@@ -410,7 +412,8 @@ impl Book {
         let at = match acted {
             Ok(Wrote::Done(at)) => at,
             Ok(Wrote::Nothing) => return Ok(()),
-            // The clock may refuse while it is far behind what was read: nothing was done.
+            // The hybrid clock may refuse a write while it is far behind observed timestamps. The
+            // write is not done.
             Err(StateError::Clock(_)) => return Ok(()),
             Err(error) => return Err(world.failure(format!("{host} refuses {key:?}: {error}"))),
         };
@@ -425,7 +428,8 @@ impl Book {
             let what = format!("{host} does not read its own write {op} of {key:?}: {now:?}");
             return Err(world.failure(what));
         }
-        // What was read before a write is older than the write, whatever the clocks say.
+        // A write must have a later timestamp than every value it observed, regardless of clock
+        // skew.
         let newer = seen
             .iter()
             .find(|seen| at.is_some() && at <= self.lines.get(**seen).and_then(|line| line.at));
@@ -436,12 +440,12 @@ impl Book {
             );
             return Err(world.failure(what));
         }
-        // A removal that wins ends also what its author has not seen.
+        // A remove-wins removal also removes an insert that it has not observed.
         let seen = match key.0 {
             Family::Barred if removes => BTreeSet::from([number(key.1.as_bytes())]),
             _ => seen,
         };
-        // Nobody ends what everybody may write at once and only one of which is shown.
+        // Types that expose only one of several concurrent writes record no overwritten writes.
         let seen = if key.0.concurrent() == Concurrent::OneWins { BTreeSet::new() } else { seen };
         let did = Did { key: key.clone(), wrote: !removes, seen, may_be_missing: false };
         let life = self.lives[&host];
@@ -452,7 +456,8 @@ impl Book {
         Ok(())
     }
 
-    /// Notes, when the disk says so, that everything its node wrote so far is on it.
+    /// Marks this incarnation's writes to the replica set of `family` as durable once they are
+    /// persisted.
     fn ask_whether_durable(&self, world: &mut World, host: &str, family: Family) {
         let life = self.lives[host];
         let is_flag = family == Family::Flag;
@@ -471,7 +476,7 @@ impl Book {
         });
     }
 
-    /// Keeps the book after something died, or came back.
+    /// Updates the history after a crash, a disk loss or a restart.
     fn on(&mut self, world: &World, struck: &Struck) {
         match struck {
             Struck::Nobody => return,
@@ -500,12 +505,13 @@ impl Book {
                     running.iter().filter_map(|host| world.at(host, |node| readable(node, key)));
                 shown.flatten().collect::<BTreeSet<Op>>()
             });
-            // Shown, or put an end to by something that is shown.
+            // A write survives if it is visible, or was overwritten by a visible write.
             let is_there = line.did.wrote
                 && (shown.contains(&op) || shown.iter().any(|later| self.ended_by(op, *later)));
             self.lines[op].did.may_be_missing = !is_there;
-            // Whoever shows it may have it from a comparison that its author's death cut short:
-            // then they do not know what it ended, and that may come back beside it.
+            // Other replicas may have this write from an anti-entropy round that the writer's crash
+            // interrupted. They then lack its causal context, so the values it overwrote may
+            // reappear next to it.
             let line = &mut self.lines[op];
             if is_there && !line.did.seen.is_empty() {
                 let seen = std::mem::take(&mut line.did.seen);
@@ -516,14 +522,14 @@ impl Book {
         }
     }
 
-    /// Whether `later` has seen `op`, or something that has.
+    /// Whether `later` observed `op`, directly or transitively.
     fn ended_by(&self, op: Op, later: Op) -> bool {
         let Some(line) = self.lines.get(later) else { return false };
         line.did.seen.contains(&op)
             || line.did.seen.iter().any(|&between| between > op && self.ended_by(op, between))
     }
 
-    /// Holds the book against what can be read in the end.
+    /// Checks the history against the final state.
     fn check(&self, world: &World) -> Result<(), String> {
         let name = &world.running()[0];
         let of = |wanted: Concurrent| {
@@ -537,7 +543,7 @@ impl Book {
                 let ops = world.at(name, |node| readable(node, &key)).unwrap_or_default();
                 read.insert(key, ops);
             }
-            // Keys of the other sort are out of the question here: nothing is expected of them.
+            // This pass checks one conflict policy, so allow all other writes to be missing.
             let ours = |did: Did<Key>| {
                 let other = did.key.0.concurrent() != wanted || !did.key.0.tells_writes();
                 Did { may_be_missing: did.may_be_missing || other, ..did }
@@ -550,7 +556,8 @@ impl Book {
         self.check_counters(world, name)
     }
 
-    /// A counter shows at least what must be there and at most what was ever added.
+    /// Checks that each counter is at least the sum of the increments that must survive, and at
+    /// most the sum of all increments.
     fn check_counters(&self, world: &World, name: &str) -> Result<(), String> {
         let mut bounds: BTreeMap<&Key, (i128, i128)> = BTreeMap::new();
         for line in self.lines.iter().filter(|line| line.did.key.0.is_counted()) {
@@ -615,13 +622,13 @@ fn merge_after_split(world: &mut World, steps: u32) -> Result<(), Failure> {
             let (two, three) = other.split_at(1 + rng.below(2));
             world.partition(two, three);
         }
-        // Long enough for the parts to see each other down, now and then.
+        // Sometimes keep the partition long enough for the sides to declare each other down.
         let pause = ms(if rng.chance(0.5) { 20 } else { 200 });
         for _ in 0..steps / 3 {
             book.act(world)?;
             world.run_for(rng.jitter(pause))?;
         }
-        // Not always in one piece: clocks go wrong in between.
+        // Skew a clock between partitions, and do not always wait for convergence.
         let skewed = &names[rng.below(5)];
         world.jump_clock(skewed, if split == 1 { 2_500 } else { -2_500 });
         world.heal();
@@ -630,6 +637,6 @@ fn merge_after_split(world: &mut World, steps: u32) -> Result<(), Failure> {
         }
     }
     world.until(members(&names), secs(30))?.until(converged(), secs(30))?;
-    // Nobody died: not one write may be missing.
+    // No node crashed, so no write may be missing.
     book.check(world).map_err(|violation| world.failure(violation))
 }

@@ -1,4 +1,4 @@
-//! Messages and calls under faults: what arrives, how often, in which order, and what callers learn.
+//! Tests pub/sub and RPC under faults: delivery, duplicates, ordering and reported outcomes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,8 +37,7 @@ const ECHO: Method<u32, u32> = Method::new("sim.echo");
 const WORK: Method<u64, u64> = Method::new("sim.work");
 const TOPIC: &str = "sim/rounds";
 
-/// Makes every node answer echoes and note what it hears; also after a restart it must be asked
-/// again.
+/// Registers the echo method on each node. Must be called again after a restart.
 pub(super) fn listen(world: &mut World, names: &[String]) -> Result<(), Failure> {
     for name in names {
         let done = world.at(name, |node| {
@@ -51,17 +50,17 @@ pub(super) fn listen(world: &mut World, names: &[String]) -> Result<(), Failure>
     Ok(())
 }
 
-/// One call that nobody waits for.
+/// Starts an echo call without waiting for the reply.
 pub(super) fn call_somebody(world: &mut World, from: &str, to: &str) {
     let to = NodeName::parse(to).expect("hosts have node names");
     world.spawn(from, async move |node| {
-        // Calling oneself is refused, and as good as any other call here.
+        // A node's call to itself is refused. The result does not matter here.
         drop(node.rpc().call(&to, ECHO, &0, secs(1)).await);
     });
 }
 
-/// Calls until an answer comes, for 15 s at most. A connection that went through the cut may end
-/// with the first call on it, as unknown; that is what the caller is told, and the next one works.
+/// Retries an echo call until it succeeds or 15 s have passed. The first call on a connection from
+/// before the partition may end as unknown. The next call then succeeds.
 async fn reach(node: Node, to: NodeName, number: u32) -> Result<(), String> {
     let until = node.clock().now() + secs(15);
     loop {
@@ -74,7 +73,7 @@ async fn reach(node: Node, to: NodeName, number: u32) -> Result<(), String> {
     }
 }
 
-/// Every node calls every other, and hears what every other publishes and writes.
+/// Checks that calls, publications and replicated writes pass between every pair of nodes.
 pub(super) fn everybody_reaches_everybody(
     world: &mut World,
     names: &[String],
@@ -86,7 +85,7 @@ pub(super) fn everybody_reaches_everybody(
         world.spawn(name, async move |node| {
             let subscribed = node.pubsub().subscribe(TOPIC);
             let mut news = subscribed.expect("a plain topic is a pattern");
-            // Until the world has moved on to another round.
+            // Stay subscribed long enough for this round.
             let until = tokio::time::Instant::now() + secs(20);
             while let Ok(Some(delivery)) = tokio::time::timeout_at(until, news.recv()).await {
                 let message = delivery.into_message();
@@ -109,7 +108,8 @@ pub(super) fn everybody_reaches_everybody(
     let listening = Arc::clone(&heard);
     let everywhere = move |world: &World| {
         for name in &all {
-            // Again and again: a publication is at most once, and interest may still be on its way.
+            // Publish repeatedly: delivery is at most once, and subscriptions may still be
+            // propagating.
             world.at(name, |node| node.pubsub().publish(TOPIC, "round").is_ok());
         }
         match pairs.difference(&listening.lock()).next() {
@@ -125,7 +125,7 @@ pub(super) fn everybody_reaches_everybody(
     Ok(())
 }
 
-/// What one subscriber heard: per publisher's life the numbers, in order.
+/// The numbers that one subscriber received from each publisher incarnation, in order.
 type Heard = BTreeMap<String, Vec<u64>>;
 
 async fn follow(node: Node, into: Arc<Mutex<Heard>>) {
@@ -202,7 +202,7 @@ fn serve_work(node: &Node, calls: &Arc<Mutex<Calls>>) -> bool {
         let calls = Arc::clone(&calls);
         async move {
             *calls.lock().ran.entry(number).or_default() += 1;
-            // Some work takes longer than its caller waits.
+            // Some calls take longer than the caller's deadline.
             tokio::time::sleep(ms(number * 37 % 2_500)).await;
             Ok(number)
         }
@@ -218,7 +218,7 @@ fn calls(world: &mut World, steps: u32) -> Result<(), Failure> {
     for name in &names {
         world.at(name, |node| serve_work(node, &calls));
     }
-    // A host that stands still cannot hear in time.
+    // A paused or slow caller cannot meet its deadline, so exclude those faults.
     let mut chaos = Chaos::new(world).without([Fault::Pause, Fault::Slow]);
     for number in 0..u64::from(steps) {
         let running = world.running();

@@ -1,12 +1,12 @@
-//! Singletons under faults: a fenced one runs at most once at any instant, an eventual one once
-//! again soon after the heal.
+//! Tests singletons under faults. A fenced singleton has at most one instance at any instant. An
+//! eventual singleton returns to one instance soon after faults are healed.
 //!
-//! Three to five nodes offer both, and one more host grants leases; it is struck like the others,
-//! keeps its disk, answers late at times, and its clock is up to 15 % fast or slow. The work writes
-//! down every instant at which it takes a step, so that work which stands still because its host
-//! does counts as running only if it ever takes another step. Two turns of the fenced one must not
-//! overlap by so much as an instant, whatever is wrong. The eventual one may run twice in a cut; 5 s
-//! after all see each other again one of its turns is the only one that takes steps.
+//! Three to five nodes can run both singletons, and another host grants leases. The lease host gets
+//! the same faults except disk loss. It sometimes replies late, and its clock runs up to 15 % fast
+//! or slow. Each instance (a turn) records the time of its steps, so an instance on a paused host
+//! counts as running only if it takes another step. Turns of the fenced singleton must never
+//! overlap under any fault. The eventual singleton may run twice during a partition, but must have
+//! exactly one active turn 5 s after all nodes see each other again.
 
 use std::{
     collections::BTreeMap,
@@ -52,15 +52,16 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const FENCED: &str = "fenced";
 const EVENTUAL: &str = "eventual";
-/// How often the work takes a step.
+/// How often a running singleton records a step.
 const STEP_EVERY: Duration = ms(10);
-/// From when all see each other again until one turn of the eventual singleton is left.
+/// Deadline for the eventual singleton to have one instance, counted from when all nodes see each
+/// other again.
 const EVENTUAL_WITHIN: Duration = secs(5);
-/// Until a turn of the fenced one has begun: as long, then a lease that nobody gives back must run
-/// out by a slow clock, and whoever lost its lease often waits up to 10 s before it tries again.
+/// Deadline for the fenced singleton to run. It covers `EVENTUAL_WITHIN`, the expiry of an
+/// unreleased lease on a slow clock, and a backoff of up to 10 s after repeated lease losses.
 const FENCED_WITHIN: Duration = secs(22);
 
-/// One turn of a singleton, as its work saw it.
+/// One run of a singleton, as recorded by the singleton's task.
 #[derive(Debug, Clone)]
 struct Ran {
     name: &'static str,
@@ -70,10 +71,11 @@ struct Ran {
     last: Duration,
 }
 
-/// Every turn there was, in the order in which they began.
+/// All turns, in start order.
 type Turns = Arc<Mutex<Vec<Ran>>>;
 
-/// Takes steps until it is stopped, and writes with its token to what the lease is for.
+/// Records steps until stopped. The fenced singleton also writes to the protected resource with its
+/// fencing token.
 async fn work(
     name: &'static str,
     on: NodeId,
@@ -95,7 +97,7 @@ async fn work(
             step();
         }
     };
-    // News from elsewhere may wake it, too, also where timers have not been looked at yet.
+    // Network replies also wake the task, possibly before expired timers are processed.
     let writes = async {
         loop {
             if name == FENCED {
@@ -140,7 +142,8 @@ impl Book {
         }
     }
 
-    /// Nodes that have started anew offer the work, and the service goes on.
+    /// Registers the singletons on newly started nodes, and starts the lease service if its host is
+    /// newly started.
     fn enlist(&mut self, world: &mut World) -> Result<(), Failure> {
         for host in self.departures.in_service(world) {
             let life = world.at(&host, |node| node.id().clone());
@@ -166,7 +169,8 @@ impl Book {
         Ok(())
     }
 
-    /// What must hold at every moment of the past, whatever was wrong then.
+    /// Checks the safety properties over the whole history: fenced turns do not overlap, tokens
+    /// increase, and no stale token is accepted.
     fn check(&self) -> Result<(), String> {
         let turns = self.turns.lock();
         let fenced: Vec<&Ran> = turns.iter().filter(|turn| turn.name == FENCED).collect();
@@ -176,7 +180,7 @@ impl Book {
                 resource: FENCED,
                 owner: (&turn.on, turn.token),
                 from: turn.first,
-                // The instant of its last step is its own.
+                // The period includes the instant of the last step.
                 until: Some(turn.last + Duration::from_nanos(1)),
             })
             .collect();
@@ -194,7 +198,8 @@ impl Book {
         last.map(|turn| turn.on.name.to_string())
     }
 
-    /// That exactly one turn of `name` took a step since `since`, and that it still does.
+    /// Checks that exactly one turn of `name` took a step after `since`, and that it is still
+    /// running.
     fn runs_once(&self, now: Duration, name: &str, since: Duration) -> Result<(), String> {
         let turns = self.turns.lock();
         let recent = turns.iter().filter(|turn| turn.name == name && turn.last > since);
@@ -228,7 +233,7 @@ impl Book {
     }
 }
 
-/// Offers the work `name` on a node.
+/// Makes `node` a candidate for running the singleton `name`.
 async fn offer(node: Node, name: &'static str, turns: Turns, unstarted: Arc<Mutex<u64>>) {
     let (on, clock, client) =
         (node.id().clone(), Arc::clone(node.clock()), Arc::new(Client::of(&node)));
@@ -291,7 +296,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     settle(world, book)
 }
 
-/// The service in particular: cut off, standing still, or killed and back at once.
+/// Isolates, pauses or kills the lease service.
 fn strike_service(world: &mut World, rng: &mut Rng) {
     if !world.is_running(HOST) {
         return;
@@ -306,8 +311,8 @@ fn strike_service(world: &mut World, rng: &mut Rng) {
     }
 }
 
-/// The host where the fenced singleton runs: it stands still for longer than a lease lasts, loses
-/// everybody or, one way or the other, the service.
+/// Injects a fault on the fenced singleton's host: a pause longer than the lease, isolation, or a
+/// one-way partition from the lease service.
 fn strike_holder(world: &mut World, host: &str, rng: &mut Rng) {
     if !world.is_running(host) {
         return;
@@ -323,7 +328,8 @@ fn strike_holder(world: &mut World, host: &str, rng: &mut Rng) {
     }
 }
 
-/// Both run, once, and go on when their node is drained.
+/// Checks that each singleton has exactly one instance, and that the fenced singleton moves when
+/// its node is drained.
 fn settle(world: &mut World, book: Book) -> Result<(), Failure> {
     let healed = world.now();
     let book = Arc::new(Mutex::new(book));
@@ -341,7 +347,7 @@ fn settle(world: &mut World, book: Book) -> Result<(), Failure> {
     let host = book.lock().runs_on().expect("it runs");
     world.run_for(secs(2))?;
     for name in [FENCED, EVENTUAL] {
-        // Since the heal for one of them, and since it began for the other.
+        // No second instance may have run since both singletons settled.
         let runs = book.lock().runs_once(world.now(), name, since);
         runs.map_err(|what| world.failure(what))?;
     }
@@ -356,7 +362,7 @@ fn settle(world: &mut World, book: Book) -> Result<(), Failure> {
             .map(drop)
             .ok_or_else(|| format!("{to} had it"))
     };
-    // Its lease is given back: nobody waits until it is over.
+    // A drain releases the lease, so the next holder need not wait for it to expire.
     world.until(("the fenced singleton to run elsewhere after a drain", moved), secs(10))?;
     let mut book = Arc::into_inner(book).expect("nothing waits any more").into_inner();
     book.departures.let_go(world, true);

@@ -1,4 +1,4 @@
-//! Nothing goes wrong: how fast the simulator is.
+//! A fault-free scenario that measures the simulator's speed.
 
 use super::{Scenario, start_all};
 use crate::{

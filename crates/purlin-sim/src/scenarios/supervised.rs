@@ -1,16 +1,17 @@
-//! Children under faults: none is lost, none is doubled for long, and what two copies of one knew
-//! comes together.
+//! Tests supervised children under faults. No child is lost, duplicates are temporary, and the
+//! states of duplicates are merged.
 //!
-//! Three to five nodes, and one that joins later; a step starts, stops, moves or calls a child,
-//! sometimes lets loose a fault or a drain, and pauses. Children keep numbers, which move with
-//! them. A child may be missing in the end only if it was stopped or if all nodes that knew of it
-//! died before they told another. In the end everything heals. From the moment when all members see
-//! each other again, no child runs twice after 5 s, and each that is written down runs, and nothing
-//! else, after 20 s more; what two copies knew at the heal, the one that stays knows.
+//! The cluster has three to five nodes, and another joins later. Each step starts, stops, moves or
+//! calls a child, may inject a fault or a drain, and then waits. A child's state is a set of
+//! numbers that moves with it. A child may be missing at the end only if it was stopped, or if all
+//! nodes with its record crashed before replicating it. Finally all faults are healed. Within 5 s
+//! after all members see each other again, no child may run twice. Within another 25 s, exactly the
+//! recorded children must run. Each remaining instance must have the state that its duplicates had
+//! at the heal.
 //!
-//! In one seed of four only the side of a cut with most of the nodes may run children. There are
-//! cuts and dead nodes then, one after the other, and a child must not run twice at all but for as
-//! long as it takes the smaller side to stop.
+//! One seed in four lets only the majority side of a partition run children. These runs inject
+//! partitions and crashes one at a time. A child may then run twice only for as long as the
+//! minority side takes to stop it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +50,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const IDS: usize = 8;
-/// By how much two wall clocks differ at most.
+/// Maximum difference between two wall clocks.
 const CLOCKS_DIFFER: Duration = secs(6);
 const SUPERVISOR: &str = "rooms";
 
@@ -58,8 +59,8 @@ type Numbers = Arc<Mutex<BTreeSet<u32>>>;
 /// A start of a child.
 struct Start {
     id: String,
-    /// What it was started from: of two starts of one id the later one's stays, and the other
-    /// child is no copy of it.
+    /// The start argument. Two starts with the same id are different children, not duplicates, and
+    /// the later start wins.
     first: u32,
     fence: Fence,
     numbers: Numbers,
@@ -68,7 +69,7 @@ struct Start {
 /// Every process that was ever started as a child.
 type Starts = Arc<Mutex<BTreeMap<Pid, Start>>>;
 
-/// A child, which keeps numbers.
+/// A child that stores a set of numbers.
 struct Room {
     numbers: Numbers,
     is_sealed: bool,
@@ -91,14 +92,14 @@ impl Room {
         Self { numbers, is_sealed: false }
     }
 
-    /// Tells what it has, and takes nothing any more: another copy stays.
+    /// Returns the numbers and rejects further additions. Called on the losing duplicate.
     #[call]
     fn seal(&mut self) -> BTreeSet<u32> {
         self.is_sealed = true;
         self.numbers.lock().clone()
     }
 
-    /// Takes these, too; whether it did.
+    /// Adds `numbers` unless sealed. Returns whether they were added.
     #[call]
     fn absorb(&mut self, numbers: BTreeSet<u32>) -> bool {
         if !self.is_sealed {
@@ -130,7 +131,7 @@ impl Kind for Rooms {
     }
 }
 
-/// Brings what the copy that ends has to the one that stays.
+/// Merges the state of the losing duplicate into the remaining instance.
 async fn merge(lost: LostCopy) {
     let Some(loser) = lost.process.downcast::<Room>() else { return };
     let Ok(numbers) = RoomHandle::from(loser).seal().await else { return };
@@ -148,7 +149,7 @@ fn rooms(node: &Node) -> Supervisor {
     node.supervisor(SUPERVISOR).expect("one supervisor of a plain name")
 }
 
-/// Which children are written down on a node, and which processes of them run there.
+/// The child records and the running child processes on one node.
 struct Seen {
     of: NodeId,
     listed: BTreeSet<ChildOf>,
@@ -163,7 +164,7 @@ fn child_of(child: &ChildInfo) -> ChildOf {
     (child.id.to_string(), number)
 }
 
-/// A start that is not over. What it wrote may yet be taken back.
+/// A start in progress. Its record may still be rolled back.
 struct UnderWay {
     all: Arc<Mutex<BTreeSet<ChildOf>>>,
     child: ChildOf,
@@ -185,22 +186,22 @@ impl Drop for UnderWay {
 #[derive(Default)]
 struct Book {
     starts: Starts,
-    /// Children that somebody asked to stop, or whose start failed: they may be there or not.
+    /// Children that were asked to stop or failed to start. They may or may not exist.
     given_up: Arc<Mutex<BTreeSet<ChildOf>>>,
-    /// Children that somebody tried to start where none of that id was known.
+    /// Children whose start was attempted on a node that had no child with that id.
     tried: Arc<Mutex<BTreeSet<ChildOf>>>,
-    /// Starts under way.
+    /// Starts in progress.
     starting: Arc<Mutex<BTreeSet<ChildOf>>>,
-    /// When each number came into the world.
+    /// When each start was requested, by start argument.
     begun: BTreeMap<u32, Duration>,
-    /// Who knew of which child at the last look.
+    /// The nodes that listed each child at the previous check.
     known_by: BTreeMap<ChildOf, BTreeSet<NodeId>>,
     lives: BTreeMap<String, NodeId>,
     leaving: BTreeMap<String, Arc<AtomicBool>>,
     next: u32,
-    /// Of a supervisor that goes on only where most of these are.
+    /// The voters of the keep-majority split policy, if this run uses it.
     voters: Option<Vec<String>>,
-    /// Until when a child may run twice although only one side of a cut may run any.
+    /// Until when duplicates are tolerated despite the split policy.
     doubt_until: Duration,
 }
 
@@ -225,7 +226,7 @@ impl Book {
                 let to = world.at(&to, |node| node.id().clone());
                 let Some(to) = to else { return };
                 world.spawn(&host, async move |node| {
-                    // Wherever it is, and whether or not it can.
+                    // The child may be on any node, and the move is allowed to fail.
                     drop(rooms(&node).move_child(&id, &to).await);
                 });
             }
@@ -238,7 +239,7 @@ impl Book {
         }
     }
 
-    /// Starts a child of a new id now and then, and of one that was there otherwise.
+    /// Starts a child with `id`, which may be new or used before.
     fn start(&mut self, world: &mut World, host: &str, id: String, number: u32) {
         let (given_up, tried) = (Arc::clone(&self.given_up), Arc::clone(&self.tried));
         let starting = Arc::clone(&self.starting);
@@ -246,14 +247,14 @@ impl Book {
         world.spawn(host, async move |node| {
             let child = (id, number);
             tried.lock().insert(child.clone());
-            // It is over with its node at the latest; what it wrote stays then.
+            // A crash also ends the start, and the record is then not rolled back.
             let under_way = UnderWay::new(&starting, &child);
             let options = ChildOptions::default();
             let started = rooms(&node).start_child::<Rooms>(&child.0, &number, options).await;
             match started {
                 // Nothing was written.
                 Err(StartChildError::Exists { .. }) => drop(tried.lock().remove(&child)),
-                // It is taken back.
+                // The record is rolled back.
                 Err(error) if error.outcome() == Outcome::NotDone => {
                     given_up.lock().insert(child);
                 }
@@ -299,7 +300,7 @@ impl Book {
         });
     }
 
-    /// Lets nodes that have started anew run children.
+    /// Configures the supervisor and registers the child kind on newly started nodes.
     fn enlist(&mut self, world: &World) {
         for host in world.running() {
             world.at(&host, |node| {
@@ -316,7 +317,7 @@ impl Book {
                     supervisor.configure(config).expect("voters and waits are in bounds");
                 }
                 supervisor.on_conflict(merge);
-                // What the disk refuses is said later, see `Supervisor`; here it only takes part.
+                // If the disk refuses the write, the kind is announced later; see `Supervisor`.
                 drop(supervisor.register_kind(Rooms(Arc::clone(&self.starts))));
             });
         }
@@ -341,7 +342,7 @@ impl Book {
         world.running().iter().filter_map(see).collect()
     }
 
-    /// No node forgets a child that nobody gave up.
+    /// Checks that no child record has disappeared from the cluster without a valid reason.
     fn look(&mut self, world: &World) -> Result<(), String> {
         self.enlist(world);
         let seen = self.see(world);
@@ -363,15 +364,16 @@ impl Book {
         Ok(())
     }
 
-    /// Whether a child may be gone: somebody gave it up, or another of the same id took its place.
+    /// Whether `child` may be missing: it was stopped, its start failed or is pending, or another
+    /// child with the same id replaced it.
     fn may_vanish(&self, child: &ChildOf) -> bool {
         self.given_up.lock().contains(child)
             || self.starting.lock().contains(child)
             || self.is_replaced(child)
     }
 
-    /// Whether there was a start of the same id that holds against that of `child`. Both were made
-    /// where the other was not known; of those the later one by hybrid time holds, as clocks say.
+    /// Whether another start with the same id may have won against this child. Of two concurrent
+    /// starts, the later hybrid timestamp wins, which depends on clock skew.
     fn is_replaced(&self, (id, first): &ChildOf) -> bool {
         let at = |number: &u32| self.begun[number];
         let holds = |number: &u32| {
@@ -380,8 +382,8 @@ impl Book {
         self.tried.lock().iter().any(|(other, number)| other == id && holds(number))
     }
 
-    /// What each child that is written down somewhere and given up by nobody has, all copies on
-    /// `hosts` together.
+    /// Returns each child's state, merged over its instances on `hosts`. Skips children that were
+    /// asked to stop or failed to start.
     fn have(&self, world: &World, hosts: &[String]) -> BTreeMap<ChildOf, BTreeSet<u32>> {
         let (starts, given_up) = (self.starts.lock(), self.given_up.lock());
         let mut have: BTreeMap<(String, u32), BTreeSet<u32>> = BTreeMap::new();
@@ -396,7 +398,7 @@ impl Book {
         have
     }
 
-    /// What every node has to tell about the child.
+    /// Formats every node's events for the child `id`, for failure messages.
     fn story(&self, world: &World, id: &str) -> String {
         let mut story = String::new();
         for host in world.running() {
@@ -412,7 +414,8 @@ impl Book {
         story
     }
 
-    /// Nodes that are not about to stop what they run under a policy, which is lost then.
+    /// Returns the hosts that the split policy allows to run children. The others will stop their
+    /// children and lose that state.
     fn keeping(&self, world: &World) -> Vec<String> {
         let keeps = |host: &String| world.at(host, |node| rooms(node).gate() == Gate::Open);
         world.running().into_iter().filter(|host| keeps(host) == Some(true)).collect()
@@ -428,7 +431,7 @@ impl Book {
         all.filter(|it| it.is_alive()).map(|it| it.pid().clone()).collect()
     }
 
-    /// The children that run more than once, of one start each.
+    /// Returns the children with more than one running instance of the same start.
     fn doubled(&self, world: &World) -> Vec<(String, Vec<Pid>)> {
         let starts = self.starts.lock();
         let mut copies: BTreeMap<(&str, u32), Vec<Pid>> = BTreeMap::new();
@@ -441,7 +444,8 @@ impl Book {
         doubled.map(|((id, _), copies)| (id.to_owned(), copies)).collect()
     }
 
-    /// As [`Book::look`]; and under a policy no child runs twice but shortly after a cut.
+    /// Runs [`Book::look`]. With a split policy, also checks that no child runs twice, except
+    /// shortly after a partition.
     fn look_at_all(&mut self, world: &World) -> Result<(), String> {
         self.look(world)?;
         if self.voters.is_none() || world.now() <= self.doubt_until {
@@ -456,7 +460,7 @@ impl Book {
         }
     }
 
-    /// No process runs beside another of the same child.
+    /// Checks that no child id has two running processes.
     fn none_doubled(&self, world: &World) -> Result<(), String> {
         let starts = self.starts.lock();
         let mut copies: BTreeMap<&str, Vec<Pid>> = BTreeMap::new();
@@ -471,7 +475,7 @@ impl Book {
         }
     }
 
-    /// Whether each child that is written down runs once, and nothing else.
+    /// Checks that each recorded child runs exactly once and that no other child runs.
     fn each_once(&self, world: &World) -> Result<(), String> {
         let seen = self.see(world);
         let starts = self.starts.lock();
@@ -514,7 +518,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     settle(world, book, &names)
 }
 
-/// Every fault, one upon the other, and everything well in the end.
+/// Runs the workload with overlapping faults of all kinds, then heals them.
 fn faults(
     world: &mut World,
     book: &mut Book,
@@ -553,7 +557,8 @@ fn revive(world: &mut World, book: &mut Book, names: &[String]) -> Result<(), Fa
     Ok(())
 }
 
-/// What may go wrong on top of a cut without anybody standing still or being heard by half.
+/// Faults that may be combined with a partition, because they neither pause a host nor make it
+/// partially reachable.
 const MILD: [Fault; 6] = [
     Fault::Delay,
     Fault::Duplicate,
@@ -563,17 +568,17 @@ const MILD: [Fault; 6] = [
     Fault::FlushFailure,
 ];
 const LOOK_EVERY: Duration = ms(100);
-/// How long a side without a majority may go on: until the members have agreed on who is gone, it
-/// has been stable for the 5 s of the policy, and its children have ended.
+/// How long a minority side may keep running children. It covers failure detection, the policy's 5
+/// s stability period, and stopping the children.
 const STOPS_WITHIN: Duration = secs(8);
 /// How long after the members see each other again a child may still run twice.
 const SINGLE_WITHIN: Duration = secs(5);
 
-/// Under a policy that lets one side of a cut run children: cuts and dead nodes, one after the
-/// other, each healed.
+/// Runs the workload under the split policy. Injects partitions and crashes one at a time, and
+/// heals each before the next.
 ///
-/// No host stands still or hears only half of the others here: the policy does not promise that
-/// one that does stops in time, see `purlin_dist::supervisor::split`.
+/// No host is paused or partially reachable, because the policy does not guarantee that such a host
+/// stops in time; see `purlin_dist::supervisor::split`.
 fn cuts(world: &mut World, book: &mut Book, rng: &mut Rng, steps: u32) -> Result<(), Failure> {
     let names = world.running();
     let mut chaos = Chaos::new(world).only(MILD);
@@ -607,7 +612,7 @@ fn cuts(world: &mut World, book: &mut Book, rng: &mut Rng, steps: u32) -> Result
     Ok(())
 }
 
-/// So many things happen, each followed by a pause of at most `pause`.
+/// Performs `steps` random operations, each followed by a delay of at most `pause`.
 fn act_for(
     world: &mut World,
     book: &mut Book,
@@ -630,7 +635,7 @@ fn act_for(
     Ok(())
 }
 
-/// Waits until all see each other.
+/// Waits until all nodes see each other as reachable.
 fn meet(world: &mut World, book: &mut Book, names: &[String]) -> Result<(), Failure> {
     let (mut met, end) = (members(names), world.now() + secs(60));
     while let Err(what) = met.check(world) {
@@ -643,7 +648,7 @@ fn meet(world: &mut World, book: &mut Book, names: &[String]) -> Result<(), Fail
     Ok(())
 }
 
-/// After the heal each child runs once, with what its copies had when they found each other.
+/// Checks that after the heal each child runs once, with the merged state of its duplicates.
 fn settle(world: &mut World, book: Book, names: &[String]) -> Result<(), Failure> {
     let was = book.have(world, &book.keeping(world));
     let book = Arc::new(Mutex::new(book));
@@ -660,11 +665,11 @@ fn settle(world: &mut World, book: Book, names: &[String]) -> Result<(), Failure
         book.each_once(world)
     };
     world.until(members(names), secs(60))?;
-    // From here on: all see each other again.
+    // The deadlines start now that all nodes see each other.
     world.until(("no child to run twice", none_doubled), SINGLE_WITHIN)?;
-    // What ran on a node that nobody here has ever met is started elsewhere after 20 s only.
+    // Children of a node that no current member has seen are restarted only after 20 s.
     world.until(("each child to run once", each_once), secs(25))?;
-    // And it stays so, also while the load is levelled.
+    // Children and their state must also survive rebalancing.
     world.run_for(secs(5))?;
     let mut book = book.lock();
     book.look(world).map_err(|what| world.failure(what))?;

@@ -1,5 +1,5 @@
-//! Who has a name: a process that keeps numbers, and brings them to the one that has it in its
-//! place when it loses it.
+//! The process that holds a name. It stores numbers, and merges them into the winner when it loses
+//! a name conflict.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +21,7 @@ use crate::{ms, secs};
 
 pub(super) type Numbers = Arc<Mutex<BTreeSet<u32>>>;
 
-/// A process with a name, which keeps numbers.
+/// A registered process that stores a set of numbers.
 pub(super) struct Holder {
     numbers: Numbers,
     is_sealed: bool,
@@ -34,14 +34,14 @@ impl Holder {
         Self { numbers, is_sealed: false }
     }
 
-    /// Tells what it has, and takes nothing any more: it has lost its name.
+    /// Returns the numbers and rejects further additions. Called after losing the name.
     #[call]
     fn seal(&mut self) -> Vec<u32> {
         self.is_sealed = true;
         self.numbers.lock().iter().copied().collect()
     }
 
-    /// Takes these, too; whether it did.
+    /// Adds `numbers` unless sealed. Returns whether they were added.
     #[call]
     pub(super) fn absorb(&mut self, numbers: Vec<u32>) -> bool {
         if !self.is_sealed {
@@ -51,7 +51,7 @@ impl Holder {
     }
 }
 
-/// A registration that was made.
+/// The record of a successful registration.
 pub(super) struct Registration {
     pub(super) key: String,
     pub(super) on: NodeId,
@@ -60,11 +60,11 @@ pub(super) struct Registration {
     pub(super) numbers: Numbers,
     pub(super) from: Duration,
     pub(super) until: Option<Duration>,
-    /// Somebody took the name from it on purpose.
+    /// The scenario explicitly unregistered the name.
     pub(super) is_unregistered: bool,
-    /// Its process was asked to end.
+    /// The scenario asked the process to stop.
     pub(super) is_ending: bool,
-    /// Why it ended, as its own node tells.
+    /// The reason for the removal, as reported by the owner node.
     pub(super) ended: Option<Why>,
     pub(super) merged: Option<Merged>,
 }
@@ -74,34 +74,35 @@ impl Registration {
         self.ended.is_none() && !self.is_unregistered && self.process.is_alive()
     }
 
-    /// Whether it lost its name to another, and nothing else has happened to it.
+    /// Whether this registration lost a conflict and the scenario did not also stop its process.
     pub(super) fn is_beaten(&self) -> bool {
         self.ended == Some(Why::Conflict) && !self.is_ending
     }
 }
 
-/// What became of what a loser had.
+/// The outcome of merging a conflict loser's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Merged {
     pub(super) how: How,
-    /// It began when nothing was wrong any more.
+    /// The merge started after all faults were healed.
     pub(super) in_calm: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum How {
     UnderWay,
-    /// Whoever had the name then took it.
+    /// The holder of the name accepted the state.
     Brought,
-    /// The loser had ended by itself.
+    /// The loser exited before its state was read.
     TooLate,
-    /// Nobody had the name any more, for a second from then on.
+    /// The name had no other holder for one second, starting at this time.
     ToNobody(Duration),
-    /// It took longer than a merge may.
+    /// The merge was cancelled after this duration, normally by the merge timeout.
     CutShort(Duration),
 }
 
-/// Where merges are written down. The node keeps the hook, and must not be kept by it.
+/// Records merge outcomes. Uses a weak reference, because the node owns the conflict hook and the
+/// hook must not keep the node alive.
 #[derive(Clone)]
 pub(super) struct Notes {
     made: Weak<Mutex<Vec<Registration>>>,
@@ -132,7 +133,7 @@ impl Notes {
     }
 }
 
-/// A merge under way; dropped before it is over, it was cut short.
+/// A merge in progress. Dropping it before it finishes records a cancellation.
 struct Merging {
     notes: Notes,
     at: RowKey,
@@ -157,7 +158,8 @@ impl Drop for Merging {
     }
 }
 
-/// Brings what the loser has to whoever has the name, also if that one loses it meanwhile.
+/// Sends the loser's state to the current holder of the name. Retries if that holder also loses the
+/// name.
 pub(super) async fn merge(lost: Lost, notes: Notes) {
     let mut merging = Merging::begin(notes, lost.mine.at.clone());
     merging.how = Some(bring(lost, &merging).await);

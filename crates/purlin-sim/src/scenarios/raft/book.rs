@@ -1,4 +1,4 @@
-//! What everybody asked of the group and heard, and whether it can all be true.
+//! Records the history of requests and replies, and checks its consistency.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -9,23 +9,24 @@ use parking_lot::Mutex;
 use purlin_check::coordination::{self, History};
 pub(super) use purlin_check::coordination::{Accepted, Ended, Grant, Taken};
 
-/// What a value is: each is written once.
+/// A written value. Each write uses a unique value.
 pub(super) type Value = u32;
 
-/// How a question ended.
+/// The outcome of an operation.
 pub(super) type How = coordination::How<Value>;
 
-/// Everything that was heard, and what only a simulation knows.
+/// The client history, plus observations specific to this simulation.
 #[derive(Debug, Default)]
 pub(super) struct Book {
     heard: History<String, Value>,
-    /// Pairs of keys that are always written together and were read unequal.
+    /// Describes the first torn read: two keys that are always written together had different
+    /// values.
     pub(super) torn: Option<String>,
-    /// Changes of members that were answered.
+    /// Number of successful membership changes.
     pub(super) changes: u64,
-    /// Why members were not changed the last time.
+    /// The error of the last failed membership change.
     pub(super) unchanged: Option<String>,
-    /// Leaderships that were handed on.
+    /// Number of successful leadership transfers.
     pub(super) transfers: u64,
     last_value: Value,
 }
@@ -52,13 +53,14 @@ impl Book {
         self.last_value
     }
 
-    /// A value of not long ago.
+    /// Returns the value generated `ago` values before the latest.
     pub(super) fn recent(&self, ago: usize) -> Option<Value> {
         let ago = Value::try_from(ago).expect("not long ago");
         self.last_value.checked_sub(ago).filter(|value| *value > 0)
     }
 
-    /// Whether one order explains everything. What could not be decided is a sentence.
+    /// Checks that the history is linearizable. Returns `Ok(Some(reason))` if the check is
+    /// inconclusive.
     pub(super) fn check(&self) -> Result<Option<String>, String> {
         match &self.torn {
             Some(torn) => Err(torn.clone()),

@@ -1,4 +1,4 @@
-//! What clients of the group do, each on some host, and write into the book.
+//! Client operations on the Raft group. Each runs on a host and records its outcome in the history.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,21 +20,22 @@ use crate::{ms, secs};
 pub(super) const WITHIN: Duration = secs(4);
 /// The group that every cluster with voters has.
 pub(super) const MAIN: &str = "main";
-/// How often whoever holds a lock looks whether he still does.
+/// How often a lock holder checks that it still holds the lock.
 const LOOK_EVERY: Duration = ms(20);
 
-/// The group under test, and how a node comes to it.
+/// The group under test, and how each node joins it.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     pub(super) group: &'static str,
-    /// Who begins it.
+    /// The initial voters.
     pub(super) founders: BTreeSet<NodeName>,
-    /// Who may become a member later.
+    /// Nodes that may become members later.
     pub(super) joiners: BTreeSet<NodeName>,
 }
 
 impl Place {
-    /// `None` where a disk refuses: then this life of the node takes no part.
+    /// Returns a client for the group, or `None` if a disk error keeps this incarnation from taking
+    /// part.
     pub(super) async fn coordinator(&self, node: &Node) -> Option<Coordinator> {
         if self.group == MAIN {
             return Some(node.coordinator()?.within(WITHIN));
@@ -48,24 +49,24 @@ impl Place {
     }
 }
 
-/// One client's business.
+/// A client that performs one operation.
 pub(super) struct Client {
     pub(super) node: Node,
     pub(super) place: Place,
     pub(super) book: Shared,
 }
 
-/// What is asked of one key.
+/// An operation on one key.
 #[derive(Debug, Clone)]
 pub(super) enum Ask {
     Put(Value),
     Delete,
-    /// Writes if the value is this one.
+    /// Compare-and-set, with the expected value and the new value.
     Cas(Option<Value>, Value),
     Get,
-    /// Of the leader alone, under its lease.
+    /// A local read on the leader, under its lease.
     Leased,
-    /// Two keys in one step: the key of the book stands for both.
+    /// Writes two keys atomically. The history records them as one key.
     PutPair(Value),
     GetPair,
 }
@@ -105,7 +106,7 @@ impl Client {
         self.node.clock().now().since_start()
     }
 
-    /// Asks, and notes what comes of it as number `number`.
+    /// Performs the operation and records its outcome under `number`.
     pub(super) async fn ask(self, number: usize, key: &str, ask: Ask) {
         let how = match self.place.coordinator(&self.node).await {
             Some(on) => self.answer(&on, key, ask).await,
@@ -199,17 +200,18 @@ impl Client {
         seen[0]
     }
 
-    /// Takes the next number.
+    /// Takes the next sequence number.
     pub(super) async fn number(self) {
         let Some(on) = self.place.coordinator(&self.node).await else { return };
         let asked = self.now();
-        // Lost with its answer, if there was one.
+        // If the reply is lost, any allocated number is lost too.
         let Ok(number) = on.sequence("numbers").next().await else { return };
         let heard = self.now();
         self.book.lock().taken.push(Taken { number, asked, heard });
     }
 
-    /// Takes a lock, works under it and gives it back, or is torn away from it.
+    /// Acquires a lock, writes under it until `work` has elapsed or the lock is lost, and releases
+    /// it.
     pub(super) async fn hold(self, lock: &str, ttl: Duration, wait: Duration, work: Duration) {
         let Some(on) = self.place.coordinator(&self.node).await else { return };
         let asked = self.now();
@@ -218,7 +220,7 @@ impl Client {
             LockOptions { ttl, wait: Some(wait), owner: owner.clone(), ..LockOptions::default() };
         let Ok(guard) = on.locks().lock(lock, options).await else { return };
         if !guard.is_held() {
-            // It was on its way for longer than its lease.
+            // The lease expired before the grant arrived.
             return;
         }
         let number = {
@@ -233,7 +235,7 @@ impl Client {
             self.write(&guard, lock).await;
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        // Once more, perhaps long after it was lost: then the group must refuse it.
+        // Write once more. If the lock was lost, the group must refuse this write.
         self.write(&guard, lock).await;
         guard.release(secs(1)).await;
     }

@@ -1,6 +1,6 @@
-//! A lease service in the simulated world: one host that grants leases with tokens, reached over
-//! its network like everything else. It can be cut off, answer late, stand still and be killed;
-//! what it promised is on its disk before it is said.
+//! A simulated lease service: one host grants leases with fencing tokens over the simulated
+//! network. It can be partitioned, delayed, paused and killed. It persists each grant before
+//! replying.
 
 use std::{
     collections::BTreeMap,
@@ -27,11 +27,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ms, secs};
 
-/// The host it runs on.
+/// The host that runs the lease service.
 pub(super) const HOST: &str = "leases";
-/// For how long it leases at most.
+/// Maximum lease duration.
 pub(super) const TTL: Duration = secs(4);
-/// What is kept, and where.
+/// The directory that stores the lease table.
 const DIR: &str = "/leases";
 const TABLE: &str = "/leases/table";
 /// How long a client waits for an answer.
@@ -53,20 +53,21 @@ enum Answer {
     Failed,
 }
 
-/// What tokens did, in the order in which the service saw it.
+/// Token grants and accepted writes, in the order in which the service processed them.
 pub(super) type Story = Arc<Mutex<Vec<Event<String>>>>;
 
-/// Who has what, until when by the service's clock, and what was accepted.
+/// The current leases with their expiry on the service's clock, and the highest accepted token per
+/// resource.
 #[derive(Default)]
 struct Table {
-    /// The highest token there ever was.
+    /// The highest token issued so far.
     token: u64,
     held: BTreeMap<String, (NodeId, u64, Duration)>,
     accepted: BTreeMap<String, u64>,
 }
 
 impl Table {
-    /// As it is kept: without times, which mean nothing to the next life.
+    /// Encodes the table for storage. Omits expiry times, which are meaningless after a restart.
     fn to_bytes(&self) -> Vec<u8> {
         let mut text = format!("token {}\n", self.token);
         for (name, (node, token, _)) in &self.held {
@@ -98,7 +99,7 @@ impl Table {
     }
 }
 
-/// One life of the service.
+/// One incarnation of the lease service.
 pub(super) struct Service {
     table: Mutex<Table>,
     disk: Arc<dyn Disk>,
@@ -106,13 +107,14 @@ pub(super) struct Service {
     /// How fast its clock runs, in percent.
     rate: u32,
     story: Story,
-    /// Nothing is wrong any more: it answers at once.
+    /// Whether all faults have been healed. The service then replies without delay.
     is_calm: Arc<AtomicBool>,
     rng: Mutex<Rng>,
 }
 
 impl Service {
-    /// Takes up where the life before ended: whatever was leased then may still be.
+    /// Starts the service from its stored table. Stored leases may still be valid, so each gets a
+    /// full TTL.
     pub(super) fn start(
         node: &Node,
         disk: Arc<dyn Disk>,
@@ -167,12 +169,12 @@ impl Service {
         })
     }
 
-    /// What its own clock shows, which is fast or slow.
+    /// Returns the time on the service's clock, which runs fast or slow.
     fn now(&self) -> Duration {
         self.clock.now().since_start() * self.rate / 100
     }
 
-    /// Does it, and sometimes takes its time before or after.
+    /// Runs `act`, sometimes with a random delay before or after it.
     async fn late(&self, act: impl FnOnce(&Self) -> Answer) -> Answer {
         let may_be_late = !self.is_calm.load(Ordering::Relaxed);
         let pause = |rng: &mut Rng| {
@@ -189,7 +191,8 @@ impl Service {
         answer
     }
 
-    /// Whether it is on the disk now; if not, it may be there after a restart all the same.
+    /// Persists the table and returns whether that succeeded. A failed write may still be visible
+    /// after a restart.
     fn keep(&self, table: &Table) -> bool {
         disk::replace(&*self.disk, Path::new(TABLE), &table.to_bytes()).is_ok()
     }
@@ -231,13 +234,14 @@ impl Service {
         let mut table = self.table.lock();
         if table.held.get(name).is_some_and(|(by, held, _)| by == holder && held == token) {
             table.held.remove(name);
-            // What the disk refuses runs out in the next life.
+            // If persisting fails, the lease may reappear after a restart and then expires.
             self.keep(&table);
         }
         Answer::Done(*token)
     }
 
-    /// Something that a lease is for: it takes what carries a token, unless it has seen a newer one.
+    /// Models the protected resource: accepts a write unless it has already accepted a higher
+    /// token.
     fn write(&self, name: String, token: u64) -> Answer {
         let mut table = self.table.lock();
         let newest = table.accepted.get(&name).copied().unwrap_or_default();
@@ -256,7 +260,7 @@ impl Service {
     }
 }
 
-/// The service as a node sees it.
+/// A client of the lease service.
 #[derive(Debug)]
 pub(super) struct Client {
     rpc: MembersRpc,
@@ -284,9 +288,9 @@ impl Client {
         }
     }
 
-    /// Writes something for which the lease `name` is needed.
+    /// Writes to the resource that the lease `name` protects.
     pub(super) async fn write(&self, name: &str, token: u64) {
-        // Refused or not heard of: what was accepted is in the story.
+        // Ignore refusals and timeouts: the service records every accepted write.
         drop(self.ask(WRITE, name, &(name.to_owned(), token)).await);
     }
 }
