@@ -4,7 +4,7 @@
 //! cargo run -p examples --bin chat -- ann 127.0.0.1:7501
 //! cargo run -p examples --bin chat -- bob 127.0.0.1:7502 127.0.0.1:7501
 //! ```
-//! Type a line to say it, Ctrl-D to go. Who joins and who goes is told by the cluster.
+//! Type a line to send it, or press Ctrl-D to quit. Cluster events report joins and leaves.
 
 use std::{
     env,
@@ -40,14 +40,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
 
     let mut room = node.pubsub().subscribe(ROOM)?;
-    // From the beginning: others may have been seen while this node started.
+    // Read from the first event: other nodes may have joined while this node was starting.
     let mut events = node.cluster().events_after(0);
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     say(&format!("you are {}, listening on {}", node.id().name, node.cluster_addr()))?;
     loop {
         tokio::select! {
             line = lines.next_line() => match line? {
-                // Not to oneself: one has just typed it.
+                // Exclude our own subscription: the terminal already shows the line.
                 Some(line) => drop(node.pubsub().publish_from(&room, ROOM, line)?),
                 None => break,
             },
@@ -83,6 +83,6 @@ async fn watch(events: &mut Events, me: &Node) -> Option<String> {
 fn say(line: &str) -> std::io::Result<()> {
     let mut out = stdout().lock();
     writeln!(out, "{line}")?;
-    // Somebody reads along, perhaps through a pipe.
+    // Flush, because the output may be read through a pipe.
     out.flush()
 }

@@ -1,12 +1,12 @@
-//! A chat in the browser: every node serves a page, and whoever has it open is present on all nodes.
+//! A browser chat. Every node serves a page, and presence lists its users on all nodes.
 //!
 //! ```text
 //! cargo run -p examples --bin chat_web -- n1 127.0.0.1:8001 127.0.0.1:7601
 //! cargo run -p examples --bin chat_web -- n2 127.0.0.1:8002 127.0.0.1:7602 127.0.0.1:7601
 //! ```
-//! Then open both pages. Close one, or kill its node: the other sees who went, and why. A presence
-//! lasts as long as the event stream of its page; lines are published to whoever listens on any
-//! node. There is no login: whoever says a name has it.
+//! Then open both pages. If you close one or kill its node, the other shows who left and why. A
+//! presence lasts as long as the page's event stream. Messages are published to subscribers on all
+//! nodes. There is no login, so a user can take any name.
 
 use std::{collections::VecDeque, convert::Infallible, env, error::Error, sync::Arc};
 
@@ -61,7 +61,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         served = axum::serve(listener, routes).into_future() => served?,
         asked = tokio::signal::ctrl_c() => asked?,
     }
-    // Those who are present here have a moment to open the page of another node.
+    // A drain gives this node's users a moment to reconnect to another node.
     node.drain(Some(std::time::Duration::from_secs(5))).await;
     Ok(())
 }
@@ -71,7 +71,7 @@ struct Who {
     who: String,
 }
 
-/// An event stream for a page. While it is open, whoever opened it is present.
+/// Serves the event stream of a page. The user is present while the stream is open.
 async fn enter(State(node): State<Node>, Query(Who { who }): Query<Who>) -> Response {
     if who.is_empty() || who.len() > NAME_BYTES_MAX {
         return refuse(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {}", who.len()));
@@ -82,7 +82,7 @@ async fn enter(State(node): State<Node>, Query(Who { who }): Query<Who>) -> Resp
     }
 }
 
-/// Says a line to everybody in the room, on all nodes.
+/// Publishes a chat message to the room on all nodes.
 async fn say(State(node): State<Node>, Query(Who { who }): Query<Who>, line: String) -> Response {
     if who.is_empty() || who.len() > NAME_BYTES_MAX || line.len() > LINE_BYTES_MAX {
         return refuse(format!("a line has at most {LINE_BYTES_MAX} bytes, not {}", line.len()));
@@ -98,9 +98,9 @@ fn refuse(why: String) -> Response {
     (StatusCode::UNPROCESSABLE_ENTITY, plain, why).into_response()
 }
 
-/// A page that is open.
+/// The server-side state of an open page.
 struct Visit {
-    /// Dropped with the stream, and then whoever it was has gone.
+    /// Dropped with the event stream, which ends the user's presence.
     _present: Tracked,
     room: Subscription,
     people: Feed,
@@ -109,7 +109,8 @@ struct Visit {
 
 impl Visit {
     fn begin(node: &Node, who: &str) -> Result<Self, Box<dyn Error>> {
-        // Listening before being seen: nobody speaks to deaf ears.
+        // Subscribe before announcing the presence, so that the user does not miss messages sent in
+        // response.
         let room = node.pubsub().subscribe(ROOM)?;
         let present = node.presence().track_while_held(ROOM, who, Metadata::default())?;
         let people = node.presence().feed(ROOM, None, FeedOptions::default());
@@ -134,7 +135,7 @@ impl Visit {
     }
 }
 
-/// Who is here, as the page hears it.
+/// Converts a presence listing or diff to a server-sent event.
 fn told(fed: &Fed) -> Event {
     let (name, data) = match fed {
         Fed::Page(page) => {
@@ -158,12 +159,12 @@ fn person(entry: &Arc<Entry>) -> Value {
     json!({"id": place(entry), "who": entry.key, "node": entry.at.owner.name.to_string()})
 }
 
-/// Which presence: somebody may have two pages open.
+/// Returns a unique id for a presence. One user may have several pages open.
 fn place(entry: &Entry) -> String {
     format!("{}/{}", entry.at.owner, entry.at.number)
 }
 
-/// What was said, and through which node.
+/// Converts a chat message to a server-sent event that includes the publishing node.
 fn heard(said: &Delivery) -> Event {
     let words = serde_json::from_slice(said.payload()).unwrap_or(Value::Null);
     let node = said.publisher().name.to_string();
@@ -175,6 +176,6 @@ fn print(line: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
-    // Somebody reads along, perhaps through a pipe.
+    // Flush, because the output may be read through a pipe.
     out.flush()
 }

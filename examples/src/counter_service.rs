@@ -2,9 +2,8 @@
 //!
 //! `cargo run -p examples --bin counter_service`
 //!
-//! The program starts itself twice more: once as the process that owns the counter and once as a
-//! process that calls it. What the caller writes is what it would write were the counter in its own
-//! program: `counter.add(5).await?`.
+//! The program starts two copies of itself: one owns the counter, and the other calls it. The
+//! remote call is written exactly like a local call: `counter.add(5).await?`.
 
 use std::{
     env,
@@ -18,7 +17,7 @@ use purlin::prelude::*;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// A number that many may add to.
+/// A counter shared by many callers.
 struct Counter {
     value: u64,
 }
@@ -30,7 +29,7 @@ impl Counter {
         Self { value }
     }
 
-    /// Adds `by` and tells the new value.
+    /// Adds `by` and returns the new value.
     #[call]
     fn add(&mut self, by: u64) -> u64 {
         self.value += by;
@@ -42,7 +41,7 @@ impl Counter {
         self.value
     }
 
-    /// Nobody waits for this one.
+    /// Resets the counter. This is a cast, so the caller does not wait for a reply.
     #[cast]
     fn reset(&mut self) {
         self.value = 0;
@@ -65,7 +64,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Starts the two other processes and repeats what they say.
+/// Starts the owner and caller processes, and prints the caller's output.
 fn show() -> Result<(), Box<dyn Error>> {
     let keys = env::temp_dir().join(format!("purlin-counter-{}", std::process::id()));
     let keys_text = keys.to_string_lossy().into_owned();
@@ -75,7 +74,7 @@ fn show() -> Result<(), Box<dyn Error>> {
 
     let caller = start(&["call", &keys_text, &address])?.wait_with_output()?;
     stdout().write_all(&caller.stdout)?;
-    // The end of its standard input tells the owner that it may go.
+    // Closing the owner's standard input makes it exit.
     drop(owner.stdin.take());
     let owner = owner.wait()?;
     std::fs::remove_dir_all(keys)?;
@@ -104,7 +103,7 @@ async fn own(keys: &str) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The process that calls it.
+/// The process that calls the counter.
 async fn call(keys: &str, seed: &str) -> Result<(), Box<dyn Error>> {
     let mut out = stdout();
     let node = Node::builder()

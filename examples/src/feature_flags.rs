@@ -1,4 +1,5 @@
-//! A feature goes to staff, then to a quarter of the users, then is killed: on every node at once.
+//! Enables a feature for staff, rolls it out to a quarter of the users, then disables it with the
+//! kill switch. Each change reaches every node.
 //!
 //! `cargo run -p examples --bin feature_flags`
 
@@ -35,14 +36,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     until("n2 knows", || is_on(&n2, &member("staff"))).await?;
     writeln!(out, "on n2, staff: on; customers: {}", word(is_on(&n2, &user(7))))?;
 
-    // A share is sticky: the same users on every node, and nobody loses it while it grows.
+    // A percentage rollout is sticky: every node selects the same users, and they keep the feature
+    // when the percentage grows.
     flag.otherwise = Rollout::BasisPoints(2_500);
     n2.flags().define(CART, flag, &because("ada", "a quarter"))?;
     until("n1 knows", || quarter(&n1) > 0).await?;
     let same = (0..1_000).all(|n| is_on(&n1, &user(n)) == is_on(&n2, &user(n)));
     writeln!(out, "{} of 1000 customers have it, on both nodes the same: {same}", quarter(&n1))?;
 
-    // The kill switch stands above every rule.
+    // The kill switch overrides all rules.
     n1.flags().kill(CART, true, &because("bob", "it loses carts"))?;
     until("n2 knows", || !is_on(&n2, &member("staff"))).await?;
     writeln!(out, "killed: staff {}, on n2 too", word(is_on(&n2, &member("staff"))))?;

@@ -1,10 +1,10 @@
-//! Game rooms that move to another machine in the middle of the game.
+//! Game rooms that move to another node in the middle of a game.
 //!
 //! `cargo run -p examples --bin game_room`
 //!
-//! Three nodes in one program run twelve rooms; two players score in all of them without a pause.
-//! Then the node `n2` is drained, as in a deploy: each of its rooms gives its score board to its
-//! successor on another node, what players send meanwhile waits for it, and nobody notices.
+//! Three nodes in one program run twelve rooms, and two players score in all of them continuously.
+//! Then the node `n2` is drained, as in a deploy. Each of its rooms hands off its scores to a new
+//! instance on another node. Calls wait during the handoff, so players see no errors.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ const ROOMS: usize = 12;
 
 type Scores = BTreeMap<String, u64>;
 
-/// One game: who has how many points.
+/// One game, with each player's score.
 struct Room {
     name: String,
     scores: Scores,
@@ -40,7 +40,7 @@ impl Room {
         Self { name, scores }
     }
 
-    /// A point for `player`; tells how many they have now.
+    /// Adds a point for `player` and returns the new score.
     #[call]
     fn score(&mut self, player: String) -> u64 {
         let points = self.scores.entry(player).or_default();
@@ -59,7 +59,7 @@ impl Room {
     }
 }
 
-/// How any node opens a room, and what one room gives to the next when it moves.
+/// The child kind for rooms: how to start a room, and which state to hand off when it moves.
 struct Rooms;
 
 impl Kind for Rooms {
@@ -99,7 +99,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let on: BTreeSet<String> = rooms.counts().keys().map(|node| node.name.to_string()).collect();
     writeln!(out, "{ROOMS} rooms are open on {}", on.into_iter().collect::<Vec<_>>().join(", "))?;
 
-    // Who started a room can call it at once; on other nodes it is known a moment later.
+    // The node that started a room can call it immediately. Other nodes receive its record slightly
+    // later.
     let rooms_on_n3 = nodes[2].supervisor("rooms")?;
     until(|| rooms_on_n3.count() == ROOMS).await?;
     let over = Arc::new(AtomicBool::new(false));
@@ -134,7 +135,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Scores in every room, again and again; tells how many points that were.
+/// Scores in every room until `over` is set. Returns the total number of points.
 async fn play(
     player: &'static str,
     rooms: Supervisor,
@@ -153,7 +154,7 @@ async fn play(
     Ok(points)
 }
 
-/// Waits until something holds that others have to tell first.
+/// Polls until `holds` returns true, to wait for state from other nodes.
 async fn until(mut holds: impl FnMut() -> bool) -> Result<(), tokio::time::error::Elapsed> {
     tokio::time::timeout(WITHIN, async {
         while !holds() {

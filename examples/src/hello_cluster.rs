@@ -1,4 +1,4 @@
-//! Three nodes in one program find each other, call each other and part.
+//! Three nodes in one program form a cluster, call each other and leave.
 //!
 //! `cargo run -p examples --bin hello_cluster`
 
@@ -14,7 +14,7 @@ use purlin::{
     prelude::*,
 };
 
-/// Both sides mean the same by a method: its name, what is asked and what is answered.
+/// The method definition that caller and handler share: its name, request type and reply type.
 const GREET: Method<String, String> = Method::new("example.greet");
 
 #[tokio::main]
@@ -25,7 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let authority = DevAuthority::new()?;
     let n1 = Node::builder().name("n1").dev(&authority).start().await?;
     let n2 = Node::builder().name("n2").dev(&authority).join([n1.cluster_addr()]).start().await?;
-    // One seed is enough: n2 tells n3 about n1.
+    // One seed is enough: n3 discovers n1 through n2.
     let n3 = Node::builder().name("n3").dev(&authority).join([n2.cluster_addr()]).start().await?;
 
     let within = Duration::from_secs(60);
@@ -35,13 +35,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         writeln!(out, "{} sees {}", node.id().name, names.join(", "))?;
     }
 
-    // A named call: n3 answers, n1 asks.
+    // RPC: n3 serves a method, and n1 calls it.
     n3.rpc().serve(GREET, |call, name: String| async move {
         Ok(format!("hello {name}, says n3 to {}", call.from.name))
     })?;
     writeln!(out, "{}", n1.rpc().call(&n3.id().name, GREET, &"world".to_owned(), within).await?)?;
 
-    // A message to whom it may concern.
+    // Pub/sub: n2 subscribes to a topic pattern, and n1 publishes.
     let mut news = n2.pubsub().subscribe("news/**")?;
     if !news.propagated(within).await {
         return Err("not everybody has heard of the subscription".into());
@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let text = String::from_utf8_lossy(delivery.payload());
     writeln!(out, "n2 heard on {}: {text}", delivery.topic())?;
 
-    // Whoever drains has left for the others, not died.
+    // Other members see a drained node as left, not as down.
     n3.drain(None).await;
     let mut views = n1.cluster().watch();
     let gone = async {

@@ -1,9 +1,9 @@
-//! A shopping cart that two cut-off nodes both fill, and that loses nothing when they meet again.
+//! Two nodes edit a shopping cart during a partition, and no update is lost when it heals.
 //!
 //! `cargo run -p examples --bin shopping_cart`
 //!
-//! The cart is a replicated map: every node writes to its own copy at once, and the copies become
-//! equal by themselves. A database with one leader would have refused one of the two sides.
+//! The cart is a replicated map. Each node writes to its local replica immediately, and the
+//! replicas converge automatically. A single-leader database would refuse writes on one side.
 
 use std::{
     error::Error,
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     until("the phone has both", || on_the_way.entries(None, 10).len() == 2).await?;
     writeln!(out, "the phone sees {}", shown(&on_the_way))?;
 
-    // The train enters a tunnel: nothing passes between the two any more, either way.
+    // The phone goes offline: block traffic between the two nodes in both directions.
     for (one, other) in [(&kitchen, &phone), (&phone, &kitchen)] {
         let cut = FaultRule::cut(other.id().name.clone());
         one.transport().faults().add(cut).ok_or("a transport takes some rules")?;
@@ -40,7 +40,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     writeln!(out, "cut off, the kitchen has {}", shown(&at_home))?;
     writeln!(out, "cut off, the phone has {}", shown(&on_the_way))?;
 
-    // Daylight. The kitchen removed the milk it knew of; the two litres it never saw stay.
+    // Heal the partition. The kitchen removed only the milk entry it had observed, so the phone's
+    // concurrent write of 2 l survives.
     kitchen.transport().faults().clear();
     phone.transport().faults().clear();
     let all = "apples 1 kg, eggs 6, flour 500 g, milk 2 l";

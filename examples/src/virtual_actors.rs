@@ -1,4 +1,4 @@
-//! A thousand meters that are always somewhere: virtual actors under a rolling restart.
+//! A thousand virtual actors (meters) that stay available during a rolling restart.
 //!
 //! ```text
 //! cargo run -p examples --bin virtual_actors
@@ -32,13 +32,13 @@ use tokio::time::{Instant, interval};
 const NODES: usize = 5;
 const METERS: usize = 1_000;
 const CALLS_PER_S: u64 = 500;
-/// How long one call may take, all moves of its meter included.
+/// Deadline of one call, including any handoffs of its meter.
 const WITHIN: Duration = Duration::from_secs(60);
-/// How often a call that was refused with nothing done is made again.
+/// Maximum number of retries for a call whose outcome is not done.
 const RETRIES: u32 = 1;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Counts what it is told.
+/// An actor that sums the amounts it receives.
 struct Meter(u64);
 
 #[purlin::server]
@@ -56,7 +56,7 @@ impl Meter {
     }
 }
 
-/// How any node makes a meter, and what a meter gives to its successor.
+/// The child kind for meters: how to start a meter, and which state to hand off when it moves.
 struct Meters;
 
 impl Kind for Meters {
@@ -85,7 +85,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// A process of this demonstration, and what it says.
+/// A child process of this example, with its output lines.
 struct Process {
     child: Child,
     stdin: ChildStdin,
@@ -108,12 +108,12 @@ impl Process {
         Ok(Self { child, stdin, lines })
     }
 
-    /// The next line; an error if it says nothing for too long.
+    /// Returns the next output line, or an error on timeout.
     fn hear(&self) -> Result<String, Box<dyn Error>> {
         Ok(self.lines.recv_timeout(PATIENCE * 2)?)
     }
 
-    /// Lets it go in peace: the end of its standard input tells it so.
+    /// Closes the standard input of the process, which makes it drain, and waits for it to exit.
     fn finish(mut self) -> Result<(), Box<dyn Error>> {
         drop(self.stdin);
         let status = self.child.wait()?;
@@ -121,7 +121,7 @@ impl Process {
     }
 }
 
-/// Starts nodes and reader, restarts the nodes one by one, and repeats what the reader saw.
+/// Starts the nodes and the reader, restarts the nodes one by one, and prints the reader's report.
 fn show() -> Result<(), Box<dyn Error>> {
     let mut out = stdout();
     let keys = env::temp_dir().join(format!("purlin-meters-{}", std::process::id()));
@@ -172,7 +172,7 @@ async fn start(keys: &Path, name: &str, seeds: &[&str]) -> Result<Node, Box<dyn 
 async fn host(keys: &Path, name: &str, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
     let node = start(keys, name, seeds).await?;
     let supervisor = node.supervisor("meters")?;
-    // A count that is late is better than one that begins again.
+    // Allow a long handoff: a delayed call is better than a lost count.
     supervisor.configure(SupervisorConfig { hand_off_within: PATIENCE, ..Default::default() })?;
     supervisor.register_kind(Meters)?;
     let others = NODES.min(seeds.len() + 1);
@@ -187,7 +187,7 @@ async fn wait_for_the_end_of_input() -> Result<(), Box<dyn Error>> {
     Ok(tokio::task::spawn_blocking(|| stdin().lines().for_each(drop)).await?)
 }
 
-/// What became of the calls.
+/// Statistics of call outcomes.
 #[derive(Default)]
 struct Tally {
     done: AtomicU64,
@@ -197,7 +197,7 @@ struct Tally {
     first_error: Mutex<Option<String>>,
 }
 
-/// Calls meters until its standard input ends, then compares what each counted.
+/// Calls meters until standard input closes, then checks each meter's count.
 async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
     let node = start(keys, "reader", seeds).await?;
     node.cluster().wait_for_members(NODES + 1, PATIENCE).await?;
@@ -208,14 +208,14 @@ async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
         .collect();
     let told: Arc<Vec<AtomicU64>> = Arc::new((0..METERS).map(|_| AtomicU64::new(0)).collect());
     let tally = Arc::new(Tally::default());
-    // Every meter once, so that all are awake.
+    // Call every meter once to activate it.
     for (n, meter) in meters.iter().enumerate() {
         call(meter, &told[n], &tally).await;
     }
     writeln!(stdout(), "{} meters are awake", tally.done.load(Ordering::Relaxed))?;
 
     let mut pace = interval(Duration::from_secs(1) / u32::try_from(CALLS_PER_S)?);
-    // A slow machine gets fewer calls, not all of them at once.
+    // On a slow machine, send fewer calls instead of a burst.
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let end = wait_for_the_end_of_input();
     tokio::pin!(end);
@@ -258,7 +258,7 @@ async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
     if wrong == 0 { Ok(()) } else { Err(format!("{wrong} meters with a wrong count").into()) }
 }
 
-/// Tells one meter to add one; again only when nothing was done.
+/// Adds 1 to a meter. Retries only if the outcome is not done.
 async fn call(meter: &MeterHandle, told: &AtomicU64, tally: &Tally) {
     let began = Instant::now();
     for attempt in 0..=RETRIES {

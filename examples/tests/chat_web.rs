@@ -1,4 +1,4 @@
-//! The chat in the browser, as two people see it: two nodes, two browsers.
+//! Tests the browser chat end to end, with two nodes and two browsers.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -22,7 +22,7 @@ struct Chat {
 impl Chat {
     fn start(keys: &Path, name: &str, others: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_chat_web"))
-            // Any free ports: it says which it got.
+            // Bind to free ports. The program prints the addresses.
             .args([name, "127.0.0.1:0", "127.0.0.1:0"])
             .args(others)
             .env("CHAT_KEYS", keys)
@@ -41,13 +41,14 @@ impl Chat {
 
 impl Drop for Chat {
     fn drop(&mut self) {
-        // As if its machine had lost power: no goodbye.
+        // Kill the process, so that the node does not announce a leave.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Says something until the other hears it: a line is for those who are known to listen.
+/// Sends `line` until `other` shows it. A message reaches only subscriptions that have already
+/// propagated.
 fn says(page: &Page, line: &str, other: &Page) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !other.shows("#log", line) {
@@ -88,7 +89,7 @@ fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
     let ann = first.open(&format!("{}/?who=ann", n1.url));
     ann.sees("#status", "here, through n1");
     ann.sees("#people", "ann");
-    // Bob comes by the form.
+    // Bob enters his name in the form.
     let bob = second.open(&n2.url);
     bob.types("#who", "bob");
     bob.enter();
@@ -100,7 +101,7 @@ fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
     says(&bob, "hello ann <b>of n1</b>", &ann);
     says(&ann, "hello bob", &bob);
     picture(&ann, "chat");
-    // He opens a second page, which is no news, and closes both.
+    // Bob opens a second page, then closes both. Only closing the last page is announced.
     let again = second.open(&format!("{}/?who=bob", n2.url));
     again.sees("#people", "bob");
     again.go("about:blank");
@@ -109,7 +110,7 @@ fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
     bob.go("about:blank");
     ann.sees("#log", "bob wentclosed the page");
     ann.sees_no("#people", "bob");
-    // He is back, and his node is killed.
+    // Bob returns, and his node is killed.
     bob.go(&format!("{}/?who=bob", n2.url));
     ann.sees("#people", "bob");
     drop(n2);

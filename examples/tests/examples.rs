@@ -1,4 +1,4 @@
-//! Every example does what it says.
+//! Runs the examples and checks their output.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -12,7 +12,7 @@ use std::{
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Runs a program to its end and looks for what it should have said.
+/// Runs `program` to completion and asserts that its output contains `lines`.
 fn says(program: &str, lines: &[&str]) {
     let output = Command::new(program).output().unwrap();
     let out = String::from_utf8_lossy(&output.stdout);
@@ -97,7 +97,7 @@ fn virtual_actors_fail_no_call_and_lose_no_count_in_a_rolling_restart() {
     );
 }
 
-/// A participant of the chat: what it types and what it sees.
+/// A chat process and its captured output.
 struct Participant {
     child: Child,
     seen: Arc<Mutex<String>>,
@@ -162,13 +162,14 @@ fn collect(from: impl Read + Send + 'static, into: Arc<Mutex<String>>) {
 #[test]
 fn chat_carries_lines_both_ways_and_tells_who_goes() {
     let keys = tempfile::tempdir().unwrap();
-    // Any free port: who listens on it says which it got.
+    // Bind to a free port. The program prints the address.
     let mut ann = Participant::enter(keys.path(), &["ann", "127.0.0.1:0"]);
     let address = ann.hears_its_address();
     let mut bob = Participant::enter(keys.path(), &["bob", "127.0.0.1:0", &address]);
     ann.sees("* bob is here");
     bob.sees("* ann is here");
-    // A line is for those who listen when it is said: repeat until the other has tuned in.
+    // A message reaches only current subscribers, so repeat it until bob's subscription has
+    // propagated.
     let deadline = Instant::now() + PATIENCE;
     while !bob.seen.lock().unwrap().contains("ann: hello bob") {
         assert!(Instant::now() < deadline, "bob never heard ann");

@@ -1,9 +1,10 @@
-//! How to test a service of your own under a partition: in virtual time, in a second, the same
-//! every time.
+//! Shows how to test your own service under a partition. The test uses virtual time, takes about a
+//! second and is deterministic.
 //!
-//! The service counts page visits on whichever node they happen, and any node can be asked. The
-//! test plays what takes minutes and a second machine elsewhere: a cut, visits on both sides, a
-//! call into the dark, a heal. With another seed other messages are early and late.
+//! The service counts page visits on the node that receives them, and any node can report the
+//! count. The test creates a partition, sends a call across it, counts visits on both sides, and
+//! heals it. Without a simulator this would take minutes and a second machine. A different seed
+//! changes the message timing.
 
 use purlin::{
     core::Outcome,
@@ -14,7 +15,7 @@ use purlin_sim::{Failure, World, condition::members, ms, secs};
 
 const VISIT: Method<String, i64> = Method::new("pages.visit");
 
-/// The service: a visit of a page is counted here; the answer is what this node knows of.
+/// The service under test. It counts a page visit and returns the total in the local replica.
 async fn pages(node: Node) {
     let counts = node.crdt().clone();
     let visit = move |_context, page: String| {
@@ -43,7 +44,8 @@ fn visits_are_counted_on_both_sides_of_a_cut_and_none_is_lost() -> Result<(), Fa
     assert_eq!(visit(&mut world, "lyon", "paris")?, Ok(1));
 
     world.partition(["paris"], ["lyon", "nice"]);
-    // Sent, and never answered: it may have been counted, and here it was not.
+    // The call was sent but not answered, so its outcome is unknown. In this test it is not
+    // counted.
     assert_eq!(visit(&mut world, "lyon", "paris")?, Err(Outcome::Unknown));
     for _ in 0..3 {
         visit(&mut world, "lyon", "nice")?.expect("they see each other");
