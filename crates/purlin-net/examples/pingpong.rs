@@ -1,4 +1,5 @@
-//! How fast messages go between two processes on this machine, TLS on, beside a raw TCP echo.
+//! Measures latency and throughput between two local processes over TLS, with a raw TCP echo as the
+//! baseline.
 //!
 //! `cargo run --release -p purlin-net --example pingpong [round-trip|callers|casts|all] [seconds]`
 #![expect(clippy::print_stdout, reason = "it prints a table")]
@@ -46,7 +47,7 @@ fn main() -> Result<(), Failure> {
     }
     let what = arguments.get(1).cloned().unwrap_or_else(|| "all".to_owned());
     let seconds = arguments.get(2).map_or(Ok(3), |text| text.parse())?;
-    // A task, as services have them: the thread of `block_on` would pay for every wake-up.
+    // Run in a spawned task, as services do. Every wake-up of the `block_on` thread costs extra.
     runtime
         .block_on(async move { tokio::spawn(measure(what, Duration::from_secs(seconds))).await? })
 }
@@ -240,7 +241,7 @@ async fn callers_rate(
     Ok(per_second(total, clock.now() - begin))
 }
 
-/// Sends until the time is up, then waits until the other side has counted all of it.
+/// Sends messages for `lasts`, then waits until the receiver has counted all of them.
 async fn flood(
     transport: &Transport,
     rpc: &Rpc,

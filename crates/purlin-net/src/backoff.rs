@@ -1,4 +1,4 @@
-//! When to dial again: exponential backoff with full jitter, pure.
+//! Reconnect delays: exponential backoff with full jitter. No I/O.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use purlin_core::Rng;
 
 /// How a lost connection is dialled again.
 ///
-/// The delay before attempt *n* is drawn evenly between zero and `first` · 2ⁿ, at most `max`, so
-/// that a hundred nodes that lost the same peer do not come back in step.
+/// The delay before attempt *n* is drawn uniformly between zero and `first` · 2ⁿ, capped at `max`,
+/// so that nodes that lost the same peer do not all reconnect at the same time.
 ///
 /// # Source
 /// "Full jitter" of the AWS Architecture Blog (2015), which measured it to cost the least work.
 #[derive(Debug, Clone, Copy)]
 pub struct Reconnect {
-    /// Upper end of the first delay. Default 50 ms (guess).
+    /// Upper bound of the first delay. Default 50 ms (not measured).
     pub first: Duration,
-    /// Upper end of every later delay. Default 2 s: a healed partition is noticed within it.
+    /// Upper bound of every later delay. Default 2 s, so a healed partition is detected within 2 s.
     pub max: Duration,
     /// How long a TCP connect and the handshake may take together. Default 3 s.
     pub connect_within: Duration,

@@ -1,13 +1,13 @@
 //! Certificates: an authority per cluster, and one certificate per node, issued by it.
 //!
-//! A shared password makes every node able to speak for every other. Here each node has its own
-//! key; its certificate carries the node's name as its only DNS name, and a connection is refused
-//! when that name is not the one claimed. Whoever holds the authority's key can add nodes, so it
-//! belongs on the machine that issues certificates and nowhere else.
+//! With a shared password, every node could impersonate every other. Here each node has its own
+//! key, and its certificate has the node's name as its only DNS name. A connection is refused if
+//! that name differs from the name in the handshake. The authority's key allows adding nodes, so
+//! keep it only on the machine that issues certificates.
 //!
 //! Files: `ca.pem` and `ca.key` in the authority's folder, `<node>.pem` and `<node>.key` for a
-//! node. Keys are written with mode 0600, and a key that others can read is refused, for by then
-//! it may have been copied.
+//! node. Keys are written with mode 0600. A key that other users can read is refused, because it
+//! may already have been copied.
 
 use std::{
     fs, io,
@@ -38,40 +38,40 @@ pub enum CertError {
     /// A file cannot be read or written.
     #[error("cannot access {}: {error}", path.display())]
     Io {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// A key can be read by others than its owner. Make a new one, or `chmod 600` it if you are
-    /// sure nobody did.
+    /// A key file is readable by users other than its owner. Generate a new key, or `chmod 600` the
+    /// file if you are sure that no other user has read it.
     #[error("key {} has mode {mode:o}; others can read it, expected 600, or 640 for a file of root", path.display())]
     KeyReadable {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
     /// A file holds no certificate or key of the expected form.
     #[error("{} is not usable: {why}", path.display())]
     Malformed {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// What is wrong with the file's content.
         why: String,
     },
-    /// The certificate cannot be made.
+    /// The certificate cannot be issued.
     #[error("cannot issue a certificate: {0}")]
     Issue(String),
 }
 
-/// How long the authority's certificate is valid: ten years. Clusters outlive their operators'
-/// memory of how they were set up.
+/// Validity period of the authority's certificate: ten years. It is long because operators rarely
+/// remember how an old cluster was set up.
 pub const AUTHORITY_VALID_FOR: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How long a node's certificate is valid unless told otherwise: one year.
+/// Default validity period of a node's certificate: one year.
 pub const NODE_VALID_FOR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// From when on and how long certificates are valid that must be so in any simulated year.
+/// Start and length of a validity period that covers every simulated date.
 pub const TIMELESS: (WallTime, Duration) =
     (WallTime::from_millis(3_600_000), Duration::from_secs(400 * 365 * 24 * 3600));
 
@@ -105,17 +105,17 @@ impl Authority {
     /// Makes a new authority for `cluster`, valid from `now` for [`AUTHORITY_VALID_FOR`].
     ///
     /// # Errors
-    /// [`CertError::Issue`] when the system gives no randomness.
+    /// [`CertError::Issue`] if the system's random number generator fails.
     pub fn generate(cluster: &ClusterName, now: WallTime) -> Result<Self, CertError> {
         Self::with_key(cluster, now, AUTHORITY_VALID_FOR, KeyPair::generate().map_err(issue)?)
     }
 
-    /// Makes an authority for simulations: [`TIMELESS`], as the certificates it issues should be.
-    /// Their signatures have one length, so that a handshake takes the same bytes whatever its keys
-    /// are and a simulated network carries it the same way every time.
+    /// Creates an authority for simulations, with the validity period [`TIMELESS`]. Use the same
+    /// period for the certificates it issues. Their signatures have a fixed length, so the size of
+    /// a handshake does not depend on the keys and the simulation stays deterministic.
     ///
     /// # Errors
-    /// [`CertError::Issue`] when the system gives no randomness.
+    /// [`CertError::Issue`] if the system's random number generator fails.
     pub fn timeless(cluster: &ClusterName) -> Result<Self, CertError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).map_err(issue)?;
         Self::with_key(cluster, TIMELESS.0, TIMELESS.1, key)
@@ -150,7 +150,7 @@ impl Authority {
         Ok(Self { name, certificate_pem, key })
     }
 
-    /// Writes `ca.pem` and `ca.key` (mode 0600) into `dir`, which is made if need be.
+    /// Writes `ca.pem` and `ca.key` (mode 0600) into `dir`, creating the directory if needed.
     ///
     /// # Errors
     /// [`CertError::Io`]; an existing key is never overwritten.
@@ -166,7 +166,7 @@ impl Authority {
         &self.certificate_pem
     }
 
-    /// When the authority's own certificate ends.
+    /// When the authority's own certificate expires.
     #[must_use]
     pub fn valid_until(&self) -> WallTime {
         self.name.not_after
@@ -182,7 +182,8 @@ impl Authority {
         now: WallTime,
         valid_for: Duration,
     ) -> Result<IssuedCertificate, CertError> {
-        // An authority may have an RSA key, of which none can be made here; its nodes need none.
+        // The authority may have an RSA key, which cannot be generated here. Node keys need not use
+        // the same algorithm, so fall back to the default.
         let key = KeyPair::generate_for(self.key.algorithm())
             .or_else(|_| KeyPair::generate())
             .map_err(issue)?;
@@ -208,11 +209,11 @@ impl Authority {
 }
 
 impl Authority {
-    /// Issues `certificate_pem` again, which an authority like this one issued: for the same node
-    /// and the same private key, valid from `now` for `valid_for`. The key itself is not needed.
+    /// Renews the node certificate `certificate_pem`. The new certificate is for the same node and
+    /// key pair, and is valid from `now` for `valid_for`. The node's private key is not needed.
     ///
     /// # Errors
-    /// [`CertError::Issue`], also when the certificate is not of one node.
+    /// [`CertError::Issue`], including when the certificate does not name exactly one node.
     pub fn renew(
         &self,
         certificate_pem: &str,
@@ -255,7 +256,7 @@ fn signing_key(pem: &str) -> Result<KeyPair, String> {
     }
 }
 
-/// What is wrong with a PEM text that should hold a private key, without quoting it.
+/// Describes why a PEM private key cannot be read, without quoting the key.
 pub(crate) fn private_key_fault(pem: &str, error: &pem::Error) -> String {
     if pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") {
         return "the private key in it needs a passphrase: store it without one, \
@@ -280,7 +281,8 @@ fn set_validity(params: &mut CertificateParams, now: WallTime, valid_for: Durati
     params.not_after = (now + valid_for).into();
 }
 
-/// As random as the key, and of one length: DER drops leading zeros.
+/// Derives a random serial number from the public key. The first byte is never zero, because DER
+/// drops leading zeros and the length must be fixed.
 fn serial(key: &KeyPair) -> SerialNumber {
     let mut serial = [0; 16];
     let key = key.der_bytes();
@@ -299,8 +301,8 @@ pub(crate) fn read(path: &Path) -> Result<String, CertError> {
         .map_err(|error| CertError::Malformed { path: path.to_owned(), why: error.to_string() })
 }
 
-/// What is wrong with a PEM text, in our own words: the parser's errors quote lines, and a line of a private
-/// key must not get into a log.
+/// Describes a PEM error with a fixed text. The parser's own errors quote input lines, and a line
+/// of a private key must not reach a log.
 pub(crate) fn pem_fault(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::IllegalSectionStart { .. } => {
@@ -315,8 +317,8 @@ pub(crate) fn pem_fault(error: &pem::Error) -> &'static str {
     }
 }
 
-/// Reads a private file, refusing one that others can read. The group may read one that belongs to
-/// root: that is how an orchestrator hands a secret to a process without rights.
+/// Reads a secret file and refuses it if other users can access it. A file owned by root may be
+/// group-readable, because that is how orchestrators pass a secret to an unprivileged process.
 pub(crate) fn read_key(path: &Path) -> Result<String, CertError> {
     #[cfg(unix)]
     {
@@ -336,7 +338,7 @@ fn write(path: &Path, text: &str) -> Result<(), CertError> {
     fs::write(path, text).map_err(|error| CertError::Io { path: path.to_owned(), error })
 }
 
-/// Writes a private file that did not exist, readable by its owner only.
+/// Creates a new file that only its owner can read, and writes `text` to it.
 ///
 /// # Errors
 /// [`CertError::Io`] when it exists or cannot be written.

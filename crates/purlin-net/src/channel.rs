@@ -1,8 +1,8 @@
-//! Channels: named lanes between two nodes, each with its own connections and bounds.
+//! Channels: named classes of traffic between two nodes, each with its own connections and bounds.
 //!
-//! On one shared link a large payload or a slow consumer holds up everything behind it, and the
-//! first casualty is the message that would have told us so. Each channel therefore has its own
-//! TCP connections, backlog and credit; what fills one leaves the others untouched.
+//! On a single shared connection, a large payload or a slow consumer delays all later messages,
+//! including the control messages that would report the problem. Each channel therefore has its own
+//! TCP connections, backlog and flow-control credit. A full channel does not affect the others.
 
 use std::fmt;
 
@@ -10,13 +10,13 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelName(std::sync::Arc<str>);
 
-/// The text is no channel name; choose another.
+/// The text is not a valid channel name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("channel name {0:?} is not 1 to 32 characters of `a-z`, `0-9` and `-`")]
 pub struct ChannelNameError(pub String);
 
 impl ChannelName {
-    /// Checks `text` and makes it a name.
+    /// Parses `text` as a channel name.
     ///
     /// # Errors
     /// [`ChannelNameError`] when it is empty, too long or holds another character.
@@ -48,18 +48,19 @@ impl fmt::Debug for ChannelName {
 }
 
 /// A channel of one [`Transport`](crate::Transport): the position of its [`ChannelSpec`] in the
-/// configuration. The numbers are local; on the wire channels go by name.
+/// configuration. The numbers are local; on the wire channels are identified by name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelId(pub u8);
 
 impl ChannelId {
-    /// `control`: membership, monitors, interest. Always kept up to every added peer.
+    /// `control`: membership, monitors and subscription interest. Always kept connected to every
+    /// added peer.
     pub const CONTROL: Self = Self(0);
     /// `rpc`: calls, casts and replies.
     pub const RPC: Self = Self(1);
     /// `stream`: publish/subscribe.
     pub const STREAM: Self = Self(2);
-    /// `bulk`: large payloads, which would hold up the others.
+    /// `bulk`: large payloads, which would delay messages on the other channels.
     pub const BULK: Self = Self(3);
 
     pub(crate) fn index(self) -> usize {
@@ -67,30 +68,29 @@ impl ChannelId {
     }
 }
 
-/// Which of a channel's parallel connections a message takes: messages of one sender with equal
-/// keys arrive in the order they were sent while the connection lasts.
+/// Selects one of a channel's parallel connections. Messages from one sender with equal keys arrive
+/// in the order they were sent, as long as the connection stays open.
 ///
-/// Across a reconnect there is no order between what was lost and what follows, and nothing is
-/// sent twice.
+/// Order is not guaranteed across a reconnect. Lost messages are not resent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct PartitionKey(pub u64);
 
 impl PartitionKey {
-    /// For messages whose order only matters among themselves.
+    /// The key for messages that only need to be ordered relative to each other.
     pub const ZERO: Self = Self(0);
 }
 
-/// Who goes first when the machine or the network is busy.
+/// The channel's priority when the CPU or the network is busy.
 ///
 /// Marks a channel's packets (`SO_PRIORITY` and the DSCP field) and decides how much its writer
-/// sends before it gives way to other work.
+/// sends before it yields to other tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Priority {
-    /// Gives way after 64 KiB.
+    /// The writer yields after 64 KiB.
     Low,
-    /// Gives way after 512 KiB.
+    /// The writer yields after 512 KiB.
     Normal,
-    /// Gives way after 4 MiB.
+    /// The writer yields after 4 MiB.
     High,
 }
 
@@ -113,17 +113,17 @@ impl Priority {
     }
 }
 
-/// How one channel behaves. Both sides of a link should be configured alike; the name must exist
-/// on both, or the connection is refused with the reason.
+/// The configuration of one channel. Both peers should use the same settings. If the name does not
+/// exist on both, the connection is refused with that reason.
 #[derive(Debug, Clone)]
 pub struct ChannelSpec {
-    /// What it is called on all nodes.
+    /// The channel's name, the same on all nodes.
     pub name: ChannelName,
     /// How many connections share its traffic, 1 to 16. More use more cores and file
     /// descriptors; order holds per [`PartitionKey`]. Default 1 (measured: one connection carries
     /// more than one core can produce).
     pub parallelism: u8,
-    /// Who goes first when the machine is busy.
+    /// The channel's priority when the CPU or the network is busy.
     pub priority: Priority,
     /// How many bytes may wait to be written per connection; above it senders get
     /// [`SendError::Full`](crate::SendError::Full). At least `payload_bytes_max` and its headers.
@@ -132,8 +132,8 @@ pub struct ChannelSpec {
     /// consumed them. A peer with unused credit may start one more message, so a receiver holds at
     /// most `credit_bytes` + `payload_bytes_max`.
     pub credit_bytes: u32,
-    /// The largest message. Larger than a frame travels as fragments; larger than this is refused
-    /// on both sides.
+    /// The maximum message size. Both sender and receiver refuse larger messages. A message larger
+    /// than one frame is sent in fragments.
     pub payload_bytes_max: usize,
 }
 
@@ -152,7 +152,7 @@ impl ChannelSpec {
     }
 
     /// The four channels every node has, in the order of the [`ChannelId`] constants. Users append
-    /// their own. Bounds are guesses that fit 64 peers into 2 GiB at worst.
+    /// their own. The bounds are estimates, intended to fit 64 peers into 2 GiB at worst.
     #[must_use]
     pub fn built_in() -> Vec<Self> {
         let named = |name| Self::named(ChannelName::parse(name).expect("a literal that fits"));

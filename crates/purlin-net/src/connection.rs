@@ -1,9 +1,9 @@
-//! One connection: an outbox, and once the handshake is over a socket and a TLS session.
+//! One connection: an outbox and, after the handshake, a socket and a TLS session.
 //!
-//! The outbox exists before the socket, so that the first message to a peer may open the
-//! connection and wait in it. Sending encodes into the outbox under its lock; [`Outbox`] then says
-//! who writes. At most one task writes at a time and the reader only needs the session while it
-//! decrypts, so the two locks are held for microseconds and never across an await.
+//! The outbox exists before the socket, so that the first message to a peer may open the connection
+//! and wait in it. Sending encodes into the outbox under its lock; [`Outbox`] then decides which
+//! task writes to the socket. At most one task writes at a time and the reader only needs the
+//! session while it decrypts, so the two locks are held for microseconds and never across an await.
 
 use std::{
     collections::VecDeque,
@@ -33,7 +33,7 @@ use crate::{
     tls::{Session, Written},
 };
 
-/// What a connection needs from its surroundings.
+/// The dependencies that all connections of a transport share.
 #[derive(Debug)]
 pub(crate) struct Surroundings {
     pub(crate) clock: Arc<dyn Clock>,
@@ -50,7 +50,7 @@ pub(crate) struct Wire {
 
 pub(crate) struct Connection {
     me: Weak<Self>,
-    /// Unique on this node.
+    /// The connection's ID, unique on this node.
     pub(crate) id: u64,
     pub(crate) node: NodeId,
     pub(crate) channel: ChannelId,
@@ -62,27 +62,28 @@ pub(crate) struct Connection {
     turn_bytes: usize,
     /// Wakes the flusher.
     flush: Notify,
-    /// Wakes those who wait for room.
+    /// Wakes senders that wait for backlog space or credit.
     room: Notify,
-    /// How many wait for room: spares the writer a call when nobody does.
+    /// The number of senders waiting on `room`. The writer skips the notification when it is zero.
     waiting: AtomicU64,
     /// Payload bytes we allow the peer to have outstanding.
     credit_bytes: u64,
-    /// Consumed here and not yet given back to the peer.
+    /// Bytes consumed by local services and not yet returned to the peer as credit.
     consumed_bytes: AtomicU64,
-    /// Received and not given back: what the peer's credit is measured against.
+    /// Bytes received and not yet returned as credit. Checked against the peer's credit limit.
     outstanding_bytes: AtomicU64,
     pub(crate) received_frames: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
-    /// Nanoseconds on the clock; when anything was last received.
+    /// When data was last received, in nanoseconds on the monotonic clock.
     heard_at: AtomicU64,
     pinged_at: AtomicU64,
     delayed: Mutex<VecDeque<Delayed>>,
-    /// The reader hands out frames: what it does not hear meanwhile is no silence.
+    /// Set while the reader delivers frames. It does not read the socket then, so the keepalive
+    /// must not time out.
     is_delivering: AtomicBool,
-    /// Whether the outbox is closed, for those who ask often.
+    /// Whether the outbox is closed; readable without taking its lock.
     is_closed: AtomicBool,
-    /// Whether `delayed` holds anything: what follows must not overtake it.
+    /// Whether `delayed` holds messages. Later messages must not overtake them.
     has_delayed: AtomicBool,
 }
 
@@ -99,11 +100,11 @@ struct Delayed {
     payload: Vec<u8>,
 }
 
-/// What happened in a writing turn.
+/// The result of one call to `write_turn`.
 enum Turn {
-    /// Nothing is left.
+    /// All pending bytes were written.
     Idle,
-    /// More is left; the flusher goes on.
+    /// Bytes remain; the flusher task writes them.
     More,
     /// The socket is full.
     Blocked,
@@ -189,7 +190,7 @@ impl Connection {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Appends a message and sees to its being written.
+    /// Appends a message to the outbox, then writes it or schedules the write.
     #[inline]
     pub(crate) fn send(
         &self,
@@ -229,7 +230,7 @@ impl Connection {
         }
     }
 
-    /// Waits for room in the bound that was full, at most until `deadline`.
+    /// Waits until `bound` is no longer full, at most until `deadline`.
     pub(crate) async fn wait_for_room(
         &self,
         bound: Bound,
@@ -274,7 +275,8 @@ impl Connection {
         }
     }
 
-    /// Writes as the only writer until nothing is left, the socket is full, or the turn is over.
+    /// Writes until nothing is pending, the socket is full, or `turn_bytes` have been written. The
+    /// caller must be the active writer.
     fn write_turn(&self) -> Turn {
         let wire = self.wire.get().expect("there is no writer before the socket");
         let mut session = wire.session.lock();
@@ -315,11 +317,12 @@ impl Connection {
         }
     }
 
-    /// The flusher: writes what nobody wrote from their own task. Ends with the connection.
+    /// The flusher task: writes the bytes that senders did not write from their own tasks. Ends
+    /// when the connection closes.
     pub(crate) async fn flush_loop(self: Arc<Self>) {
         loop {
             self.flush.notified().await;
-            // Let everybody who is ready to run append first: one write for all of them.
+            // Let all runnable tasks append first, so that one write covers all their messages.
             tokio::task::yield_now().await;
             if self.is_closed() {
                 return;
@@ -334,7 +337,8 @@ impl Connection {
                     Turn::Blocked => {
                         let wire = self.wire.get().expect("there is no writer before the socket");
                         tokio::select! {
-                            // The flusher's bell only says that the connection may be closed.
+                            // Here a `flush` notification only means that the connection may have
+                            // closed.
                             biased;
                             ready = wire.socket.writable() => if let Err(error) = ready {
                                 return self.close(Cause::of_io(&error), None);
@@ -354,7 +358,7 @@ impl Connection {
         }
     }
 
-    /// Decrypts what the socket delivered. `true` when the peer sends no more.
+    /// Decrypts received records into `plain`. Returns `true` if the peer closed the TLS stream.
     pub(crate) fn decrypt(&self, records: &[u8], plain: &mut Vec<u8>) -> Result<bool, Cause> {
         let wire = self.wire.get().expect("there is no reader before the socket");
         let mut session = wire.session.lock();
@@ -362,7 +366,7 @@ impl Connection {
         let answers = session.wants_control_write();
         drop(session);
         if answers {
-            // A key update or an alert: the writer takes it along.
+            // TLS has a key update or an alert to send; the writer sends it.
             self.push_own(Outbox::wake_for_session);
         }
         end.map_err(|error| Cause::Tls(error.to_string()))
@@ -385,19 +389,20 @@ impl Connection {
         self.follow(step);
     }
 
-    /// Something arrived. The time of the last sign of life is what the keepalive looks at.
+    /// Records that data arrived now. The keepalive timeout counts from this time.
     pub(crate) fn heard(&self) {
         self.heard_at.store(nanos(self.around.clock.now()), Ordering::Relaxed);
     }
 
-    /// Counts a received message against the credit we gave. `false` when the peer exceeds it by
-    /// more than the one message it may overshoot.
+    /// Counts a received message against the peer's credit. Returns `false` if the peer exceeds its
+    /// credit by more than the one message that is allowed.
     pub(crate) fn on_received(&self, bytes: u64, payload_bytes_max: u64) -> bool {
         let outstanding = self.outstanding_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         outstanding <= self.credit_bytes.saturating_add(payload_bytes_max)
     }
 
-    /// Gives `bytes` back to the peer, in portions worth a frame.
+    /// Returns `bytes` of credit to the peer. Sends a credit frame only once half the credit window
+    /// has accumulated.
     pub(crate) fn return_credit(&self, bytes: u64) {
         let portion = (self.credit_bytes / 2).max(1);
         let consumed = self.consumed_bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
@@ -414,7 +419,8 @@ impl Connection {
         });
     }
 
-    /// The peer consumed `bytes`. `false` when it claims more than it got.
+    /// Applies `bytes` of credit returned by the peer. Returns `false` if that is more than was
+    /// outstanding.
     pub(crate) fn on_credit(&self, bytes: u64) -> bool {
         let fits = self.outbox.lock().give_back(bytes);
         self.tell_room();
@@ -428,13 +434,14 @@ impl Connection {
         self.push_own(|outbox| outbox.append_own(kind, service, payload, Urgency::Batch));
     }
 
-    /// Whether a fault rule loses a frame of the connection itself.
+    /// Whether a fault rule drops an outgoing control frame, such as a ping.
     fn own_is_lost(&self) -> bool {
         let (faults, lane) = (&self.around.faults, Lane::Channel(self.channel));
         faults.is_active() && faults.fate(&self.node.name, lane, Direction::Outgoing).lost
     }
 
-    /// One look of the keepalive: pings a quiet peer, closes on a silent one.
+    /// Runs one keepalive check. Sends a ping every `interval`, and closes the connection if
+    /// nothing was received for `silent_after`.
     pub(crate) fn keep_alive(&self, now: Instant, interval: Duration, silent_after: Duration) {
         if !self.is_open() {
             return;
@@ -457,8 +464,8 @@ impl Connection {
         }
     }
 
-    /// Ends the connection: what waits is lost and counted, services and peer are told. Only the
-    /// first cause counts. With a farewell the peer is told why.
+    /// Closes the connection and notifies the services and the `Peer`. Unwritten bytes are dropped
+    /// and counted. Only the first cause is kept. A `farewell` is sent to the peer as the reason.
     pub(crate) fn close(&self, cause: Cause, farewell: Option<Farewell>) {
         if let (Some(farewell), Some(wire)) = (farewell, self.wire.get()) {
             self.say_goodbye(wire, farewell);
@@ -477,11 +484,12 @@ impl Connection {
         self.delayed.lock().clear();
         if let Some(wire) = self.wire.get() {
             let how = match farewell {
-                // The peer reads the farewell and closes; a full shutdown here could overtake it.
+                // The peer closes after reading the goodbye frame. A full shutdown here could reset
+                // the connection before that.
                 Some(_) => std::net::Shutdown::Write,
                 None => std::net::Shutdown::Both,
             };
-            // It may be gone already, and then there is nothing to shut down.
+            // Ignore errors: the socket may already be closed.
             drop(wire.socket.shutdown(how));
             if farewell.is_some() {
                 self.linger();
@@ -492,7 +500,7 @@ impl Connection {
         }
     }
 
-    /// A peer that does not answer the farewell by closing is cut off.
+    /// Shuts the socket down after one second, in case the peer ignores the goodbye frame.
     fn linger(&self) {
         let (Some(me), Ok(runtime)) = (self.me.upgrade(), tokio::runtime::Handle::try_current())
         else {
@@ -509,7 +517,8 @@ impl Connection {
     fn say_goodbye(&self, wire: &Wire, farewell: Farewell) {
         let mut frame = Vec::new();
         crate::frame::append(&mut frame, Kind::Goodbye, ServiceId(0), 0, &[farewell as u8]);
-        // Best effort, behind what the writer already took: a peer that misses it sees a reset.
+        // Best effort, queued after the writer's current batch. A peer that does not receive the
+        // frame sees a reset.
         let Some(mut session) = wire.session.try_lock_for(Duration::from_millis(5)) else {
             return;
         };
@@ -550,7 +559,7 @@ impl Connection {
             return Err(SendError::Full { bound: Bound::Backlog, bytes: held, max });
         }
         let now = self.around.clock.now();
-        // Order holds: nothing overtakes what is already held.
+        // Preserve order: a message is never due before an earlier delayed message.
         let due = delayed.back().map_or(now, |last| last.due.max(now)).max(now + fate.delay);
         let was_empty = delayed.is_empty();
         self.has_delayed.store(true, Ordering::Relaxed);
@@ -575,7 +584,7 @@ impl Connection {
                     && message.due <= now
                 {
                     let message = delayed.pop_front().expect("there is a front");
-                    // A full outbox loses it, as a congested network would.
+                    // Drop the message if the outbox is full, as a congested network would.
                     if self
                         .send_now(message.service, Urgency::Batch, |p| p.put(&message.payload))
                         .is_err()

@@ -1,8 +1,8 @@
-//! What a node proves itself with, while it runs: when it ends, and its files when they change.
+//! A running node's credentials: expiry warnings, and reloading when their files change.
 //!
-//! Certificates are renewed more often than nodes are restarted. The files are therefore looked at
-//! once a second; changed ones replace what the node uses, for new connections and datagrams, and
-//! faulty ones change nothing. Established connections keep their certificates.
+//! Certificates are renewed more often than nodes are restarted, so the files are polled once a
+//! second. Changed files take effect for new connections and datagrams. Invalid files are not
+//! applied. Established connections keep their certificates.
 
 use std::{path::Path, sync::Weak, time::Duration};
 
@@ -16,25 +16,25 @@ use crate::{
     transport::Inner,
 };
 
-/// How often the files are looked at. They are small: reading them takes some 50 µs.
+/// How often the files are polled. They are small: reading them takes about 50 µs.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Until when a node can prove to others who it is.
+/// The expiry times of a node's certificate and of its authority's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Validity {
-    /// When the node's certificate ends. From then on other nodes refuse new connections.
+    /// When the node's certificate expires. From then on other nodes refuse new connections.
     pub certificate: WallTime,
-    /// When the certificate of the authority that issued it ends. Purlin's nodes go on accepting
-    /// that authority; other programs do not.
+    /// When the issuing authority's certificate expires. Purlin nodes still accept the authority
+    /// after that; other programs do not.
     pub authority: WallTime,
 }
 
 impl Validity {
-    /// What an operator has to know at `now`, as one sentence with the effect and the remedy.
-    /// `None` while both certificates are valid for more than 30 days.
+    /// Returns the expiry warning for operators at `now`, as one sentence with the effect and the
+    /// remedy. `None` while both certificates are valid for more than 30 days.
     #[must_use]
     pub fn warning(&self, now: WallTime) -> Option<String> {
         let certificate = Step::at(now, self.certificate).map(|_| {
@@ -55,7 +55,7 @@ impl Validity {
 }
 
 impl Validity {
-    /// Sets the gauges that an alarm goes by.
+    /// Sets the gauges that the expiry alarm uses.
     pub(crate) fn publish(self, now: WallTime) {
         for (of, until) in [("node", self.certificate), ("authority", self.authority)] {
             let left = Duration::from_millis(until.as_millis().saturating_sub(now.as_millis()));
@@ -65,7 +65,7 @@ impl Validity {
     }
 }
 
-/// `ends in 6 days`, `ended 3 hours ago`.
+/// Formats an expiry relative to `now`, such as `ends in 6 days` or `ended 3 hours ago`.
 fn ending(now: WallTime, until: WallTime) -> String {
     let (now, until) = (now.as_millis(), until.as_millis());
     let hours = now.abs_diff(until) / 3_600_000;
@@ -78,7 +78,7 @@ fn ending(now: WallTime, until: WallTime) -> String {
     if until <= now { format!("ended {span} ago") } else { format!("ends in {span}") }
 }
 
-/// The times before the end of a certificate at which a warning is due.
+/// The thresholds of remaining validity at which an expiry warning is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Month,
@@ -100,7 +100,7 @@ impl Step {
     }
 }
 
-/// Decides when to warn that the certificates end: once for each step and certificate.
+/// Decides when to warn about expiry: once per threshold and certificate.
 #[derive(Debug, Default)]
 pub(crate) struct Reminder {
     certificate: Option<(WallTime, Step)>,
@@ -123,7 +123,7 @@ impl Reminder {
     }
 }
 
-/// Tells a changed content from the same one, without keeping secrets around.
+/// A hash that detects changed file contents without keeping a copy of the secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fingerprint([u8; 32]);
 
@@ -132,7 +132,7 @@ impl Fingerprint {
         Self::of_contents(texts.into_iter().map(|text| Some(text.as_bytes())))
     }
 
-    /// Of what the files hold at this moment; one that cannot be read counts as changed.
+    /// Hashes the current contents of the files. An unreadable file counts as changed.
     pub(crate) fn of_files<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Self {
         Self::of_contents(paths.into_iter().map(|path| certs::read(path).ok()))
     }
@@ -140,7 +140,7 @@ impl Fingerprint {
     fn of_contents(contents: impl IntoIterator<Item = Option<impl AsRef<[u8]>>>) -> Self {
         let mut all = digest::Context::new(&digest::SHA256);
         for content in contents {
-            // Each content's own digest has a fixed length, so that no two lists look alike.
+            // Hash fixed-length digests, so that different lists never produce the same input.
             match content {
                 Some(content) => {
                     all.update(digest::digest(&digest::SHA256, content.as_ref()).as_ref());
@@ -155,9 +155,9 @@ impl Fingerprint {
 /// Files that belong together and are read again when they have changed.
 #[derive(Debug)]
 struct Watched {
-    /// What was read last, whether it was usable or not.
+    /// The fingerprint at the last load, successful or not.
     taken: Fingerprint,
-    /// What the latest look found.
+    /// The fingerprint at the last poll.
     seen: Fingerprint,
 }
 
@@ -166,8 +166,9 @@ impl Watched {
         Self { taken, seen: taken }
     }
 
-    /// Whether to read the files: they differ from what was read last and two looks found the
-    /// same. A certificate is written before or after its key, never at the same moment.
+    /// Whether to reload: the files changed since the last load and were the same in two
+    /// consecutive polls. The wait is needed because a certificate and its key are not written
+    /// atomically.
     fn look(&mut self, found: Fingerprint) -> bool {
         let has_settled = found == self.seen;
         self.seen = found;
@@ -179,8 +180,8 @@ impl Watched {
     }
 }
 
-/// The files that a transport's credentials came from. Locked while they are read, so that of two
-/// requests to read them the later one reads the later content.
+/// The files that a transport's credentials came from. Locked during a reload, so that the later of
+/// two concurrent reloads reads the newer content.
 #[derive(Debug)]
 pub(crate) struct Files {
     tls: Option<Watched>,
@@ -195,7 +196,7 @@ impl Files {
         }
     }
 
-    /// Whether the credentials came from elsewhere.
+    /// Whether none of the credentials came from files.
     pub(crate) fn is_empty(&self) -> bool {
         self.tls.is_none() && self.gossip.is_none()
     }
@@ -207,7 +208,7 @@ pub(crate) async fn watch(transport: Weak<Inner>, datagrams: Datagrams) {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(inner) = transport.upgrade() else { return };
         let datagrams = datagrams.clone();
-        // Files may be on a disk that takes its time.
+        // File reads can block on a slow disk.
         if tokio::task::spawn_blocking(move || look(&inner, &datagrams)).await.is_err() {
             // The runtime is shutting down.
             return;
@@ -234,7 +235,8 @@ fn look(transport: &Inner, datagrams: &Datagrams) {
     }
 }
 
-/// Reads everything again that came from files. Faulty files leave what is in use.
+/// Reloads all credentials that came from files. If a file is invalid, the credentials read from it
+/// earlier stay in use.
 pub(crate) fn reload(transport: &Inner, datagrams: &Datagrams) -> Result<(), CertError> {
     let (mut files, config) = (transport.credentials().lock(), transport.config());
     let mut outcome = Ok(());

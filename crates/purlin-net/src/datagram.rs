@@ -1,9 +1,10 @@
-//! Datagrams: small sealed messages that overtake everything, for failure detectors.
+//! Datagrams: small encrypted messages that bypass the channel queues, for failure detectors.
 //!
-//! A probe that queues behind a megabyte on a stream says nothing about its peer. These messages
-//! go over UDP: at most once, unordered, bounded to one packet. Each is sealed under the cluster's
-//! gossip key and bound to its sender, receiver and cluster ([`seal`]), and a copy is recognised
-//! and dropped ([`replay`]). There is no task and no queue in between: `recv` reads the socket.
+//! A probe queued behind a megabyte of stream data cannot show whether the peer is alive. Datagrams
+//! therefore use UDP: at most once, unordered, limited to one packet. Each is sealed (encrypted and
+//! authenticated) under the cluster's gossip key and bound to its sender, receiver and cluster
+//! ([`seal`]). Duplicates are dropped ([`replay`]). `recv` reads the socket directly, without a
+//! task or queue in between.
 
 pub mod replay;
 pub mod seal;
@@ -39,21 +40,20 @@ use self::{
     seal::{GossipKey, Opener, Sealer, UnsealError},
 };
 
-/// The largest datagram on the wire: fits every path that carries IPv6 (1280) with room for
-/// tunnels.
+/// The maximum datagram size on the wire: the minimum IPv6 MTU (1280) less a margin for tunnels.
 pub const DATAGRAM_BYTES_MAX: usize = 1200;
 
-/// The most bytes of payload in one datagram, whatever the node's name.
+/// The maximum payload size of a datagram, independent of the length of the node's name.
 pub const DATAGRAM_PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - seal::OVERHEAD_BYTES_MAX;
 
-/// The cluster's gossip keys: the first seals, any opens. So a key is rotated by adding the new
-/// one behind on all nodes, then moving it to the front, then removing the old one.
+/// The cluster's gossip keys. The first key encrypts, and any key can decrypt. To rotate, append
+/// the new key on all nodes, then move it to the front, then remove the old key.
 ///
 /// A running node reads the file again when it changes.
 #[derive(Debug, Clone)]
 pub struct GossipKeys {
     keys: Vec<GossipKey>,
-    /// Where they were read, and what the file held.
+    /// The path of the key file and the fingerprint of its content when it was read.
     file: Option<(Arc<Path>, Fingerprint)>,
 }
 
@@ -61,19 +61,19 @@ pub struct GossipKeys {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GossipKeysError {
-    /// There is none.
+    /// The text contains no key.
     #[error("no gossip key; at least one line of 64 hex digits is needed")]
     Empty,
-    /// A line is no key.
+    /// A line is not a valid key.
     #[error("line {line} of the gossip keys is not 64 hex digits")]
     Line {
-        /// Counted from one.
+        /// The line number, starting at 1.
         line: usize,
     },
     /// More than eight keys.
     #[error("{keys} gossip keys exceed limit 8")]
     TooMany {
-        /// How many there are.
+        /// The number of keys found.
         keys: usize,
     },
 }
@@ -100,7 +100,7 @@ impl GossipKeys {
         }
     }
 
-    /// Reads a file of keys, which only its owner may be able to read.
+    /// Reads a key file, which must not be readable by other users.
     ///
     /// # Errors
     /// [`CertError`], naming the file.
@@ -113,7 +113,7 @@ impl GossipKeys {
         Ok(Self { file: Some((path.into(), Fingerprint::of([&*text]))), ..keys })
     }
 
-    /// What the file holds now; what was read before if there is no file.
+    /// Reads the key file again. Returns the current keys if they did not come from a file.
     pub(crate) fn read_again(&self) -> Result<Self, CertError> {
         match &self.file {
             Some((path, _)) => Self::from_file(path),
@@ -121,12 +121,12 @@ impl GossipKeys {
         }
     }
 
-    /// Of the text they were read from, if that was a file.
+    /// The fingerprint of the key file when it was read; `None` without a file.
     pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
         self.file.as_ref().map(|(_, read)| *read)
     }
 
-    /// Of what the file holds at this moment.
+    /// The fingerprint of the key file's current content.
     pub(crate) fn fingerprint_of_file(&self) -> Option<Fingerprint> {
         self.file.as_ref().map(|(path, _)| Fingerprint::of_files([&**path]))
     }
@@ -138,7 +138,7 @@ impl GossipKeys {
     /// A fresh key as the text of a key file; store it with [`certs::write_key`].
     ///
     /// # Panics
-    /// When the operating system gives no randomness.
+    /// If the operating system's random number generator fails.
     #[must_use]
     pub fn generate() -> String {
         use ring::rand::SecureRandom as _;
@@ -156,20 +156,21 @@ impl GossipKeys {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatagramError {
-    /// It does not fit into one packet.
+    /// The payload does not fit into one packet.
     #[error("datagram of {bytes} bytes exceeds limit {max}")]
     TooLarge {
-        /// Its size.
+        /// The payload size in bytes.
         bytes: usize,
         /// [`DATAGRAM_PAYLOAD_BYTES_MAX`].
         max: usize,
     },
-    /// The system took it not: its buffer is full or there is no way. Counted; send again later.
+    /// The operating system rejected the datagram: its buffer is full or there is no route. The
+    /// failure is counted; retry later.
     #[error("the system did not send it: {0}")]
     Unsent(String),
 }
 
-/// The datagram side of a transport. Cheap to clone.
+/// Sends and receives a transport's datagrams. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Datagrams(Arc<Inner>);
 
@@ -179,9 +180,9 @@ struct Inner {
     socket: ArcSwapOption<Box<dyn DatagramSocket>>,
     around: Arc<Surroundings>,
     sealer: ArcSwap<Sealer>,
-    /// Goes on when the key changes, so that no number is used twice under one key.
+    /// The next packet number. Not reset when the key changes, so no number repeats under one key.
     counter: AtomicU64,
-    /// With the addresses from which datagrams came under a key that is not here.
+    /// `Reports` holds the addresses already logged for sending datagrams under an unknown key.
     opener: Mutex<(Opener, ReplayGuard, Reports<SocketAddr>)>,
 }
 
@@ -208,7 +209,7 @@ impl Datagrams {
         }))
     }
 
-    /// Seals and opens with `keys` from now on: the first seals, any opens.
+    /// Replaces the gossip keys. The first key encrypts, and any key can decrypt.
     pub fn set_keys(&self, keys: &GossipKeys) {
         self.0.opener.lock().0.set_keys(keys.keys.clone());
         self.0.sealer.rcu(|sealer| sealer.with_key(&keys.keys[0]));
@@ -229,7 +230,7 @@ impl Datagrams {
     /// [`DatagramError`].
     ///
     /// # Guarantees
-    /// At most once, unordered. Only this very incarnation of `to` can open it.
+    /// At most once, unordered. Only the given incarnation of `to` accepts the datagram.
     pub fn send(&self, to: &NodeId, addr: SocketAddr, payload: &[u8]) -> Result<(), DatagramError> {
         if payload.len() > DATAGRAM_PAYLOAD_BYTES_MAX {
             let max = DATAGRAM_PAYLOAD_BYTES_MAX;
@@ -277,10 +278,10 @@ impl Datagrams {
         }
     }
 
-    /// The next datagram that is genuine, meant for this incarnation and new. Everything else is
-    /// counted and dropped. The address is where it came from, which the sender can forge only
-    /// with a key of the cluster. For one receiver at a time. Waits for ever once the transport is
-    /// closed.
+    /// Receives the next datagram that is authentic, addressed to this incarnation and not a
+    /// replay. All others are counted and dropped. Also returns the source address, which the
+    /// sender can forge only with a key of the cluster. Only one task may receive at a time. Never
+    /// completes once the transport is closed.
     ///
     /// # Cancel safety
     /// Dropping the future loses nothing.
@@ -295,7 +296,7 @@ impl Datagrams {
             let (bytes, addr) = match received {
                 Ok(received) => received,
                 Err(error) => {
-                    // An ICMP answer to an earlier send arrives here; it says nothing new.
+                    // ICMP errors for earlier sends surface here and can be ignored.
                     tracing::trace!(%error, "datagram socket");
                     tokio::task::yield_now().await;
                     continue;

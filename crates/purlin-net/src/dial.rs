@@ -1,4 +1,4 @@
-//! Making connections: dialling, being dialled, and keeping `control` up.
+//! Connection setup: dialling, accepting, and keeping the `control` channel connected.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -20,8 +20,9 @@ use crate::{
     transport::Inner,
 };
 
-/// A reset in the middle of a handshake right after losing a connection is a dying process whose
-/// listener is about to close: these pauses bridge the microseconds until it refuses.
+/// Retry delays after a reset during the handshake. Right after a lost connection, such a reset
+/// indicates an exiting process whose listener is about to close. The retries cover the
+/// microseconds until its port refuses connections.
 const QUICK_RETRIES: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(1),
@@ -33,23 +34,24 @@ const QUICK_RETRIES: [Duration; 5] = [
 /// How a dial ended, when it did not fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialled {
-    /// Its connection is in use.
+    /// The dialled connection is in use.
     Used,
-    /// The peer's dial is preferred.
+    /// The peer's simultaneous dial won the tie-break.
     Lost,
 }
 
-/// Who listens at an address, as learnt by [`Transport::contact`](crate::Transport::contact).
+/// The node that listens at an address, as returned by
+/// [`Transport::contact`](crate::Transport::contact).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contact {
-    /// The node.
+    /// The node's identity.
     pub node: NodeId,
-    /// Where it says it can be reached.
+    /// The node's advertised address.
     pub advertise: SocketAddr,
-    /// The protocol version both speak.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// What it can do.
+    /// The node's capabilities.
     pub capabilities: Capabilities,
 }
 
@@ -111,7 +113,8 @@ async fn keep_up(peer: &Peer) {
     }
 }
 
-/// Opens a lazy channel because somebody sends on it; tries until it is up or failed once.
+/// Opens a channel's connection at the first send. Retries after a lost tie-break, but stops at the
+/// first failed dial.
 pub(crate) async fn open_lazily(peer: Peer, channel: ChannelId, index: u8) {
     let Some(slot) = peer.link(channel, index) else { return };
     let mut established = slot.established.subscribe();
@@ -172,7 +175,7 @@ async fn dial_as(
     let addr = peer.address();
     if !transport.around().faults.lets_dial(peer.name(), slot.channel) {
         transport.counters().faults_lost(1);
-        // Black-holed: the timeout of the caller ends it.
+        // A fault rule black-holes this dial; the caller's timeout ends it.
         return std::future::pending().await;
     }
     // The peer's dial may have been confirmed since it was decided to dial.
@@ -202,10 +205,10 @@ async fn dial_as(
         (Some(Order::Confirm(_)), _) => true,
         (Some(Order::Hold(_)), Some(verdict)) => {
             tokio::select! {
-                // Our own decision first: the peer may hang up because of it.
+                // Check the local verdict first: it may be the reason that the peer disconnects.
                 biased;
                 told = verdict => told == Ok(Verdict::Confirm),
-                // The peer decided for its own dial; its confirmation is on the way.
+                // The peer chose its own dial; its confirmation is in flight.
                 () = gone(&mut shaking) => return Ok(Dialled::Lost),
             }
         }
@@ -217,13 +220,13 @@ async fn dial_as(
         shaking.send_last(&Confirm::Refused(refusal).encode(versions)).await;
         return Ok(Dialled::Lost);
     }
-    // No await between the decision and its effect: the confirmation leaves with the first write.
+    // Do not await between the decision and its effect. The first write sends the confirmation.
     shaking.session.push(&Confirm::Go.encode(versions));
     peer.establish(slot, number, shaking, theirs);
     Ok(Dialled::Used)
 }
 
-/// Waits until the other side is gone; it has nothing to say, and one that talks is gone too.
+/// Waits until the peer disconnects. No data is expected, so receiving any counts as a disconnect.
 async fn gone(shaking: &mut Shaking) {
     while shaking.fill().await.is_ok() && shaking.plain.is_empty() {}
 }
@@ -249,10 +252,10 @@ async fn connect(
 }
 
 fn prepare(stream: &Stream, spec: &ChannelSpec) {
-    // These are the operating system's; another network has its own ways.
+    // Socket options apply only to the operating system's TCP sockets.
     let Stream::Tcp(stream) = stream else { return };
     let socket = socket2::SockRef::from(stream);
-    // All of these are improvements a system may refuse; the connection works without them.
+    // Ignore errors: these options are optimisations, and the connection works without them.
     drop(stream.set_nodelay(true));
     #[cfg(target_os = "linux")]
     {
@@ -267,7 +270,8 @@ fn prepare(stream: &Stream, spec: &ChannelSpec) {
     let _ = (socket, spec);
 }
 
-/// TLS and hello; the outer error is a broken handshake, the inner one a refusal, by them or us.
+/// Runs the TLS handshake and sends the hello. The outer error is a failed handshake, and the inner
+/// error is a refusal by either side.
 async fn greet(
     transport: &Inner,
     shaking: &mut Shaking,
@@ -331,7 +335,7 @@ async fn greet(
     Ok(Err(refusal))
 }
 
-/// Learns who listens at `addr`.
+/// Identifies the node that listens at `addr`.
 pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<Contact, Cause> {
     let spec = &transport.config().channels[ChannelId::CONTROL.index()];
     let mut shaking = connect(transport, addr, spec).await?;
@@ -347,7 +351,7 @@ pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<
     })
 }
 
-/// Handles one accepted socket from its first byte to a connection, or to a refusal.
+/// Runs the handshake on an accepted socket, and establishes or refuses the connection.
 pub(crate) async fn accept(transport: Arc<Inner>, stream: Stream, addr: SocketAddr) {
     let within = transport.config().reconnect.connect_within;
     let Ok(session) = transport.config().tls.accept() else { return };
@@ -448,14 +452,14 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
         let refusal = Refusal::new(RefusalCode::Duplicate, "another connection is kept");
         return shaking.send_last(&Answer::Refused(refusal).encode(versions)).await;
     };
-    // Whatever ends this function before the confirmation lets a held dial of ours go on.
+    // If this function exits before the confirmation, the guard resumes any local dial on hold.
     let mut undecided = Undecided { slot, number, armed: true };
     if shaking.send(&welcome(spec)).await.is_err() {
         return transport.counters().handshakes_cut(1);
     }
     let confirm = tokio::select! {
-        // What the peer has said already counts, even if its dial was dropped meanwhile: the
-        // tie-break is asked again below.
+        // Process a message that has already arrived even if the peer's dial was dropped meanwhile.
+        // The tie-break runs again below.
         biased;
         confirm = shaking.receive() => confirm,
         _dropped = verdict => return,
@@ -499,7 +503,7 @@ impl Drop for Undecided<'_> {
     }
 }
 
-/// Everything that can be wrong with a hello, in the order an operator wants to hear it.
+/// Validates a hello. The checks are ordered so that an operator sees the most useful error first.
 fn check(transport: &Inner, shaking: &Shaking, hello: &Hello) -> Result<(u16, ChannelId), Refusal> {
     let config = transport.config();
     let version = Acceptor {

@@ -34,30 +34,31 @@ pub enum SendError {
     /// [`Peer::send_wait`](crate::Peer::send_wait).
     #[error("{bound} of {bytes} bytes is full, limit {max}")]
     Full {
-        /// Which bound.
+        /// The bound that was reached.
         bound: Bound,
-        /// How many bytes it holds.
+        /// The bytes currently counted against the bound.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The message exceeds the channel's [`crate::ChannelSpec::payload_bytes_max`] here or there.
+    /// The message exceeds the channel's [`crate::ChannelSpec::payload_bytes_max`] on this node or
+    /// on the peer.
     #[error("payload of {bytes} bytes exceeds limit {max}")]
     TooLarge {
-        /// Its size.
+        /// The payload size in bytes.
         bytes: usize,
-        /// The limit.
+        /// The limit in bytes.
         max: usize,
     },
     /// There is no connection, and the last attempt to make one failed just now.
     #[error("no connection to {peer}: {cause}")]
     NotConnected {
-        /// Whom it was for.
+        /// The destination node.
         peer: NodeId,
         /// Why the last connection ended or was not made.
         cause: Cause,
     },
-    /// The peer was removed, or is another incarnation than the one known.
+    /// The peer was removed, or its incarnation is not the known one.
     #[error("{0} is not a peer")]
     NotAPeer(NodeId),
     /// No channel has this number.
@@ -66,7 +67,8 @@ pub enum SendError {
     /// The value cannot be encoded.
     #[error("cannot encode: {0}")]
     Encode(String),
-    /// [`Peer::send_wait`](crate::Peer::send_wait) waited in vain for room.
+    /// [`Peer::send_wait`](crate::Peer::send_wait) reached its deadline while a bound was still
+    /// full.
     #[error("no room in the {bound} by the deadline")]
     Deadline {
         /// Which bound stayed full.
@@ -81,7 +83,7 @@ impl SendError {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns whether and where the caller should retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -96,26 +98,26 @@ impl SendError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// The peer's operating system reset or closed the connection without a goodbye: the process
-    /// died or the path changed.
+    /// The peer's operating system reset or closed the connection without a goodbye frame: the
+    /// process died or the path changed.
     Reset,
-    /// The peer's machine answers and says nobody listens: the process is gone.
+    /// The peer's operating system refused the connection: no process listens on the port.
     Refused,
-    /// Nothing was heard for [`crate::KeepAlive::silent_after`].
+    /// Nothing was received for [`crate::KeepAlive::silent_after`].
     Silent,
-    /// The peer could not be reached in time, or the network says there is no way.
+    /// The peer could not be reached in time, or there is no route to it.
     Unreachable,
     /// One side closed on purpose.
     Closed,
     /// A newer connection for the same channel took over.
     Replaced,
-    /// A later incarnation of the same node was seen; this one never comes back.
+    /// A later incarnation of the same node was seen. The superseded incarnation never reconnects.
     Superseded,
-    /// The handshake was refused, by us or by them.
+    /// One of the two sides refused the handshake.
     Handshake(Refusal),
     /// TLS failed: certificate, key or a broken record.
     Tls(String),
-    /// The peer sent what no peer of this version sends.
+    /// The peer sent data that is invalid in this protocol version.
     Malformed(String),
 }
 

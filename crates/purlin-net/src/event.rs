@@ -1,4 +1,4 @@
-//! What the transport tells about its peers.
+//! Events that the transport emits about its peers.
 
 use std::net::SocketAddr;
 
@@ -6,54 +6,56 @@ use purlin_core::NodeId;
 
 use crate::{ChannelId, error::Cause, handshake::Refusal, peer::Peer};
 
-/// Something happened to a peer or a connection; see
+/// A change in the state of a peer or a connection; see
 /// [`Transport::events`](crate::Transport::events).
 ///
-/// Reachability only: whether a node is a member, suspected or gone is for the membership to say.
+/// Events report only reachability. The membership layer decides whether a node is a member and
+/// whether it is suspect or down.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum PeerEvent {
     /// The control channel to a peer is up, for the first time or again. A peer that dialled us
     /// was not necessarily added by us.
     Up {
-        /// Who.
+        /// The peer that is now reachable.
         peer: Peer,
     },
-    /// The peer cannot be reached. Told once until it is up again; the transport keeps trying
-    /// while the peer is added.
+    /// The peer is unreachable. Emitted once per outage. The transport keeps dialling an added peer
+    /// until it is removed.
     Down {
-        /// Who.
+        /// The unreachable peer.
         peer: NodeId,
-        /// [`Cause::Refused`]: its process is gone, known within milliseconds.
-        /// [`Cause::Silent`], [`Cause::Unreachable`]: nothing is known but that.
-        /// [`Cause::Closed`]: it said goodbye. [`Cause::Superseded`]: a later life was seen.
+        /// Why the peer is unreachable. [`Cause::Refused`]: its process has exited, which is
+        /// detected within milliseconds. [`Cause::Silent`], [`Cause::Unreachable`]: the state of
+        /// its process is unknown. [`Cause::Closed`]: the connection was closed deliberately.
+        /// [`Cause::Superseded`]: a later incarnation was seen.
         cause: Cause,
     },
     /// One of a channel's connections is up.
     ChannelUp {
-        /// Who.
+        /// The node at the other end of the connection.
         peer: NodeId,
-        /// Which channel.
+        /// The channel that the connection belongs to.
         channel: ChannelId,
     },
     /// One of a channel's connections ended or could not be made.
     ChannelDown {
-        /// Who.
+        /// The node at the other end of the connection.
         peer: NodeId,
-        /// Which channel.
+        /// The channel that the connection belongs to.
         channel: ChannelId,
-        /// Why.
+        /// Why the connection closed or could not be established.
         cause: Cause,
     },
-    /// A handshake failed, whoever refused.
+    /// This node or the peer refused a handshake.
     HandshakeRefused {
         /// The other side's address.
         addr: SocketAddr,
-        /// Who it claimed to be, if it came that far.
+        /// The peer's identity, if it was known at that stage of the handshake.
         peer: Option<NodeId>,
         /// Whether this side refused.
         by_us: bool,
-        /// Why.
+        /// Why the handshake was refused.
         reason: Refusal,
     },
 }

@@ -1,8 +1,8 @@
-//! Faults on purpose: what a network does on its bad days, at run time and per peer.
+//! Fault injection: drops, delays or duplicates traffic, at run time and per peer.
 //!
-//! A test that cuts cables needs root and a second machine; a hook inside the transport needs
-//! neither and works in production rehearsals. Rules apply to messages, keepalives, dials and
-//! datagrams. Unused, the hook costs one relaxed load per message.
+//! Injecting faults into a real network needs root and a second machine. A hook inside the
+//! transport needs neither and works in production drills. Rules apply to messages, keepalives,
+//! dials and datagrams. Unused, the hook costs one relaxed load per message.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -14,7 +14,7 @@ use purlin_core::{NodeName, Rng};
 
 use crate::ChannelId;
 
-/// What a rule applies to.
+/// The traffic that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
     /// All channels and datagrams.
@@ -25,61 +25,62 @@ pub enum Lane {
     Datagrams,
 }
 
-/// Seen from this node.
+/// The direction of the affected traffic, as seen from this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// What this node sends.
+    /// Traffic that this node sends.
     Outgoing,
-    /// What this node receives.
+    /// Traffic that this node receives.
     Incoming,
-    /// Both.
+    /// Traffic in both directions.
     Both,
 }
 
-/// What happens to a message.
+/// What a rule does to a matching message.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Effect {
-    /// It is lost with this probability. A dial under a rule of probability 1 is black-holed.
+    /// Drops the message with this probability. A dial under a rule of probability 1 is
+    /// black-holed.
     Drop {
-        /// From 0 to 1.
+        /// The probability, from 0 to 1.
         probability: f64,
     },
-    /// It arrives later; order on a channel is kept. Each received batch, or each sent message, is
-    /// held for `by` plus up to `jitter`.
+    /// Delays the message, preserving order within a channel. Each received batch, or each sent
+    /// message, is held for `by` plus up to `jitter`.
     Delay {
-        /// At least this long.
+        /// The minimum delay.
         by: Duration,
-        /// And up to this much longer.
+        /// The maximum random delay added to `by`.
         jitter: Duration,
     },
-    /// It arrives twice with this probability.
+    /// Sends the message twice with this probability.
     Duplicate {
-        /// From 0 to 1.
+        /// The probability, from 0 to 1.
         probability: f64,
     },
 }
 
-/// One fault. One-way loss is a [`Effect::Drop`] in one [`Direction`].
+/// A fault injection rule. One-way loss is an [`Effect::Drop`] in one [`Direction`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct FaultRule {
-    /// Which peer; `None` for all.
+    /// The affected peer; `None` for all peers.
     pub peer: Option<NodeName>,
-    /// Which traffic.
+    /// The traffic that a rule applies to.
     pub lane: Lane,
-    /// Which way.
+    /// The direction of the affected traffic, as seen from this node.
     pub direction: Direction,
-    /// What happens.
+    /// What a rule does to a matching message.
     pub effect: Effect,
 }
 
 impl FaultRule {
-    /// Loses everything from and to `peer`.
+    /// Creates a rule that drops all traffic from and to `peer`.
     #[must_use]
     pub fn cut(peer: NodeName) -> Self {
         Self::one_way_cut(peer, Direction::Both)
     }
 
-    /// Loses everything in one direction.
+    /// Creates a rule that drops all traffic with `peer` in one direction.
     #[must_use]
     pub fn one_way_cut(peer: NodeName, direction: Direction) -> Self {
         let effect = Effect::Drop { probability: 1.0 };
@@ -87,11 +88,11 @@ impl FaultRule {
     }
 }
 
-/// Names a rule, for taking it back.
+/// Identifies a rule, so that it can be removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaultId(u64);
 
-/// At most this many rules; more are refused by [`Faults::add`].
+/// The maximum number of rules; [`Faults::add`] refuses more.
 pub const RULES_MAX: usize = 1024;
 
 /// The faults of one transport; see [`Transport::faults`](crate::Transport::faults).
@@ -102,7 +103,7 @@ pub struct Faults {
     rules: Mutex<(Vec<(FaultId, FaultRule)>, Rng)>,
 }
 
-/// What is decided for one message.
+/// The combined effect of all matching rules on one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Fate {
     pub(crate) lost: bool,
@@ -119,8 +120,8 @@ impl Faults {
         }
     }
 
-    /// Adds a rule; it holds for what is sent and received from now on. `None` when there are
-    /// [`RULES_MAX`] already.
+    /// Adds a rule, which applies immediately. Returns `None` if there are already [`RULES_MAX`]
+    /// rules.
     #[must_use]
     pub fn add(&self, rule: FaultRule) -> Option<FaultId> {
         let mut rules = self.rules.lock();
@@ -133,7 +134,7 @@ impl Faults {
         Some(id)
     }
 
-    /// Takes a rule back. Whether it was there.
+    /// Removes a rule and returns whether it existed.
     pub fn remove(&self, id: FaultId) -> bool {
         let mut rules = self.rules.lock();
         let before = rules.0.len();
@@ -142,13 +143,13 @@ impl Faults {
         rules.0.len() < before
     }
 
-    /// Takes all rules back.
+    /// Removes all rules.
     pub fn clear(&self) {
         self.rules.lock().0.clear();
         self.active.store(false, Ordering::Relaxed);
     }
 
-    /// The rules in force.
+    /// The active rules.
     #[must_use]
     pub fn rules(&self) -> Vec<(FaultId, FaultRule)> {
         self.rules.lock().0.clone()

@@ -1,9 +1,9 @@
-//! Frames: what travels on a connection once the handshake is over.
+//! Frames: the wire format of a connection after the handshake.
 //!
-//! A stream of bytes has no message borders, and a peer that lies about a length must not make us
-//! allocate what it claims. So every frame starts with a fixed header whose length is checked
-//! against a bound before anything else happens, and the codec is pure: bytes in, frames out, no
-//! sockets and no buffers of its own.
+//! A stream of bytes has no message boundaries, and a false length from a peer must not cause a
+//! large allocation. So every frame starts with a fixed header whose length is checked against a
+//! bound before anything else happens, and the codec is pure: bytes in, frames out, no sockets and
+//! no buffers of its own.
 //!
 //! ```text
 //! 0        4      5         6       7          8
@@ -15,10 +15,10 @@
 
 use std::fmt;
 
-/// Bytes of a frame's header.
+/// The size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 8;
 
-/// Which service a frame is for; the receiver hands it to whoever registered that number.
+/// Identifies a frame's destination: the service registered under this number on the receiver.
 ///
 /// Numbers below 16 belong to Purlin's own crates, the rest to users:
 /// 1 remote calls, 2 membership, 3 publish/subscribe, 4 remote processes.
@@ -37,7 +37,7 @@ impl fmt::Debug for ServiceId {
     }
 }
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
@@ -47,7 +47,7 @@ pub enum Kind {
     Fragment = 2,
     /// Bytes of credit given back to the sender: a `u64`.
     Credit = 3,
-    /// "Are you there?": eight bytes the other side repeats in a [`Kind::Pong`].
+    /// A keepalive probe: eight bytes that the peer echoes in a [`Kind::Pong`].
     Ping = 4,
     /// The answer to a [`Kind::Ping`].
     Pong = 5,
@@ -80,9 +80,9 @@ pub const FLAG_LAST: u8 = 2;
 /// The fixed part in front of every payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// What the frame is.
+    /// The type of a frame.
     pub kind: Kind,
-    /// Whom it is for; zero where the kind needs no service.
+    /// The destination service; zero for kinds that have none.
     pub service: ServiceId,
     /// [`FLAG_FIRST`] and [`FLAG_LAST`] on fragments; otherwise zero.
     pub flags: u8,
@@ -91,7 +91,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header as it travels.
+    /// Encodes the header in its wire format.
     #[must_use]
     pub fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let [a, b, c, d] = self.payload_bytes.to_le_bytes();
@@ -99,17 +99,17 @@ impl Header {
     }
 }
 
-/// Why bytes are not a frame. The stream cannot be trusted after it: the connection is closed, the
-/// error counted, and the node stays up.
+/// Why a frame is invalid. The rest of the stream cannot be trusted, so the connection is closed
+/// and the error is counted. The node keeps running.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
     /// The header claims more payload than this side accepts. Nothing was allocated for it.
     #[error("frame of {bytes} bytes exceeds limit {max}")]
     TooLong {
-        /// What the header claims.
+        /// The payload length in the header.
         bytes: u32,
-        /// The bound in force, [`crate::Limits::frame_bytes_max`].
+        /// The configured limit, [`crate::Limits::frame_bytes_max`].
         max: u32,
     },
     /// The kind byte has no meaning in this protocol version.
@@ -118,14 +118,14 @@ pub enum FrameError {
         /// The byte found.
         kind: u8,
     },
-    /// A frame of a fixed-size kind has another size.
+    /// The payload has the wrong size for the frame's kind.
     #[error("{kind:?} frame of {bytes} bytes; expected {expected}")]
     WrongSize {
         /// The frame's kind.
         kind: Kind,
-        /// How many bytes it has.
+        /// The actual payload size in bytes.
         bytes: usize,
-        /// How many it needs at least.
+        /// The minimum payload size in bytes.
         expected: usize,
     },
 }
@@ -133,9 +133,9 @@ pub enum FrameError {
 /// One frame, borrowed from the receive buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// The fixed part.
+    /// The frame's header.
     pub header: Header,
-    /// The rest.
+    /// The bytes that follow the header.
     pub payload: &'a [u8],
 }
 
@@ -194,7 +194,7 @@ pub fn append(into: &mut Vec<u8>, kind: Kind, service: ServiceId, flags: u8, pay
 #[repr(u8)]
 #[non_exhaustive]
 pub enum Farewell {
-    /// The node stops or no longer wants this peer.
+    /// The node is stopping or has removed this peer.
     Closing = 1,
     /// The receiver found malformed frames.
     Malformed = 2,
@@ -205,7 +205,7 @@ pub enum Farewell {
 }
 
 impl Farewell {
-    /// The reason behind a wire byte; unknown ones read as [`Farewell::Closing`].
+    /// Decodes the reason byte. A missing or unknown value decodes as [`Farewell::Closing`].
     #[must_use]
     pub fn from_wire(byte: Option<u8>) -> Self {
         match byte {
@@ -222,17 +222,17 @@ impl Farewell {
 #[repr(u8)]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// Nobody registered the frame's [`ServiceId`] there.
+    /// The receiver has no service registered for the frame's [`ServiceId`].
     UnknownService = 1,
-    /// A code of a newer version.
+    /// An unknown code, sent by a newer version.
     Other = 255,
 }
 
 /// The payload of a [`Kind::Error`] frame: the code, then the first bytes of the refused payload,
-/// from which the sending service can tell which message is meant.
+/// from which the sending service can identify the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ErrorReport<'a> {
-    /// What was wrong.
+    /// Why the frame was refused.
     pub code: ErrorCode,
     /// At most [`ErrorReport::HEAD_BYTES`] bytes of the payload that was refused.
     pub head: &'a [u8],

@@ -1,11 +1,11 @@
-//! The handshake: who are you, may we talk, and in which version. Pure: bytes and facts in,
-//! decisions out.
+//! The handshake: identifies the peer, checks that it may connect, and negotiates the protocol
+//! version. Contains only the codec and the checks, no I/O.
 //!
-//! TLS has proved that the other side holds a certificate of our authority. That does not tell
-//! which cluster, life or channel it means, and a node that connects to the wrong place must learn
-//! why, or an operator searches for hours. So the dialler says [`Hello`], the acceptor answers
-//! [`Answer::Welcome`] or a [`Refusal`] with the reason, and the dialler's [`Confirm`] decides
-//! between simultaneous dials (the rule is in `link.rs`). Both sides report a refusal.
+//! TLS proves that the peer has a certificate from the cluster's authority. It does not identify
+//! the cluster, incarnation or channel. A node that connects to the wrong address also needs a
+//! reason that an operator can act on. So the dialler sends [`Hello`], and the acceptor replies
+//! with [`Answer::Welcome`] or with a [`Refusal`] that gives the reason. The dialler's [`Confirm`]
+//! then resolves simultaneous dials (the rule is in `link.rs`). Both sides report a refusal.
 //!
 //! ```text
 //! | "PRLN" | version min (u16) | version max (u16) | length (u32) | body ...
@@ -20,26 +20,27 @@ use purlin_core::{ClusterName, Incarnation, NodeId, NodeName};
 
 use crate::channel::ChannelName;
 
-/// The newest protocol version this build speaks.
+/// The newest protocol version this build supports.
 pub const VERSION: u16 = 1;
-/// The oldest it still speaks: one release back, once there is one.
+/// The oldest protocol version this build supports: that of the previous release, once there is
+/// one.
 pub const VERSION_MIN: u16 = 1;
-/// Bytes in front of a body.
+/// The size in bytes of the prologue that precedes each body.
 pub const PROLOGUE_BYTES: usize = 12;
 /// The longest body accepted.
 pub const BODY_BYTES_MAX: u32 = 4096;
 
-/// What every node accepts as a frame's payload; a window below it is refused.
+/// The frame payload size that every node must accept. A window with a lower limit is refused.
 pub const FRAME_BYTES_LEAST: u32 = 16 << 10;
 
 const MAGIC: [u8; 4] = *b"PRLN";
 
-/// Why two nodes do not talk. The refusing side sends it, and both count and report it.
+/// Why a handshake was refused. The refusing side sends it, and both count and report it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Refusal {
-    /// Which rule.
+    /// The check that failed.
     pub code: RefusalCode,
-    /// The field, the value found and the value expected, for people.
+    /// Human-readable details: the field, the value found and the value expected.
     pub detail: String,
 }
 
@@ -55,24 +56,24 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Which rule a handshake broke.
+/// The check that a handshake failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 #[non_exhaustive]
 pub enum RefusalCode {
-    /// The bytes are no handshake at all.
+    /// The bytes are not a handshake message.
     Malformed = 1,
     /// No protocol version in common.
     Version = 2,
     /// The other side belongs to another cluster.
     Cluster = 3,
-    /// The certificate is not for the node it claims to be.
+    /// The certificate is not valid for the node named in the handshake.
     Certificate = 4,
-    /// A later incarnation of that node is known, or this one was declared gone for good.
+    /// A later incarnation of that node is known, or this incarnation was permanently removed.
     Superseded = 5,
-    /// The channel does not exist there.
+    /// The channel is not configured on the acceptor.
     Channel = 6,
-    /// Somebody else listens at that address.
+    /// The node at that address is not the expected node.
     WrongNode = 7,
     /// The two sides dialled each other at once and the other connection is kept. Not a fault.
     Duplicate = 8,
@@ -82,7 +83,7 @@ pub enum RefusalCode {
     NotAdmitted = 10,
     /// The node is closing.
     Closing = 11,
-    /// A code of a newer version.
+    /// An unknown code, sent by a newer version.
     Other = 255,
 }
 
@@ -126,24 +127,24 @@ impl RefusalCode {
     }
 }
 
-/// What a side can do beyond the version's minimum, as bits. Unknown bits are ignored.
+/// A bit set of optional features beyond those the version requires. Unknown bits are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Capabilities(pub u64);
 
 impl Capabilities {
-    /// What this build offers.
+    /// The capabilities of this build.
     pub const OURS: Self = Self(Self::FRAGMENTS);
-    /// Messages larger than a frame.
+    /// Support for messages larger than a frame.
     pub const FRAGMENTS: u64 = 1;
 
-    /// What both sides can do.
+    /// The capabilities that both sides have.
     #[must_use]
     pub fn shared_with(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 }
 
-/// What a side accepts on this connection.
+/// The receive limits that one side announces for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
     /// The longest frame payload.
@@ -157,19 +158,19 @@ pub struct Window {
 /// What a connection is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// Only to learn who listens at an address.
+    /// Only identifies the node that listens at an address.
     Contact,
     /// A channel between two peers.
     Channel {
-        /// Which channel.
+        /// The channel's name.
         name: ChannelName,
-        /// Which of its parallel connections.
+        /// The index among the channel's parallel connections.
         index: u8,
         /// The connection's number, drawn by the dialler.
         connection: u64,
-        /// The number of the last connection the dialler had here; zero for none.
+        /// The number of the dialler's last connection with this channel and index; zero for none.
         last: u64,
-        /// What the dialler accepts.
+        /// The dialler's receive limits.
         window: Window,
     },
 }
@@ -177,66 +178,66 @@ pub enum Purpose {
 /// The dialler's first message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// The oldest and newest version the dialler speaks.
+    /// The oldest and newest version the dialler supports.
     pub versions: (u16, u16),
-    /// Its cluster.
+    /// The dialler's cluster.
     pub cluster: ClusterName,
-    /// Who it is.
+    /// The dialler's identity.
     pub node: NodeId,
-    /// Whom it expects; `None` when it only knows an address.
+    /// The node that the dialler expects to reach; `None` if it only knows an address.
     pub expects: Option<NodeId>,
-    /// Where it can be reached.
+    /// The dialler's advertised address.
     pub advertise: SocketAddr,
-    /// What it can do.
+    /// The dialler's capabilities.
     pub capabilities: Capabilities,
-    /// What it wants.
+    /// What the connection is for.
     pub purpose: Purpose,
 }
 
 /// The acceptor's answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Come in.
+    /// The acceptor accepts the hello.
     Welcome(Welcome),
-    /// No, because.
+    /// The acceptor refuses the hello for the given reason.
     Refused(Refusal),
 }
 
-/// The acceptor's consent.
+/// The acceptor's reply to an accepted hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Welcome {
-    /// The version that will be spoken: the newest both know.
+    /// The negotiated protocol version: the newest that both sides support.
     pub version: u16,
-    /// Who the acceptor is.
+    /// The acceptor's identity.
     pub node: NodeId,
-    /// Where it can be reached.
+    /// The acceptor's advertised address.
     pub advertise: SocketAddr,
-    /// What it can do.
+    /// The acceptor's capabilities.
     pub capabilities: Capabilities,
-    /// What it accepts.
+    /// The acceptor's receive limits.
     pub window: Window,
 }
 
-/// The dialler's last word on a welcome.
+/// The dialler's reply to a welcome, which ends the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Confirm {
-    /// This connection is the one.
+    /// The dialler uses this connection.
     Go,
-    /// It is not.
+    /// The dialler refuses this connection for the given reason.
     Refused(Refusal),
 }
 
-/// Bytes that are no handshake message.
+/// Why a handshake message is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
-    /// The first bytes are not Purlin's.
+    /// The message does not start with Purlin's magic bytes.
     #[error("starts with {0:02x?}; a handshake starts with \"PRLN\"")]
     Magic([u8; 4]),
-    /// The body is longer than any handshake.
+    /// The body exceeds the size limit.
     #[error("handshake of {bytes} bytes exceeds limit {max}")]
     TooLong {
-        /// What the prologue claims.
+        /// The body length in the prologue.
         bytes: u32,
         /// [`BODY_BYTES_MAX`].
         max: u32,
@@ -244,23 +245,23 @@ pub enum HandshakeError {
     /// No version in common.
     #[error("protocol versions {} to {}; this node speaks {} to {}", theirs.0, theirs.1, ours.0, ours.1)]
     Version {
-        /// The other side's oldest and newest.
+        /// The oldest and newest version that the peer supports.
         theirs: (u16, u16),
-        /// This side's oldest and newest.
+        /// The oldest and newest version that this node supports.
         ours: (u16, u16),
     },
-    /// A field is missing or makes no sense.
+    /// A field is missing or invalid.
     #[error("field `{field}`: {why}")]
     Field {
-        /// Which field.
+        /// The field's name.
         field: &'static str,
-        /// What is wrong with it.
+        /// What is wrong with the field.
         why: String,
     },
 }
 
 impl HandshakeError {
-    /// The refusal to send for it.
+    /// Converts the error into the refusal to send to the peer.
     #[must_use]
     pub fn refusal(&self) -> Refusal {
         let code = match self {
@@ -274,9 +275,9 @@ impl HandshakeError {
 /// The fixed part in front of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prologue {
-    /// The versions the sender speaks.
+    /// The oldest and newest version that the sender supports.
     pub versions: (u16, u16),
-    /// How long its body is.
+    /// The body length in bytes.
     pub body_bytes: u32,
 }
 
@@ -305,7 +306,7 @@ impl Prologue {
         Ok(Some(Self { versions, body_bytes }))
     }
 
-    /// The newest version that both sides speak.
+    /// The newest version that both sides support.
     ///
     /// # Errors
     /// [`HandshakeError::Version`] when there is none.
@@ -333,7 +334,7 @@ fn message(versions: (u16, u16), body: impl FnOnce(&mut Writer)) -> Vec<u8> {
 }
 
 impl Hello {
-    /// The message as it travels.
+    /// Encodes the message in its wire format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         message(self.versions, |w| {
@@ -397,7 +398,7 @@ impl Hello {
 }
 
 impl Answer {
-    /// The message as it travels. `versions` are those of the sender.
+    /// Encodes the message in its wire format. `versions` are those of the sender.
     #[must_use]
     pub fn encode(&self, versions: (u16, u16)) -> Vec<u8> {
         message(versions, |w| match self {
@@ -433,7 +434,7 @@ impl Answer {
 }
 
 impl Confirm {
-    /// The message as it travels. `versions` are those of the sender.
+    /// Encodes the message in its wire format. `versions` are those of the sender.
     #[must_use]
     pub fn encode(&self, versions: (u16, u16)) -> Vec<u8> {
         message(versions, |w| match self {
@@ -455,23 +456,23 @@ impl Confirm {
     }
 }
 
-/// What a node knows about itself when somebody says hello.
+/// The local state against which an incoming hello is checked.
 #[derive(Debug, Clone)]
 pub struct Acceptor<'a> {
-    /// The versions it speaks.
+    /// The oldest and newest version that the acceptor supports.
     pub versions: (u16, u16),
-    /// Its cluster.
+    /// The acceptor's cluster.
     pub cluster: &'a ClusterName,
-    /// Who it is.
+    /// The acceptor's identity.
     pub node: &'a NodeId,
-    /// The latest incarnation it knows of the dialler's name.
+    /// The latest known incarnation of the dialling node.
     pub latest: Option<Incarnation>,
     /// Whether the dialler's certificate is for the name it claims.
     pub certificate_fits: bool,
 }
 
 impl Acceptor<'_> {
-    /// Checks a hello; returns the version to speak.
+    /// Checks a hello and returns the negotiated protocol version.
     ///
     /// # Errors
     /// The refusal to send back.
@@ -545,7 +546,7 @@ impl Writer {
     }
     fn refusal(&mut self, refusal: &Refusal) {
         self.u8(refusal.code as u8);
-        // Details quote the peer's own words: keep them short.
+        // Truncate the detail, because it may quote text that the peer sent.
         let short: String = refusal.detail.chars().take(512).collect();
         self.text(&short);
     }

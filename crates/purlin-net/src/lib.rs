@@ -1,9 +1,10 @@
 //! The transport of a Purlin node: channels between nodes, remote calls, sealed datagrams.
 //!
-//! Everything above talks to other nodes through this crate and nothing below knows there are
-//! any. Connections use mutual TLS 1.3; a peer is authenticated by its certificate before a byte
-//! of it is believed. Every queue has a byte bound and says [`SendError::Full`] there; slowness
-//! never closes a connection, silence does.
+//! Higher layers communicate with other nodes only through this crate, and lower layers are unaware
+//! of other nodes. Connections use mutual TLS 1.3, and a peer is authenticated by its certificate
+//! before any of its data is used. Every queue has a byte limit, at which sends return
+//! [`SendError::Full`]. A connection times out when the peer stops sending, never because the peer
+//! is slow.
 //!
 //! # How to use it
 //! ```no_run
@@ -43,12 +44,12 @@
 //! - [`transport`]: [`Transport`], its configuration, its listener
 //! - [`channel`], [`peer`], [`service`]: sending and receiving
 //! - [`rpc`]: named, typed calls with deadlines
-//! - [`network`]: where sockets come from
-//! - [`datagram`]: small sealed messages that overtake everything
-//! - [`handshake`], `link`, `dial`: how two nodes get one connection out of two dials
-//! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: how a message travels
-//! - [`tls`], [`certs`], `credentials`: who may talk, and until when
-//! - [`fault`]: bad networks on purpose
+//! - [`network`]: the socket abstraction
+//! - [`datagram`]: small encrypted messages that bypass the channel queues
+//! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
+//! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
+//! - [`tls`], [`certs`], `credentials`: authentication and certificate expiry
+//! - [`fault`]: fault injection
 
 mod backoff;
 pub mod certs;

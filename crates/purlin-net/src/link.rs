@@ -1,14 +1,15 @@
-//! One connection out of two dials: the tie-break, as a pure state machine.
+//! The tie-break that keeps one connection when two nodes dial each other. A pure state machine.
 //!
 //! Both nodes may dial, because a firewall may let only one direction through, and they often dial
-//! at once. Choosing at the acceptor alone fails: each side may choose another connection and data
-//! sent on the loser is gone. So a welcome is only an offer; the *dialler* confirms, data flows
-//! after the confirmation, and a dialler that knows a better connection refuses its own.
+//! simultaneously. Choosing at the acceptor alone fails: each side may choose a different
+//! connection, and data sent on the dropped one is lost. So a welcome is only an offer; the
+//! *dialler* confirms, data flows after the confirmation, and a dialler that knows a better
+//! connection refuses its own.
 //!
 //! The rule: the dial of the node with the smaller name is *preferred*. Its dialler confirms as
-//! soon as it is welcome. The other dialler confirms too, unless it has welcomed a preferred dial
-//! that is still undecided; then it waits for that one. A preferred dial that never arrives (its
-//! direction is black-holed) is never welcomed, so nobody waits for it.
+//! soon as it receives the welcome. The other dialler confirms too, unless it has welcomed a
+//! preferred dial that is still undecided; then it waits for that one. A preferred dial that never
+//! arrives (its direction is black-holed) is never welcomed, so it does not block the other dial.
 //!
 //! # Source
 //! The name comparison is how Erlang distribution settles simultaneous connects; the confirmation
@@ -17,7 +18,7 @@
 /// A connection's number, drawn at random by its dialler.
 pub(crate) type ConnectionNumber = u64;
 
-/// What a side has to do.
+/// An action that the state machine returns for the caller to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     /// Answer the hello on this connection with a welcome and wait for its confirmation.
@@ -28,11 +29,11 @@ pub(crate) enum Order {
     Confirm(ConnectionNumber),
     /// Use this confirmed connection.
     Use(ConnectionNumber),
-    /// Hold this welcomed dial of ours until told otherwise.
+    /// Keep this welcomed local dial waiting until a later order confirms or drops it.
     Hold(ConnectionNumber),
     /// Drop this connection; it was never used.
     Drop(ConnectionNumber),
-    /// Close this connection: the peer has none such any more.
+    /// Close this connection, because the peer has already lost it.
     Replace(ConnectionNumber),
 }
 
@@ -60,8 +61,8 @@ impl Link {
         self.used
     }
 
-    /// The last connection that a hello of ours names, or `None` while one is in use: then there is no reason to
-    /// dial, and a hello that names it would have the peer close it.
+    /// The previous connection's number, to send in a hello. `None` while a connection is in use:
+    /// no dial is needed then, and a hello with its number would make the peer close it.
     pub(crate) fn last(&self) -> Option<ConnectionNumber> {
         self.used.is_none().then_some(self.last)
     }
@@ -75,12 +76,13 @@ impl Link {
     ) {
         if let Some(used) = self.used {
             if peer_last != used {
-                // The peer dialled before it learnt of the one in use; its confirmation is on the
-                // way, or this side will notice that the connection is dead.
+                // The peer dialled before it learnt of the connection in use. Either that
+                // connection's confirmation is in flight, or this side will detect that it is
+                // broken.
                 out.push(Order::RefuseDuplicate(number));
                 return;
             }
-            // It had the one in use and dials again: it lost it.
+            // The peer knew the connection in use and is dialling again, so it has lost it.
             self.used = None;
             out.push(Order::Replace(used));
         }
@@ -118,7 +120,7 @@ impl Link {
         }
     }
 
-    /// A connection is gone, whatever it was.
+    /// Handles the end of a connection in any state: in use, held or welcomed.
     pub(crate) fn on_gone(&mut self, number: ConnectionNumber, out: &mut Vec<Order>) {
         if self.used == Some(number) {
             self.used = None;

@@ -1,12 +1,12 @@
-//! Where streams and datagrams come from: the seam between the transport and a network.
+//! The socket abstraction between the transport and a real or simulated network.
 //!
-//! A protocol that can only be tried on the network at hand is never tried on a bad one. So the
-//! transport asks a [`Network`] for its sockets: [`Kernel`] is the operating system's, a simulator
-//! brings its own, and everything above is the same code. [`Stream`] is an enum and no trait
-//! object, so that the real path pays no virtual call and no allocation per read or write.
+//! Protocols must be testable on a faulty network, so the transport gets its sockets from a
+//! [`Network`]. [`Kernel`] provides the operating system's sockets and a simulator provides its
+//! own; the code above them is the same. [`Stream`] is an enum instead of a trait object, so that
+//! real sockets need no virtual call or allocation per read or write.
 //!
-//! An implementation owes the transport what TCP and UDP would give: streams are ordered and
-//! reliable until they end; datagrams may be lost, repeated and reordered, never cut.
+//! An implementation must give the guarantees of TCP and UDP. Streams are ordered and reliable
+//! until they close. Datagrams may be lost, duplicated and reordered, but never truncated.
 
 use std::{
     fmt,
@@ -26,110 +26,113 @@ use tokio::{
     },
 };
 
-/// A future behind a pointer; the same type as `futures_util`'s.
+/// A boxed future; the same type as `futures_util`'s.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Makes sockets. One per node: what it binds and dials is on this node's behalf.
+/// Creates sockets. Each node has its own instance, which binds and dials for that node.
 pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// Listens for streams and for datagrams on one port; port 0 takes any that is free for both.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AddrInUse`] when somebody listens there; otherwise what the system says.
+    /// [`io::ErrorKind::AddrInUse`] if the port is taken, or any other system error.
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Listening>>;
 
-    /// Opens a stream to `addr`. May wait for long; the caller has a deadline and drops it then.
+    /// Opens a stream to `addr`. Needs no timeout: the caller drops the future at its deadline.
     ///
     /// # Errors
-    /// [`io::ErrorKind::ConnectionRefused`] when nobody listens there, others when there is no way.
+    /// [`io::ErrorKind::ConnectionRefused`] if nothing listens at `addr`; other errors if it is
+    /// unreachable.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the attempt.
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Stream>>;
 }
 
-/// A port that is listened on.
+/// The stream listener and the datagram socket of one bound port.
 #[derive(Debug)]
 pub struct Listening {
     /// The address, with the port that was taken.
     pub addr: SocketAddr,
-    /// Its streams. Dropping it closes the port; accepted streams stay.
+    /// The stream listener. Dropping it closes the port; accepted streams stay open.
     pub streams: Box<dyn Accept>,
-    /// Its datagrams.
+    /// The datagram socket of a bound port.
     pub datagrams: Box<dyn DatagramSocket>,
 }
 
-/// The accepting side of a port.
+/// A listener for incoming streams.
 pub trait Accept: Send + fmt::Debug {
     /// The next stream and the address it came from.
     ///
     /// # Errors
-    /// What the system says. The transport reports it, waits a little and calls again.
+    /// Any system error. The transport logs it, waits briefly and calls again.
     ///
     /// # Cancel safety
     /// Dropping the future loses no stream.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>>;
 }
 
-/// A byte stream: readiness, and reads and writes that never wait.
+/// A byte stream with readiness polling and non-blocking reads and writes.
 ///
 /// Used by one reading and one writing task at a time; each direction has to remember only the
 /// waker it was given last. Dropping it closes as TCP does: orderly if everything received was
 /// read, by a reset otherwise.
 pub trait StreamSocket: Send + Sync + fmt::Debug {
-    /// Ready when [`StreamSocket::try_read`] would not say `WouldBlock`: bytes, the end, an error.
+    /// Ready when [`StreamSocket::try_read`] would not return `WouldBlock`: on data, end of stream
+    /// or an error.
     ///
     /// # Errors
-    /// The stream is broken; [`StreamSocket::try_read`] may say the same instead.
+    /// The stream is broken; [`StreamSocket::try_read`] may return the error instead.
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Ready when [`StreamSocket::try_write`] would not say `WouldBlock`.
+    /// Ready when [`StreamSocket::try_write`] would not return `WouldBlock`.
     ///
     /// # Errors
-    /// The stream is broken; [`StreamSocket::try_write`] may say the same instead.
+    /// The stream is broken; [`StreamSocket::try_write`] may return the error instead.
     fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Reads what is there; 0 is the end of the stream.
+    /// Reads the available bytes. Returns 0 at the end of the stream.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] when nothing is there yet;
-    /// [`io::ErrorKind::ConnectionReset`] and the like when it is broken.
+    /// [`io::ErrorKind::WouldBlock`] when no data is available; [`io::ErrorKind::ConnectionReset`]
+    /// or similar when the stream is broken.
     fn try_read(&self, into: &mut [u8]) -> io::Result<usize>;
 
-    /// Writes as much as there is room for, at least one byte.
+    /// Writes as many bytes as fit into the send buffer, at least one.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] without room; [`io::ErrorKind::BrokenPipe`] and the like when
-    /// it is broken or was shut down.
+    /// [`io::ErrorKind::WouldBlock`] when the send buffer is full; [`io::ErrorKind::BrokenPipe`] or
+    /// similar when the stream is broken or was shut down.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// [`StreamSocket::try_write`] of several pieces, in order, as if they were one.
+    /// Like [`StreamSocket::try_write`], but writes the concatenation of several buffers.
     ///
     /// # Errors
     /// As [`StreamSocket::try_write`].
     fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize>;
 
-    /// Ends one direction or both. [`Shutdown::Write`]: what was written arrives, then the end.
-    /// [`Shutdown::Both`]: reads end here too, which wakes a waiting reader.
+    /// Shuts down one or both directions. After [`Shutdown::Write`], the peer receives all written
+    /// data and then the end of the stream. [`Shutdown::Both`] also ends local reads, which wakes a
+    /// waiting reader.
     ///
     /// # Errors
-    /// It is broken already; callers have nothing left to do then.
+    /// The stream is already broken. Callers can ignore this.
     fn shutdown(&self, how: Shutdown) -> io::Result<()>;
 }
 
-/// The datagram side of a port.
+/// The datagram socket of a bound port.
 pub trait DatagramSocket: Send + Sync + fmt::Debug {
     /// Hands a datagram to the network, without waiting.
     ///
     /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] when the send buffer is full, or what the system says. Ok does
-    /// not mean that it arrives.
+    /// [`io::ErrorKind::WouldBlock`] when the send buffer is full, or any other system error. `Ok`
+    /// does not guarantee delivery.
     fn try_send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()>;
 
-    /// The next datagram and where it came from; what exceeds `into` is cut. One task waits at a
-    /// time: only the waker given last is remembered.
+    /// Polls for the next datagram and its source address, truncating the datagram to fit `into`.
+    /// One task waits at a time: only the waker given last is remembered.
     ///
     /// # Errors
-    /// What the system says about earlier sends; the caller goes on.
+    /// A system error caused by an earlier send. The caller keeps receiving.
     fn poll_recv_from(
         &self,
         cx: &mut Context<'_>,
@@ -137,12 +140,12 @@ pub trait DatagramSocket: Send + Sync + fmt::Debug {
     ) -> Poll<io::Result<(usize, SocketAddr)>>;
 }
 
-/// A stream of some network.
+/// A byte stream from any network implementation.
 #[derive(Debug)]
 pub enum Stream {
-    /// The operating system's.
+    /// A TCP stream of the operating system.
     Tcp(TcpStream),
-    /// Another network's.
+    /// A stream of another implementation, such as a simulator.
     Other(Box<dyn StreamSocket>),
 }
 
@@ -175,7 +178,7 @@ impl Stream {
         }
     }
 
-    /// The stream as a writer that never waits.
+    /// A non-blocking `Write` adapter for the stream.
     pub(crate) fn writer(&self) -> Writer<'_> {
         match self {
             Self::Tcp(stream) => Writer::Tcp(stream),
@@ -197,7 +200,6 @@ impl Stream {
     }
 }
 
-/// What the reader of a connection has of its stream.
 #[derive(Debug)]
 pub(crate) enum ReadHalf {
     Tcp(OwnedReadHalf),
@@ -205,11 +207,11 @@ pub(crate) enum ReadHalf {
 }
 
 impl ReadHalf {
-    /// Reads once, waiting for the first byte; 0 is the end.
+    /// Waits for data and reads once. Returns 0 at the end of the stream.
     pub(crate) async fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let socket = match self {
-            // Not by readiness: tokio's own read knows that a short one has emptied the socket,
-            // and spares the next read a system call.
+            // Use tokio's `read` instead of readiness polling. After a short read it treats the
+            // socket as empty, which saves a system call on the next read.
             Self::Tcp(half) => return half.read(into).await,
             Self::Other(socket) => socket,
         };
@@ -223,7 +225,6 @@ impl ReadHalf {
     }
 }
 
-/// What the writers of a connection have of its stream.
 #[derive(Debug)]
 pub(crate) enum WriteHalf {
     Tcp(OwnedWriteHalf),
@@ -245,7 +246,7 @@ impl WriteHalf {
         }
     }
 
-    /// The stream as a writer that never waits.
+    /// A non-blocking `Write` adapter for the stream.
     pub(crate) fn writer(&self) -> Writer<'_> {
         match self {
             Self::Tcp(half) => Writer::Tcp(half.as_ref()),
@@ -254,7 +255,7 @@ impl WriteHalf {
     }
 }
 
-/// A stream as a writer that never waits.
+/// A non-blocking `Write` adapter for the stream.
 pub(crate) enum Writer<'a> {
     Tcp(&'a TcpStream),
     Other(&'a dyn StreamSocket),
@@ -284,22 +285,23 @@ impl Write for Writer<'_> {
 
 /// The operating system's sockets: TCP and UDP.
 ///
-/// Call it inside a tokio runtime with IO.
+/// Requires a tokio runtime with I/O enabled.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Kernel;
 
 impl Network for Kernel {
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Listening>> {
         Box::pin(async move {
-            // With port 0 the system picks a free TCP port whose UDP twin may be taken: try again.
+            // With port 0 the system picks a free TCP port, which may be taken for UDP. Retry if
+            // so.
             let mut attempts = if addr.port() == 0 { 32 } else { 1 };
             loop {
                 let listener = TcpListener::bind(addr).await?;
                 let addr = listener.local_addr()?;
                 match UdpSocket::bind(addr).await {
                     Ok(socket) => {
-                        // Probes of a thousand nodes fit; a burst that does not is lost, as
-                        // datagrams may be. A smaller buffer works too.
+                        // Large enough for the probes of a thousand nodes. A larger burst loses
+                        // datagrams, which is allowed. A smaller buffer also works.
                         drop(socket2::SockRef::from(&socket).set_recv_buffer_size(1 << 20));
                         return Ok(Listening {
                             addr,
@@ -334,7 +336,7 @@ impl Accept for TcpListener {
 
 impl DatagramSocket for UdpSocket {
     fn try_send_to(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
-        // Straight to the system: whether tokio has seen the socket writable does not matter.
+        // Call the operating system directly, regardless of tokio's cached write readiness.
         socket2::SockRef::from(self).send_to(datagram, &to.into()).map(|_bytes| ())
     }
 

@@ -1,10 +1,10 @@
-//! What waits to be written on one connection, and who writes it: the pure half of the send path.
+//! A connection's send buffer and the choice of the task that writes it. No I/O.
 //!
-//! A message is encoded straight into the pending buffer. Then the question is who writes: waking
-//! a task for every message costs more than the message, and a system call for every message
-//! costs more still. So a sender whose reply is awaited writes at once when nobody else is
-//! writing; everything else gathers until the buffer is worth a system call, a reader has finished
-//! its batch, or the flusher task gets its turn. [`Outbox`] decides, the connection acts.
+//! A message is encoded directly into the pending buffer. Waking a task for every message costs
+//! more than the message itself, and a system call per message costs even more. So only a sender of
+//! an urgent message writes immediately, if no other task is writing. Other messages accumulate
+//! until the buffer is large enough for a system call, the reader finishes its batch, or the
+//! flusher task runs. [`Outbox`] makes these decisions and the connection performs the I/O.
 
 use crate::{
     error::{Bound, Cause},
@@ -13,32 +13,32 @@ use crate::{
     payload::PayloadBuf,
 };
 
-/// From this many pending bytes on, a sender writes itself even if nobody waits for its message:
-/// four full TLS records, about the size where a system call stops mattering (measured).
+/// With this many bytes pending, the sender writes immediately even if its message is not urgent.
+/// Four full TLS records: about the size at which system call overhead is negligible (measured).
 const WRITE_NOW_BYTES: usize = 64 << 10;
 
-/// Buffers above this size are given back after a burst.
+/// Buffers above this size are freed after a burst.
 const KEEP_BYTES: usize = 1 << 20;
 
-/// Whether somebody waits for an answer to the message.
+/// Whether a message is written immediately, because a caller is waiting, or batched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
     /// Write at once if the connection is idle.
     Now,
-    /// Gather with others; written within a turn of the scheduler.
+    /// Batch with other messages; written within one round of the task scheduler.
     Batch,
 }
 
-/// Who is writing.
+/// The write state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Writer {
     /// There is no socket yet.
     Detached,
-    /// Nobody, and nothing is pending.
+    /// No task is writing or scheduled to write.
     Idle,
-    /// The flusher was woken and will.
+    /// The flusher was woken and will write.
     Scheduled,
-    /// Somebody holds the session and writes.
+    /// A task holds the session and is writing.
     Active,
     /// The socket is full; the flusher waits for it.
     Blocked,
@@ -47,11 +47,11 @@ enum Writer {
 /// What the sender has to do after an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nothing: somebody else will write it.
+    /// Nothing: another task will write the message.
     Done,
     /// Wake the flusher.
     Wake,
-    /// Write, as the only writer.
+    /// Write now; the sender has become the active writer.
     Write,
 }
 
@@ -86,12 +86,12 @@ pub(crate) struct Outbox {
     /// Bytes handed to the writer and not yet on the socket.
     writing_bytes: usize,
     bounds: Bounds,
-    /// Payload bytes sent and not yet given back by the receiver.
+    /// Payload bytes sent for which the receiver has not yet returned credit.
     unconsumed_bytes: u64,
     writer: Writer,
     corked: bool,
-    /// The last batch received held several messages: more senders than one are at work, and the
-    /// first of them should not write alone.
+    /// The last received batch held several messages. Several senders are probably active, so even
+    /// urgent messages are batched.
     is_busy: bool,
     closed: Option<Cause>,
     sent: Sent,
@@ -122,7 +122,7 @@ impl Outbox {
     ) -> Result<Step, Refused> {
         self.check_room()?;
         let start = self.pending.len();
-        // An unwinding writer must not leave half a message in front of the next one.
+        // If `write` panics, it must not leave a partial message in the buffer.
         let mut rollback = Rollback { buffer: &mut self.pending, start, armed: true };
         rollback.buffer.extend_from_slice(&[0; HEADER_BYTES]);
         let mut payload = PayloadBuf::new(rollback.buffer);
@@ -154,7 +154,8 @@ impl Outbox {
         if let Some(cause) = &self.closed {
             return Err(Refused::Closed(cause.clone()));
         }
-        // One message may overshoot: a credit smaller than a message would block it for ever.
+        // One message may exceed the credit. Otherwise a message larger than the credit window
+        // could never be sent.
         let bound = if self.unconsumed_bytes >= self.bounds.credit_bytes {
             Bound::Credit
         } else if self.backlog_bytes() >= self.bounds.backlog_bytes_max {
@@ -179,7 +180,7 @@ impl Outbox {
 
     /// Fills in the header, or cuts a large message into fragments.
     fn finish(&mut self, start: usize, service: ServiceId, bytes: usize) {
-        // Before the peer has said what it accepts, only the least that every peer accepts is safe.
+        // Until the peer announces its limits, use the frame size that every peer must accept.
         let frame_bytes_max = match self.writer {
             Writer::Detached => FRAME_BYTES_LEAST as usize,
             Writer::Idle | Writer::Scheduled | Writer::Active | Writer::Blocked => {
@@ -195,7 +196,7 @@ impl Outbox {
         let message = self.pending.split_off(start + HEADER_BYTES);
         self.pending.truncate(start);
         let total = u32::try_from(bytes).expect("at most payload_bytes_max, checked at bind");
-        // The first piece leaves room for the total in front of it.
+        // The first fragment reserves four bytes for the total length.
         let (head, tail) = message.split_at(frame_bytes_max - 4);
         let first = [&total.to_le_bytes()[..], head].concat();
         frame::append(&mut self.pending, Kind::Fragment, service, FLAG_FIRST, &first);
@@ -206,8 +207,9 @@ impl Outbox {
         }
     }
 
-    /// Appends a frame of the connection itself. Not bounded by backlog or credit: there is at most
-    /// one such frame per half credit window, keepalive interval or refused frame.
+    /// Appends a control frame, such as a ping or returned credit. Not bounded by backlog or
+    /// credit: there is at most one such frame per half credit window, keepalive interval or
+    /// refused frame.
     pub(crate) fn append_own(
         &mut self,
         kind: Kind,
@@ -245,12 +247,12 @@ impl Outbox {
         }
     }
 
-    /// A reader begins a batch: what its handlers append is written once, at the end.
+    /// Defers writes while the reader delivers a batch, so that all replies go out in one write.
     pub(crate) fn cork(&mut self) {
         self.corked = true;
     }
 
-    /// The reader is done with a batch of `messages`. Whether it has to write.
+    /// Ends the reader's batch of `messages`. Returns `Step::Write` if the reader must write.
     pub(crate) fn uncork(&mut self, messages: usize) -> Step {
         self.corked = false;
         self.is_busy = messages > 1;
@@ -261,7 +263,7 @@ impl Outbox {
         Step::Done
     }
 
-    /// There is a socket now, and this is what the peer accepts.
+    /// Records that the connection has a socket, and applies the peer's receive limits.
     pub(crate) fn attach(&mut self, theirs: Window) -> Step {
         assert_eq!(self.writer, Writer::Detached, "a connection gets one socket in its life");
         let Window { frame_bytes_max, payload_bytes_max, credit_bytes } = theirs;
@@ -277,7 +279,7 @@ impl Outbox {
         Step::Wake
     }
 
-    /// The session itself has bytes to write, such as a key update.
+    /// Schedules a write for bytes that the TLS session produced, such as a key update.
     pub(crate) fn wake_for_session(&mut self) -> Step {
         if self.writer != Writer::Idle {
             return Step::Done;
@@ -294,7 +296,7 @@ impl Outbox {
         self.bounds.backlog_bytes_max
     }
 
-    /// The flusher's turn has come: whether there is anything for it to do.
+    /// Makes the flusher the active writer. Returns `false` if it has nothing to do.
     pub(crate) fn begin_turn(&mut self) -> bool {
         let mine = matches!(self.writer, Writer::Scheduled | Writer::Blocked);
         if mine {
@@ -303,8 +305,8 @@ impl Outbox {
         mine
     }
 
-    /// The writer takes what is pending, in exchange for an empty buffer. `false`, and the writer
-    /// is idle, when there is nothing.
+    /// Swaps the pending bytes into the writer's empty `batch`. If nothing is pending, marks the
+    /// writer idle and returns `false`.
     pub(crate) fn take(&mut self, batch: &mut Vec<u8>) -> bool {
         assert_eq!(self.writer, Writer::Active, "only the writer takes");
         assert!(batch.is_empty(), "the last batch is written: {} bytes left", batch.len());
@@ -321,14 +323,14 @@ impl Outbox {
         true
     }
 
-    /// The writer gives way with bytes left to write; the flusher goes on.
+    /// Records that the writer yields with bytes left. The flusher writes them.
     pub(crate) fn give_way(&mut self, left_bytes: usize) {
         assert_eq!(self.writer, Writer::Active, "only the writer gives way");
         self.writing_bytes = left_bytes;
         self.writer = Writer::Scheduled;
     }
 
-    /// The socket took no more; the flusher waits for it.
+    /// Records that the socket is full. The flusher waits until it is writable.
     pub(crate) fn block(&mut self, left_bytes: usize) {
         assert_eq!(self.writer, Writer::Active, "only the writer blocks");
         self.writing_bytes = left_bytes;
@@ -339,7 +341,8 @@ impl Outbox {
         !self.pending.is_empty()
     }
 
-    /// The receiver consumed `bytes`. `false` when it claims more than was sent.
+    /// Applies `bytes` of credit returned by the peer. Returns `false` if that is more than was
+    /// outstanding.
     pub(crate) fn give_back(&mut self, bytes: u64) -> bool {
         let Some(left) = self.unconsumed_bytes.checked_sub(bytes) else {
             return false;
@@ -348,8 +351,8 @@ impl Outbox {
         true
     }
 
-    /// Ends the connection; returns how many bytes will never be written. `false` as the second
-    /// part when it was closed before.
+    /// Closes the outbox. Returns the number of unwritten bytes dropped, and whether it was still
+    /// open.
     pub(crate) fn close(&mut self, cause: Cause) -> (usize, bool) {
         if self.closed.is_some() {
             return (0, false);

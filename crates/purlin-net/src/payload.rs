@@ -1,13 +1,13 @@
-//! The place a message is encoded into: the connection's own send buffer.
+//! Encoding of messages directly into a connection's send buffer.
 
 use std::io;
 
 use serde::Serialize;
 
-/// Where a sender writes one message, straight into the buffer that will be encrypted.
+/// A writer that appends one message directly to the buffer that will be encrypted.
 ///
 /// Handed to the closure of [`Peer::send`](crate::Peer::send). It only appends, so a sender cannot
-/// harm the messages in front of its own.
+/// corrupt earlier messages.
 #[derive(Debug)]
 pub struct PayloadBuf<'a> {
     buffer: &'a mut Vec<u8>,
@@ -56,8 +56,8 @@ impl<'a> PayloadBuf<'a> {
         }
     }
 
-    /// Appends what `write` appends to the buffer, which holds earlier messages too: it must only
-    /// append. If it fails, the whole message is refused with
+    /// Passes the underlying buffer to `write`. The buffer also holds earlier messages, so `write`
+    /// must only append. If it fails, the whole message is refused with
     /// [`SendError::Encode`](crate::SendError::Encode).
     #[inline]
     pub fn append<E: std::fmt::Display>(
@@ -88,7 +88,7 @@ impl io::Write for PayloadBuf<'_> {
 /// Appends `value` to `buffer` in postcard's encoding.
 ///
 /// # Errors
-/// What postcard says about a value it cannot encode; `buffer` may hold a part of it.
+/// The postcard error if `value` cannot be encoded. `buffer` may then hold a partial encoding.
 pub fn encode_to_vec<T: Serialize + ?Sized>(
     value: &T,
     buffer: &mut Vec<u8>,

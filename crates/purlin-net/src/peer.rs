@@ -37,7 +37,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Peer(pub(crate) Arc<PeerInner>);
 
-/// Does not keep the peer's state alive.
+/// A weak reference to a peer, which does not keep its state alive.
 #[derive(Debug, Clone)]
 pub(crate) struct WeakPeer(Weak<PeerInner>);
 
@@ -51,12 +51,12 @@ pub(crate) struct PeerInner {
     pub(crate) node: NodeId,
     address: Mutex<SocketAddr>,
     transport: Weak<Inner>,
-    /// Per channel, per parallel connection.
+    /// Indexed by channel, then by parallel connection.
     links: Vec<Box<[LinkSlot]>>,
     reach: Mutex<Reach>,
-    /// Added by the user, not only by its own dial.
+    /// Whether the user added the peer. `false` if it is known only because it dialled this node.
     is_added: watch::Sender<bool>,
-    /// Is not dialled again once its connections have ended.
+    /// Whether to stop dialling the peer once its connections have closed.
     is_released: AtomicBool,
     removed: watch::Sender<bool>,
     round_trip_nanos: AtomicU64,
@@ -75,7 +75,7 @@ enum Reach {
     Down,
 }
 
-/// One of a channel's parallel connections: the tie-break's state and the connection of the day.
+/// One of a channel's parallel connections: the tie-break's state and the current connection.
 #[derive(Debug)]
 pub(crate) struct LinkSlot {
     pub(crate) channel: ChannelId,
@@ -96,26 +96,27 @@ struct LinkState {
     backoff: Backoff,
 }
 
-/// The tie-break's word to a handshake in progress.
+/// The tie-break's decision for a handshake in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Confirm,
     Drop,
 }
 
-/// A moment of one connection's life, for people.
+/// A snapshot of one connection's statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionStats {
-    /// Which channel.
+    /// The channel that the connection belongs to.
     pub channel: ChannelId,
-    /// Messages and payload bytes sent on it.
+    /// Messages and payload bytes sent on the connection.
     pub sent: (u64, u64),
-    /// Messages and payload bytes received on it.
+    /// Frames (including fragments and control frames) and payload bytes received on the
+    /// connection.
     pub received: (u64, u64),
     /// Bytes waiting to be written.
     pub backlog_bytes: u64,
-    /// Bytes that may still be sent before the peer must consume.
+    /// Remaining credit: bytes that may be sent before the peer must consume some.
     pub credit_bytes: u64,
 }
 
@@ -126,25 +127,25 @@ impl fmt::Debug for Peer {
 }
 
 impl Peer {
-    /// Who it is.
+    /// The peer's name and incarnation.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.0.node
     }
 
-    /// Its name.
+    /// The peer's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
         &self.0.node.name
     }
 
-    /// Where it is dialled.
+    /// The address at which the peer is dialled.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         *self.0.address.lock()
     }
 
-    /// Whether its control channel is up.
+    /// Whether the control channel to the peer is connected.
     #[must_use]
     pub fn is_up(&self) -> bool {
         *self.0.reach.lock() == Reach::Up
@@ -157,7 +158,7 @@ impl Peer {
         (nanos > 0).then(|| Duration::from_nanos(nanos))
     }
 
-    /// Its open connections.
+    /// Statistics for each open connection to the peer.
     #[must_use]
     pub fn stats(&self) -> Vec<ConnectionStats> {
         self.connections()
@@ -186,17 +187,17 @@ impl Peer {
     /// [`Urgency::Now`] an idle connection is written to from this task.
     ///
     /// # Units and limits
-    /// The message may have [`ChannelSpec::payload_bytes_max`](crate::ChannelSpec) bytes. `write`
-    /// runs under the connection's lock: it encodes and does nothing else.
+    /// The message may have up to [`ChannelSpec::payload_bytes_max`](crate::ChannelSpec) bytes.
+    /// `write` runs under the connection's lock, so it must do nothing but encode.
     ///
     /// # Errors
-    /// [`SendError`]; in every case nothing left this node. [`SendError::Full`] is the moment to
-    /// slow down.
+    /// [`SendError`]; in every case nothing left this node. [`SendError::Full`] means that the
+    /// sender should slow down.
     ///
     /// # Guarantees
     /// At most once. Messages of equal channel and `key` arrive in order while the connection
-    /// lasts. When it ends, what was not written is lost and counted
-    /// ([`TransportStats::bytes_lost`](crate::TransportStats)), and the service hears
+    /// lasts. When it ends, unwritten bytes are dropped and counted
+    /// ([`TransportStats::bytes_lost`](crate::TransportStats)), and the service is notified through
     /// [`Service::on_close`](crate::Service::on_close).
     #[inline]
     pub fn send(
@@ -214,10 +215,11 @@ impl Peer {
         self.open(slot)?.send(service, urgency, write)
     }
 
-    /// Like [`Peer::send`], but waits for room until `deadline` when a bound is full.
+    /// Like [`Peer::send`], but waits while a bound is full, at most until `deadline`.
     ///
     /// # Errors
-    /// [`SendError::Deadline`] when there was no room in time; otherwise as [`Peer::send`].
+    /// [`SendError::Deadline`] when a bound is still full at the deadline; otherwise as
+    /// [`Peer::send`].
     ///
     /// # Cancel safety
     /// Dropping the future before it is ready sends nothing.
@@ -239,10 +241,10 @@ impl Peer {
         }
     }
 
-    /// Waits until `bound` has room on the connection that `key` takes.
+    /// Waits until `bound` is no longer full on the connection that `key` selects.
     ///
     /// # Errors
-    /// [`SendError::Deadline`], or that there is no connection.
+    /// [`SendError::Deadline`], or another send error if there is no connection.
     pub async fn wait_for_room(
         &self,
         channel: ChannelId,
@@ -254,11 +256,11 @@ impl Peer {
         connection.wait_for_room(bound, deadline).await
     }
 
-    /// The path that messages with `key` take now; opens it if need be. For a service that must
-    /// know which connection its message went out on.
+    /// Returns the connection that `key` currently selects, opening it if needed. For services that
+    /// must know which connection carried a message.
     ///
     /// # Errors
-    /// [`SendError`] when there is none and none can be opened now.
+    /// [`SendError`] when there is no connection and none can be opened now.
     pub fn path(&self, channel: ChannelId, key: PartitionKey) -> Result<ReturnPath, SendError> {
         self.connection(channel, key).map(ReturnPath)
     }
@@ -285,7 +287,7 @@ impl Peer {
         Ok(&slots[at])
     }
 
-    // ---- below: the transport's side ----
+    // ---- Methods used by the transport ----
 
     pub(crate) fn new(
         transport: &Arc<Inner>,
@@ -330,7 +332,7 @@ impl Peer {
         }))
     }
 
-    /// The user wants it, under this address.
+    /// Marks the peer as added by the user and sets its address.
     pub(crate) fn add(&self, address: SocketAddr) {
         *self.0.address.lock() = address;
         self.0.is_added.send_replace(true);
@@ -340,9 +342,10 @@ impl Peer {
         *self.0.is_added.borrow()
     }
 
-    /// A peer that only dialled us is not dialled back: its own handshake is under way, and if we
-    /// just removed it, dialling would bring back what neither side wants. Ready when its
-    /// handshake succeeded, it was added after all, or nothing came of it in time.
+    /// Waits until this node may dial the peer: its handshake succeeded, the user added it, or the
+    /// handshake timed out. A peer known only from its own dial is not dialled back earlier,
+    /// because its handshake is in progress. If it was just removed, dialling would also restore a
+    /// connection that neither side wants.
     pub(crate) async fn worth_dialling(&self) {
         let Some(slot) = self.link(ChannelId::CONTROL, 0) else { return };
         let Some(within) = self.handshake_within() else { return };
@@ -381,8 +384,9 @@ impl Peer {
         self.0.is_added.send_replace(false);
     }
 
-    /// Whether it said goodbye ([`Transport::release_peer`](crate::Transport::release_peer)): what
-    /// is under way still arrives, but nothing new should be begun with it.
+    /// Whether the peer was released because it is leaving
+    /// ([`Transport::release_peer`](crate::Transport::release_peer)). Messages in flight still
+    /// arrive, but do not send it new work.
     #[must_use]
     pub fn is_released(&self) -> bool {
         self.0.is_released.load(Ordering::Relaxed)
@@ -409,7 +413,7 @@ impl Peer {
         self.0.round_trip_nanos.store(smoothed, Ordering::Relaxed);
     }
 
-    /// The connection being opened on `slot`, opening it if nobody does.
+    /// Returns the connection of `slot`, and starts opening one if there is none.
     pub(crate) fn open(&self, slot: &LinkSlot) -> Result<Arc<Connection>, SendError> {
         let not_connected = |cause| SendError::NotConnected { peer: self.node().clone(), cause };
         let Some(transport) = self.transport() else {
@@ -431,7 +435,7 @@ impl Peer {
         }
         let connection = self.new_connection(&transport, slot);
         slot.current.store(Some(Arc::clone(&connection)));
-        // Control is dialled by its own task, which sees that a connection is wanted.
+        // The control channel is dialled by its own task, `dial::maintain`.
         if !state.is_dialling && slot.channel != ChannelId::CONTROL {
             state.is_dialling = true;
             drop(state);
@@ -461,8 +465,8 @@ impl Peer {
         )
     }
 
-    /// Feeds the tie-break and carries out what concerns other handshakes. Returns the order for
-    /// `own`, and whether to wait for a verdict.
+    /// Runs one tie-break step and applies the orders for other handshakes. Returns the order for
+    /// `own`, and a receiver if that handshake must wait for a verdict.
     pub(crate) fn decide(
         &self,
         slot: &LinkSlot,
@@ -506,7 +510,7 @@ impl Peer {
         (mine, verdict)
     }
 
-    /// The handshake is over and this is the connection: puts it to work.
+    /// Turns a completed handshake into the slot's connection and starts its reader and flusher.
     pub(crate) fn establish(
         &self,
         slot: &LinkSlot,
@@ -540,7 +544,7 @@ impl Peer {
                 frame_bytes_max: transport.config().limits.frame_bytes_max,
                 payload_bytes_max: spec.payload_bytes_max,
             };
-            // Both end with the connection, so they need no other end.
+            // Both tasks end when the connection closes, so they need no cancellation.
             tokio::spawn(Arc::clone(&connection).flush_loop());
             tokio::spawn(reader.run());
             connection
@@ -551,7 +555,7 @@ impl Peer {
         transport.tell(PeerEvent::ChannelUp { peer: self.node().clone(), channel: slot.channel });
         slot.established.send_replace(true);
         if connection.is_closed() {
-            // It ended while it was put to work, and its end was noted before its beginning.
+            // The connection closed during setup, possibly before `established` was set above.
             slot.established.send_replace(false);
         }
         tracing::debug!(peer = %self.node(), ?connection, "connection established");
@@ -560,7 +564,7 @@ impl Peer {
     fn now_up(&self, transport: &Inner) {
         let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Up);
         if before != Reach::Up {
-            // Whatever kept the other channels from opening is over.
+            // The peer is reachable, so the other channels need not wait for their backoff.
             for slot in self.0.links.iter().flat_map(|slots| slots.iter()) {
                 slot.state.lock().retry_at = None;
             }
@@ -569,10 +573,10 @@ impl Peer {
         }
     }
 
-    /// Our dial of its control channel failed.
+    /// Handles a failed dial of the peer's control channel.
     pub(crate) fn on_control_failed(&self, cause: &Cause) {
-        // A peer that just dialled us on another channel is there, whatever its advertised
-        // address says; its own control connection may be on the way.
+        // A peer that just dialled us on another channel is running, even if its advertised address
+        // is unreachable. Its own dial of the control channel may be in progress.
         let is_new = *self.0.reach.lock() == Reach::Unknown;
         if is_new && self.connections().iter().any(|connection| connection.is_open()) {
             return;
@@ -580,7 +584,7 @@ impl Peer {
         self.now_down(cause);
     }
 
-    /// The peer cannot be reached: told once, and everything else to it ends.
+    /// Marks the peer as unreachable, closes all its connections and emits `Down` once.
     pub(crate) fn now_down(&self, cause: &Cause) {
         let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Down);
         if before == Reach::Down {
@@ -598,11 +602,11 @@ impl Peer {
         }
     }
 
-    /// Ends all connections for good; the peer hears a goodbye, and whoever listens that it is
-    /// down, unless that is known.
+    /// Closes all connections permanently with a goodbye frame. Emits `Down` unless the peer was
+    /// already down.
     pub(crate) fn remove(&self, cause: &Cause) {
         self.0.removed.send_replace(true);
-        // First, so that the ends of the connections below have nothing more to tell.
+        // Set this first, so that closing the connections below does not emit `Down` as well.
         let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Down);
         for connection in self.connections() {
             connection.close(cause.clone(), Some(Farewell::Closing));
@@ -633,8 +637,8 @@ impl Peer {
             if is_current {
                 slot.current.store(None);
             }
-            // A message sent just now may have put a connection that is only wanted in its place;
-            // that one carries nothing yet, so the link is lost all the same.
+            // A concurrent send may have replaced it with a connection that is not yet established.
+            // The link is down in that case too.
             is_current || slot.current.load().as_ref().is_none_or(|next| next.number().is_none())
         };
         let path = ReturnPath(Arc::clone(connection));
@@ -651,7 +655,7 @@ impl Peer {
             });
         }
         if was_current && was_open {
-            // First the verdict, then the wake-up of who would dial again.
+            // Decide whether the peer is down before waking the task that redials.
             if slot.channel == ChannelId::CONTROL && slot.index == 0 {
                 if *cause == Cause::Closed {
                     slot.put_off(&transport, cause);
@@ -662,7 +666,8 @@ impl Peer {
         }
     }
 
-    /// Silence and goodbyes speak for themselves; anything else is settled by the next dial.
+    /// Marks the peer down after a keepalive timeout, a deliberate close or a later incarnation.
+    /// For other causes, the next dial decides.
     fn on_control_lost(&self, cause: &Cause) {
         match cause {
             Cause::Silent | Cause::Closed | Cause::Superseded => self.now_down(cause),
@@ -680,7 +685,7 @@ impl Peer {
 impl LinkState {
     fn tell(&mut self, number: ConnectionNumber, verdict: Verdict) {
         if let Some(at) = self.verdicts.iter().position(|(other, _)| *other == number) {
-            // The handshake may have given up meanwhile; then it said so to the link itself.
+            // The handshake may have ended meanwhile. It then notifies the link itself.
             let _gave_up = self.verdicts.swap_remove(at).1.send(verdict);
         }
     }
@@ -699,7 +704,7 @@ impl LinkSlot {
         self.state.lock().is_dialling = is_dialling;
     }
 
-    /// A handshake ended without success; whoever waited for it goes on.
+    /// Handles a failed handshake and resumes any dial that was waiting for it.
     pub(crate) fn on_gone(&self, number: ConnectionNumber) {
         let mut state = self.state.lock();
         let mut orders = Vec::new();
@@ -712,20 +717,20 @@ impl LinkSlot {
         }
     }
 
-    /// The next dial waits for the backoff.
+    /// Postpones the next dial by the backoff delay.
     fn put_off(&self, transport: &Inner, cause: &Cause) {
         let mut state = self.state.lock();
         let delay = transport.with_rng(|rng| state.backoff.next_delay(rng));
         state.retry_at = Some((transport.now() + delay, cause.clone()));
     }
 
-    /// How long the next dial waits yet.
+    /// The time remaining until the next dial is allowed.
     pub(crate) fn put_off_for(&self, now: Instant) -> Duration {
         let state = self.state.lock();
         state.retry_at.as_ref().map_or(Duration::ZERO, |(until, _)| *until - now)
     }
 
-    /// A dial failed: what waits for it fails too, and the next one is put off.
+    /// Handles a failed dial: closes the connection that waits for it and postpones the next dial.
     pub(crate) fn on_dial_failed(&self, transport: &Inner, cause: &Cause) {
         self.put_off(transport, cause);
         let opening = self.current.load_full().filter(|connection| connection.number().is_none());

@@ -1,7 +1,7 @@
-//! The reader: one task per connection that turns bytes into calls of services.
+//! The reader: one task per connection that decodes frames and delivers them to services.
 //!
-//! One read may carry hundreds of frames. They are decrypted together and handed out inline, in
-//! order; the connection is corked meanwhile, so that the answers of a batch leave in one write.
+//! One read may contain hundreds of frames. They are decrypted together and delivered inline, in
+//! order. The connection is corked meanwhile, so that all replies to a batch go out in one write.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -31,7 +31,7 @@ pub(crate) struct Reader {
     pub(crate) connection: Arc<Connection>,
     pub(crate) peer: Peer,
     pub(crate) half: ReadHalf,
-    /// Decrypted and not yet used.
+    /// Decrypted bytes that are not yet decoded.
     pub(crate) plain: Vec<u8>,
     pub(crate) frame_bytes_max: u32,
     pub(crate) payload_bytes_max: usize,
@@ -39,9 +39,9 @@ pub(crate) struct Reader {
 
 /// How a batch of frames ended.
 enum Batch {
-    /// So many messages were handed out.
+    /// This many frames were processed.
     Delivered(usize),
-    /// The connection cannot go on.
+    /// The connection must be closed.
     Broken(Cause, Option<Farewell>),
     /// This side has closed the connection.
     Closed,
@@ -51,7 +51,7 @@ enum Batch {
 struct Desk {
     path: ReturnPath,
     reassembly: Reassembly,
-    /// Services that got something in this batch, a bit each.
+    /// A bit set of the services that received a message in this batch.
     touched: [u64; 4],
 }
 
@@ -100,8 +100,8 @@ impl Reader {
         }
     }
 
-    /// Reads what the peer still sends, so that the socket ends without a reset that could destroy our
-    /// farewell on its way.
+    /// Reads and discards the peer's remaining data. Closing with unread data would send a reset,
+    /// which could make the peer lose our goodbye frame.
     async fn discard(&mut self, records: &mut [u8]) {
         while matches!(self.half.read(records).await, Ok(bytes) if bytes > 0) {}
     }
@@ -121,13 +121,13 @@ impl Reader {
         }
         self.end_batch(desk);
         if count > 1 && !self.connection.has_pending() {
-            // Whoever was woken by this batch will likely send: one write for all of them.
+            // Tasks woken by this batch will probably send. Yield so that they share one write.
             tokio::task::yield_now().await;
         }
         self.connection.uncork(count);
     }
 
-    /// Tells the services that got something that their batch is complete.
+    /// Calls `on_batch_end` on each service that received a message in this batch.
     fn end_batch(&self, desk: &mut Desk) {
         let services = self.peer.services();
         for word in 0..desk.touched.len() {
@@ -143,8 +143,8 @@ impl Reader {
         }
     }
 
-    /// Hands out all complete frames, until this side closes the connection: a newer one may have delivered
-    /// later messages by then, and services have been told of the end.
+    /// Delivers all complete frames. Stops once this side closes the connection, because services
+    /// have been notified of the close and a newer connection may have delivered later messages.
     fn deliver(&mut self, desk: &mut Desk) -> Batch {
         let plain = std::mem::take(&mut self.plain);
         let (mut at, mut count, mut consumed) = (0, 0_usize, 0_u64);
@@ -173,7 +173,8 @@ impl Reader {
                 if self.is_lost(&frame, &mut consumed) {
                     continue;
                 }
-                // With faults about, only what survives them is a sign of life.
+                // With fault rules active, only frames that are not dropped reset the keepalive
+                // timer.
                 self.connection.heard();
             }
             match self.on_frame(desk, &services, frame) {
@@ -200,7 +201,7 @@ impl Reader {
         outcome
     }
 
-    /// Handles one frame; returns how many payload bytes came and how many are consumed already.
+    /// Handles one frame. Returns the payload bytes received and how many of them are consumed.
     fn on_frame(
         &self,
         desk: &mut Desk,
@@ -246,7 +247,8 @@ impl Reader {
                     return Err(violation("more credit returned than was used".to_owned()));
                 }
             }
-            // A peer that pings and does not read makes us queue no answers without end.
+            // Skip the pong, so that a peer that pings but never reads cannot grow the backlog
+            // without bound.
             Kind::Ping if self.connection.backlog_and_credit().0 >= OWN_BACKLOG_BYTES => {}
             Kind::Ping => self.connection.send_own(Kind::Pong, ServiceId(0), frame.payload),
             Kind::Pong => {
@@ -280,7 +282,7 @@ impl Reader {
         Ok(traffic)
     }
 
-    /// Calls the service; whether it kept the credit.
+    /// Delivers a message to its service. Returns whether the service took the message's credit.
     fn hand_over(
         &self,
         desk: &mut Desk,
@@ -292,7 +294,7 @@ impl Reader {
         let Some(service) = &services[usize::from(id.0)] else {
             self.connection.around().counters.unknown_service(1);
             let report = ErrorReport::encode(ErrorCode::UnknownService, payload);
-            // A peer that floods an unknown service makes us queue no answers without end.
+            // Bound the error frames queued for a peer that floods an unknown service.
             if self.connection.backlog_and_credit().0 < OWN_BACKLOG_BYTES {
                 self.connection.send_own(Kind::Error, id, &report);
             }
@@ -317,7 +319,7 @@ impl Reader {
 
     fn is_lost(&self, frame: &Frame<'_>, consumed: &mut u64) -> bool {
         let faults = &self.connection.around().faults;
-        // Credit is the link's own bookkeeping: losing it would not be loss but a wedged link.
+        // Never drop credit frames: that would stall the connection instead of simulating loss.
         let can_be_lost = match frame.header.kind {
             Kind::Data | Kind::Ping | Kind::Pong => true,
             Kind::Fragment | Kind::Credit | Kind::Error | Kind::Goodbye => false,

@@ -1,4 +1,4 @@
-//! Putting fragmented messages together again, within a bound.
+//! Reassembly of fragmented messages, within a size limit.
 //!
 //! A message larger than one frame travels as fragments, back to back on its connection, so that
 //! order per partition key holds for large and small messages alike. The first fragment announces
@@ -8,19 +8,19 @@ use bytes::Bytes;
 
 use crate::frame::{FLAG_FIRST, FLAG_LAST, Header, ServiceId};
 
-/// Why fragments do not make a message. The peer broke the protocol; its connection is closed.
+/// Why fragments cannot be reassembled. The peer broke the protocol; its connection is closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReassemblyError {
     /// The announced total exceeds the channel's bound.
     #[error("payload of {bytes} bytes exceeds limit {max}")]
     TooLong {
-        /// What the first fragment announces.
+        /// The total length in the first fragment.
         bytes: u64,
         /// The bound, [`crate::ChannelSpec::payload_bytes_max`].
         max: u64,
     },
-    /// A first fragment without room for the total.
+    /// A first fragment is too short to contain the total length.
     #[error("first fragment of {bytes} bytes has no total length; it takes 4")]
     NoTotal {
         /// How long the fragment is.
@@ -31,7 +31,7 @@ pub enum ReassemblyError {
     Interleaved {
         /// Bytes received of the incomplete message.
         have: usize,
-        /// Bytes it announced.
+        /// The announced length of the incomplete message.
         total: usize,
     },
     /// A later fragment without a first one, or for another service.
@@ -47,7 +47,7 @@ pub enum ReassemblyError {
     },
 }
 
-/// The one message of a connection that is incomplete, if any.
+/// Reassembles a connection's fragmented messages, one at a time.
 #[derive(Debug)]
 pub struct Reassembly {
     payload_bytes_max: usize,
@@ -80,10 +80,10 @@ impl Reassembly {
         self.partial.as_ref().map_or(0, |partial| partial.bytes.capacity())
     }
 
-    /// Adds one fragment; returns the message when it was the last.
+    /// Adds one fragment. Returns the complete message after the last fragment.
     ///
     /// # Errors
-    /// [`ReassemblyError`]; the incomplete message is forgotten.
+    /// [`ReassemblyError`]; the incomplete message is discarded.
     pub fn push(
         &mut self,
         header: Header,

@@ -1,12 +1,12 @@
-//! Which of repeated troubles are reported. Pure.
+//! Deduplication of log messages for repeated errors. No I/O.
 
 use std::collections::BTreeSet;
 
-/// How many troubles are remembered as reported. Strangers cause some of them, so the log must not
-/// grow with their number; further ones are only counted.
+/// The maximum number of errors tracked as reported. Unauthenticated senders can cause these
+/// errors, so the log must not grow with their number. Further errors are only counted.
 const REPORTED_MAX: usize = 64;
 
-/// Reports a trouble that repeats itself once, and again only after things had worked in between.
+/// Reports a repeated error once, and again only after a success in between.
 #[derive(Debug)]
 pub(crate) struct Reports<T>(BTreeSet<T>);
 
@@ -17,14 +17,14 @@ impl<T> Default for Reports<T> {
 }
 
 impl<T: Ord> Reports<T> {
-    /// Whether to report `trouble`, which has occurred.
+    /// Records the error `trouble` and returns whether to report it.
     pub(crate) fn is_due(&mut self, trouble: T) -> bool {
         self.0.len() < REPORTED_MAX && self.0.insert(trouble)
     }
 
-    /// Something worked that rules out the troubles `is_over` means.
+    /// After a success, clears the errors that match `is_over`, so they can be reported again.
     pub(crate) fn worked(&mut self, is_over: impl Fn(&T) -> bool) {
-        // Mostly there are none, and this is asked for each datagram.
+        // Fast path: this runs for every datagram, and the set is usually empty.
         if !self.0.is_empty() {
             self.0.retain(|trouble| !is_over(trouble));
         }

@@ -1,6 +1,6 @@
-//! Remote calls: named, typed, with a deadline, three outcomes and no retries of their own.
+//! Remote calls: named, typed, with a deadline, three outcomes and no automatic retries.
 //!
-//! A call that went unanswered may have run. Hiding that behind a retry runs payments twice, so a
+//! A call that went unanswered may have run. An automatic retry could run a payment twice, so a
 //! call ends as done, not done or **unknown** ([`CallError::outcome`]) and the caller decides.
 //!
 //! # How to use it
@@ -22,9 +22,9 @@
 //! ```
 //!
 //! # What it costs
-//! A handler that is ready at its first poll runs on the connection's reader task, and its reply
-//! leaves with the other replies of the batch: no task, no wake-up. One that waits becomes a task
-//! of its own. So a handler must not block; it may await as it likes.
+//! A handler that is ready at its first poll runs on the connection's reader task, and its reply is
+//! written with the other replies of the batch. This needs no extra task or wake-up. A handler that
+//! returns `Pending` moves to its own task. A handler may therefore await, but must not block.
 //!
 //! Handlers that answer later from elsewhere (a mailbox, say) implement [`RawHandler`] and keep
 //! the [`Responder`].
@@ -76,7 +76,8 @@ use self::{
 /// The service number of remote calls.
 pub const RPC: ServiceId = ServiceId(1);
 
-/// A named operation with its request and reply types. Both sides must mean the same by the name.
+/// A named operation with its request and reply types. Both sides must use the same types for the
+/// name.
 pub struct Method<Q, R> {
     name: &'static str,
     id: MethodId,
@@ -90,13 +91,13 @@ impl<Q, R> Method<Q, R> {
         Self { name, id: MethodId::of(name), types: PhantomData }
     }
 
-    /// Its name.
+    /// The method's name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Its number on the wire.
+    /// The method's identifier on the wire.
     #[must_use]
     pub const fn id(&self) -> MethodId {
         self.id
@@ -117,16 +118,16 @@ impl<Q, R> fmt::Debug for Method<Q, R> {
     }
 }
 
-/// How a call is made. A plain [`Duration`] is the deadline, the rest as by default.
+/// Options for a call. A plain [`Duration`] converts to the default options with that timeout.
 #[derive(Debug, Clone, Copy)]
 pub struct CallOptions {
     /// How long to wait for the reply, connecting included. Default 5 s.
     pub within: Duration,
-    /// The trace the call belongs to; it travels along.
+    /// The trace context, which is sent with the request.
     pub trace: Option<TraceContext>,
     /// Calls with equal keys arrive in order.
     pub key: PartitionKey,
-    /// Which channel carries it. Large requests belong on [`ChannelId::BULK`].
+    /// The channel that carries the call. Large requests belong on [`ChannelId::BULK`].
     pub channel: ChannelId,
 }
 
@@ -147,13 +148,13 @@ impl From<Duration> for CallOptions {
     }
 }
 
-/// Bounds of one node's calls.
+/// Limits on a node's outgoing and incoming calls.
 #[derive(Debug, Clone, Copy)]
 pub struct RpcLimits {
-    /// Calls of this node that wait for replies; more end as [`CallError::TooMany`]. Default
-    /// 100,000.
+    /// The maximum number of outgoing calls awaiting replies; more fail with
+    /// [`CallError::TooMany`]. Default 100,000.
     pub calls_max: usize,
-    /// Requests of others that are being handled here; more are refused as
+    /// The maximum number of incoming calls handled concurrently; more are refused as
     /// [`CallError::Overloaded`]. Default 10,000.
     pub handlers_max: usize,
 }
@@ -164,10 +165,10 @@ impl Default for RpcLimits {
     }
 }
 
-/// What a handler knows about the call it handles.
+/// Information about a call, passed to its handler.
 #[derive(Debug, Clone)]
 pub struct RpcContext {
-    /// Who calls.
+    /// The calling node.
     pub from: NodeId,
     /// When the caller stops waiting; `None` for casts. A handler that is still running then is
     /// dropped at its next await.
@@ -179,9 +180,9 @@ pub struct RpcContext {
 /// A request before it is decoded.
 #[derive(Debug)]
 pub struct RawRequest<'a, 'b> {
-    /// Who sent it.
+    /// The peer that sent the request.
     pub peer: &'a Peer,
-    /// Which method it names.
+    /// The requested method.
     pub method: MethodId,
     /// The encoded request.
     pub body: &'a [u8],
@@ -189,7 +190,7 @@ pub struct RawRequest<'a, 'b> {
     pub deadline: Option<Deadline>,
     /// The caller's trace.
     pub trace: Option<TraceContext>,
-    /// The way to answer; `None` for casts.
+    /// The handle for sending the reply; `None` for casts.
     pub responder: Option<Responder>,
     frame: &'a mut Incoming<'b>,
 }
@@ -202,20 +203,21 @@ impl RawRequest<'_, '_> {
     }
 }
 
-/// Handles requests without decoding them here, and may answer from anywhere later. Called on the
-/// reader task: hand over and return.
+/// Handles undecoded requests and may reply later from any task. It is called on the reader task,
+/// so it must pass the request on and return without blocking.
 pub trait RawHandler: Send + Sync + 'static {
-    /// A request arrived.
+    /// Handles one incoming request.
     fn on_request(&self, request: RawRequest<'_, '_>);
 }
 
-/// The duty to answer one call. Dropped unanswered, the caller hears [`CallError::Abandoned`].
+/// The handle for replying to one call. If it is dropped without a reply, the caller receives
+/// [`CallError::Abandoned`].
 pub struct Responder {
     path: ReturnPath,
     call: CallId,
     rpc: Arc<RpcInner>,
     is_answered: bool,
-    /// Whether something is registered to run when the caller gives up.
+    /// Whether a cancellation callback is registered.
     watches_cancel: bool,
 }
 
@@ -226,11 +228,11 @@ impl fmt::Debug for Responder {
 }
 
 impl Responder {
-    /// Answers with what `write` encodes.
+    /// Sends the reply that `write` encodes.
     ///
     /// # Errors
-    /// [`SendError`]: the answer did not leave. The caller will end as unknown, except when the
-    /// answer was too large, which it is told.
+    /// [`SendError`] if the reply was not sent. The caller's outcome is unknown. If the reply was
+    /// too large or could not be encoded, the caller receives that reason.
     pub fn reply(mut self, write: impl FnOnce(&mut PayloadBuf<'_>)) -> Result<(), SendError> {
         self.is_answered = true;
         let call = self.call;
@@ -247,7 +249,7 @@ impl Responder {
         sent
     }
 
-    /// Refuses: nothing was done.
+    /// Rejects the call. The caller's outcome is not done.
     pub fn reject(mut self, rejection: &Rejection) {
         self.is_answered = true;
         self.send_failure(rejection.code(), rejection.text());
@@ -259,18 +261,18 @@ impl Responder {
         self.send_failure(code, text);
     }
 
-    /// The caller waits no more: no answer is due.
+    /// Drops the responder without a reply, because the caller has stopped waiting.
     fn discard(mut self) {
         self.is_answered = true;
     }
 
-    /// Who waits for the answer.
+    /// The calling node.
     #[must_use]
     pub fn caller(&self) -> &NodeId {
         self.path.node()
     }
 
-    /// Whether nobody can hear the answer any more because the connection ended.
+    /// Whether the connection has closed, so that a reply can no longer reach the caller.
     #[must_use]
     pub fn is_unreachable(&self) -> bool {
         self.path.is_closed()
@@ -282,7 +284,7 @@ impl Responder {
         self.watches_cancel = true;
         let at = (self.path.connection(), self.call);
         self.rpc.handlers.watch_cancel(at, Box::new(then));
-        // The connection may have ended before this was registered; then nobody else looks.
+        // If the connection closed before the callback was registered, nothing else would run it.
         if self.path.is_closed() {
             let _ran = self.rpc.handlers.cancel(at);
         }
@@ -307,13 +309,13 @@ impl Drop for Responder {
 }
 
 fn send_failure(path: &ReturnPath, call: CallId, code: FailureCode, text: &str) {
-    // If it cannot leave, the caller's deadline or the end of the connection ends the call.
+    // If the send fails, the call ends at the caller's deadline or when the connection closes.
     drop(path.send(RPC, Urgency::Now, |payload| wire::failure(payload, call.0, code, text)));
 }
 
-/// Calls to peers and handlers for their calls. Cheap to clone.
+/// Makes calls to peers and serves calls from them. Cheap to clone.
 ///
-/// One per transport: a second one replaces the first as receiver.
+/// Create only one per transport. A second instance takes over all incoming RPC messages.
 #[derive(Clone)]
 pub struct Rpc(Arc<RpcInner>);
 
@@ -350,13 +352,13 @@ struct Counts {
     malformed: AtomicU64,
 }
 
-/// Counts since start.
+/// RPC statistics since startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RpcStats {
-    /// Calls made from here.
+    /// Calls sent by this node.
     pub calls: u64,
-    /// Casts sent from here.
+    /// Casts (one-way messages) sent by this node.
     pub casts: u64,
     /// Calls of this node that wait for a reply now.
     pub calls_pending: u64,
@@ -366,13 +368,14 @@ pub struct RpcStats {
     pub handlers_running: u64,
     /// Replies that came after their call had ended; dropped.
     pub replies_late: u64,
-    /// Replies that could not be sent, the caller being gone or the reply too large.
+    /// Replies that could not be sent, for example because the connection closed or the reply was
+    /// too large.
     pub replies_unsent: u64,
-    /// Requests for a method nobody serves here; the sender was told.
+    /// Requests for a method without a handler; the sender was notified.
     pub unknown_method: u64,
-    /// Requests that could not be decoded; the sender was told.
+    /// Requests that could not be decoded; the sender was notified.
     pub undecodable: u64,
-    /// Handlers that panicked; the caller was told.
+    /// Handlers that panicked; the caller was notified.
     pub panics: u64,
     /// Requests refused because [`RpcLimits::handlers_max`] was reached.
     pub overloaded: u64,
@@ -384,9 +387,9 @@ pub struct RpcStats {
     pub cancelled: u64,
     /// Calls of this node that ended at their deadline.
     pub expired: u64,
-    /// Casts of this node that the receiver could not use.
+    /// Casts from this node that the receiver refused.
     pub casts_refused: u64,
-    /// Messages that make no sense; dropped.
+    /// Malformed messages, which were dropped.
     pub malformed: u64,
 }
 
@@ -415,7 +418,7 @@ impl Rpc {
     /// Answers calls of `method` with `handler` from now on.
     ///
     /// The handler's first poll runs on the reader task, in the order in which requests of one
-    /// sender and key arrive. See the module for what that asks of it.
+    /// sender and key arrive. The handler must not block; see the module documentation.
     ///
     /// # Errors
     /// [`ServeError`] when the name is served already or its hash equals another's.
@@ -438,7 +441,7 @@ impl Rpc {
         self.0.handlers.add(name, handler)
     }
 
-    /// Serves the method called `name` no more; its callers hear [`CallError::NoMethod`].
+    /// Removes the handler of the method `name`. Callers then receive [`CallError::NoMethod`].
     pub fn stop_serving(&self, name: &str) {
         self.0.handlers.remove(name);
     }
@@ -447,20 +450,20 @@ impl Rpc {
     ///
     /// # Units and limits
     /// The deadline runs on the local monotonic clock from this call, connecting included; the
-    /// remaining time travels along and stops the handler there. Request and reply are bounded by
-    /// the channel's `payload_bytes_max`.
+    /// remaining time is sent with the request, and the peer stops the handler when it runs out.
+    /// Request and reply are bounded by the channel's `payload_bytes_max`.
     ///
     /// # Errors
-    /// [`CallError`]; [`CallError::outcome`] says whether it may have run.
+    /// [`CallError`]; [`CallError::outcome`] returns whether the request may have run.
     ///
     /// # Guarantees
     /// Healthy: runs at most once. Partitioned: ends by its deadline as unknown, or at once when
-    /// the peer is found down; a late reply is dropped and counted. Restarted peer: ends as
-    /// unknown with the connection.
+    /// the peer is found down; a late reply is dropped and counted. Restarted peer: ends as unknown
+    /// when the connection closes.
     ///
     /// # Cancel safety
-    /// Dropping the future tells the peer, whose handler is dropped at its next await. Treat it as
-    /// unknown.
+    /// Dropping the future notifies the peer, whose handler is dropped at its next await. Treat the
+    /// outcome as unknown.
     ///
     /// # Source
     /// Birrell and Nelson, "Implementing remote procedure calls" (1984); we never retry.
@@ -480,8 +483,8 @@ impl Rpc {
         postcard::from_bytes(&reply).map_err(|error| CallError::BadReply(error.to_string()))
     }
 
-    /// Sends a call whose request `write` encodes; the returned future is the encoded reply. The
-    /// request is on its way when this returns.
+    /// Sends a call whose request `write` encodes; the returned future resolves to the encoded
+    /// reply. The request is already queued or written when this returns.
     ///
     /// # Errors
     /// [`CallError::NotSent`] or [`CallError::TooMany`]; nothing left this node.
@@ -515,8 +518,8 @@ impl Rpc {
     /// Sends `message` to `method` on `peer` and does not wait.
     ///
     /// # Errors
-    /// [`SendError`]; nothing left this node. What happens there is not told, only counted
-    /// ([`RpcStats::casts_refused`]).
+    /// [`SendError`]; nothing left this node. Refusals by the receiver are not returned, only
+    /// counted ([`RpcStats::casts_refused`]).
     ///
     /// # Guarantees
     /// At most once; casts and calls of equal channel and key arrive in order.
@@ -552,10 +555,10 @@ impl Rpc {
         Ok(())
     }
 
-    /// Like [`Rpc::cast`], but waits for room as long as `options.within`.
+    /// Like [`Rpc::cast`], but waits while a bound is full, at most for `options.within`.
     ///
     /// # Errors
-    /// As [`Rpc::cast`]; [`SendError::Deadline`] when there was no room in time.
+    /// As [`Rpc::cast`]; [`SendError::Deadline`] when a bound is still full at the deadline.
     ///
     /// # Cancel safety
     /// Dropping the future before it is ready sends nothing.
@@ -577,8 +580,9 @@ impl Rpc {
         }
     }
 
-    /// Calls `method` on all `peers` at once; one outcome per peer, in their order. The request is
-    /// encoded once. Ready when the last one is, at the deadline at the latest.
+    /// Calls `method` on all `peers` concurrently and returns one outcome per peer, in their order.
+    /// The request is encoded once. Completes when all calls have ended, at the deadline at the
+    /// latest.
     ///
     /// # Cancel safety
     /// As [`Rpc::call`], for every peer.
@@ -620,15 +624,15 @@ impl Rpc {
         outcomes
     }
 
-    /// From now on refuses new calls with [`CallError::Draining`], nothing done; those accepted
-    /// before are answered. Casts are still handled: nobody would hear the refusal. There is no
-    /// way back.
+    /// Permanently refuses new calls with [`CallError::Draining`] (outcome: not done). Calls
+    /// accepted earlier are still answered. Casts are still handled, because their senders do not
+    /// wait for a refusal.
     pub fn refuse_new(&self) {
         self.0.handlers.is_draining.store(true, Ordering::SeqCst);
     }
 
-    /// Calls accepted here and not answered yet. After [`Rpc::refuse_new`] it only falls. An
-    /// answer may still wait to be written when this is 0: see [`ConnectionStats`].
+    /// The number of calls accepted and not answered yet. After [`Rpc::refuse_new`] it only
+    /// decreases. An answer may still wait to be written when this is 0: see [`ConnectionStats`].
     ///
     /// [`ConnectionStats`]: crate::ConnectionStats
     #[must_use]
@@ -636,7 +640,7 @@ impl Rpc {
         self.0.handlers.running.load(Ordering::SeqCst)
     }
 
-    /// Counts since start.
+    /// RPC statistics since startup.
     #[must_use]
     pub fn stats(&self) -> RpcStats {
         let counts = &self.0.stats;
@@ -662,7 +666,7 @@ impl Rpc {
         }
     }
 
-    /// Publishes the counts as metrics; call it now and then, for instance at every scrape.
+    /// Publishes the counts as metrics; call it periodically, for instance at every scrape.
     pub fn publish_metrics(&self) {
         let stats = self.stats();
         for (name, value) in [
@@ -687,10 +691,10 @@ impl Rpc {
     }
 }
 
-/// A call that is on its way: the future of its encoded reply.
+/// A call in flight: a future that resolves to the encoded reply.
 ///
 /// # Cancel safety
-/// Dropping it tells the peer.
+/// Dropping it sends a cancellation to the peer.
 #[must_use = "a call that is not awaited is cancelled"]
 pub struct PendingCall {
     rpc: Arc<RpcInner>,
@@ -716,7 +720,8 @@ impl Future for PendingCall {
                 Poll::Ready(match ended {
                     Ended::Reply(body) => Ok(body),
                     Ended::Failed(error) => Err(*error),
-                    // Also while still connecting: it waits in the backlog and may yet be sent.
+                    // The outcome is unknown even while connecting: the request is in the backlog
+                    // and may still be sent.
                     Ended::Expired => Err(CallError::Deadline),
                 })
             }
@@ -733,7 +738,7 @@ impl Drop for PendingCall {
     }
 }
 
-/// Ends calls at their deadlines. One timer for all of them: it sleeps until the earliest.
+/// Expires calls at their deadlines, using a single timer set to the earliest deadline.
 async fn expire_loop(rpc: Weak<RpcInner>) {
     loop {
         let Some(inner) = rpc.upgrade() else { return };
@@ -824,7 +829,7 @@ impl RpcInner {
     ) {
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
         let (path, peer) = (frame.path(), frame.peer());
-        // Casts have no call; their failures travel under number zero.
+        // Casts have no call number; their failures are sent with number zero.
         let number = call.map_or(CallId(0), |(call, _)| call);
         let refuse = |code, text: &str| send_failure(path, number, code, text);
         let Some(handler) = self.handlers.get(head.method) else {
@@ -835,8 +840,8 @@ impl RpcInner {
         let responder = match call {
             None => None,
             Some((call, _)) => {
-                // Counted before the drain is looked at, and `Rpc::refuse_new` is followed by a
-                // look at the count: no call slips through between the two.
+                // Increment before checking `is_draining`. A drain calls `Rpc::refuse_new` before
+                // it reads the count, so every call is either refused or counted.
                 let running = self.handlers.running.fetch_add(1, Ordering::SeqCst);
                 if self.handlers.is_draining.load(Ordering::SeqCst) {
                     self.handlers.running.fetch_sub(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Services: who gets the frames.
+//! Services: the receivers of incoming messages.
 
 use std::{fmt, sync::Arc};
 
@@ -17,31 +17,32 @@ use crate::{
 
 /// Receives the messages sent to one [`ServiceId`].
 ///
-/// Methods are called from the connection's reader task, in the order of arrival, and hold up that
-/// connection (no other) while they run: decide, hand over, return. A service that answers at once
-/// uses [`Incoming::path`]; the answers of one batch leave in one write.
+/// The connection's reader task calls the methods in order of arrival. They block that connection
+/// (and no other) while they run, so they must return quickly. To reply immediately, use
+/// [`Incoming::path`]; all replies to one batch go out in one write.
 pub trait Service: Send + Sync + 'static {
-    /// A message arrived.
+    /// Handles one incoming message.
     fn on_frame(&self, frame: Incoming<'_>);
 
-    /// All messages of one read were delivered: the moment to wake whoever waits, once.
+    /// Called after all messages of one read were delivered. Use it to wake waiting tasks once per
+    /// batch.
     fn on_batch_end(&self, peer: &Peer) {
         let _ = peer;
     }
 
-    /// The peer could not use a message of this service.
+    /// Called when the peer refused a message that this service sent.
     fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {
         let _ = (path, report);
     }
 
-    /// A connection ended; nothing more comes from it and nothing sent on it is answered.
-    /// `was_open` is `false` when it was never established, so that nothing left this node.
+    /// Called when a connection has closed. No further messages or replies arrive on it. `was_open`
+    /// is `false` when it was never established, so that nothing left this node.
     fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
         let _ = (path, was_open, cause);
     }
 }
 
-/// A message on its way into a [`Service`].
+/// A received message, as passed to a [`Service`].
 pub struct Incoming<'a> {
     pub(crate) peer: &'a Peer,
     pub(crate) path: &'a ReturnPath,
@@ -58,13 +59,13 @@ impl fmt::Debug for Incoming<'_> {
 }
 
 impl<'a> Incoming<'a> {
-    /// Who sent it.
+    /// The peer that sent the message.
     #[must_use]
     pub fn peer(&self) -> &'a Peer {
         self.peer
     }
 
-    /// Which channel it came on.
+    /// The channel that the message arrived on.
     #[must_use]
     pub fn channel(&self) -> ChannelId {
         self.path.channel()
@@ -76,21 +77,21 @@ impl<'a> Incoming<'a> {
         self.payload
     }
 
-    /// The message as an owned buffer: a copy for small messages, none for reassembled ones.
+    /// Returns the message as an owned buffer. Copies small messages, but not reassembled ones.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         self.whole.map_or_else(|| Bytes::copy_from_slice(self.payload), Bytes::clone)
     }
 
-    /// The connection it came on, for an answer that takes the same way back.
+    /// The connection that the message arrived on, for replying on the same connection.
     #[must_use]
     pub fn path(&self) -> &'a ReturnPath {
         self.path
     }
 
-    /// Takes the message's credit: the sender does not get these bytes back until the token is
-    /// dropped. Without this call they go back when [`Service::on_frame`] returns. The second
-    /// token for one message is empty.
+    /// Takes the message's flow-control credit, which is withheld from the sender until the token
+    /// is dropped. Without this call, the credit is returned when [`Service::on_frame`] returns. A
+    /// second call for the same message returns an empty token.
     #[must_use]
     pub fn take_credit(&mut self) -> Credit {
         let bytes = if *self.credit_taken { 0 } else { self.payload.len() as u64 };
@@ -99,24 +100,24 @@ impl<'a> Incoming<'a> {
     }
 }
 
-/// The right to let the sender send as many bytes again, given back on drop.
+/// The flow-control credit of a received message. Dropping it returns the credit to the sender.
 ///
-/// Hold it until the message is really consumed; that is what slows a sender down to the pace of
-/// its receiver. Holding it for ever stops that sender's channel, nobody else's.
+/// Hold it until the message is fully consumed, to apply backpressure to the sender. Holding it
+/// indefinitely stalls only that sender's channel.
 pub struct Credit {
     connection: Arc<Connection>,
     bytes: u64,
 }
 
 impl Credit {
-    /// How many bytes it stands for.
+    /// The amount of credit in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Makes one token of two for the same connection; hands `other` back if it is for another.
-    /// For services that hold a batch as a whole.
+    /// Merges `other` into this token if both belong to the same connection. For services that hold
+    /// the credit of a whole batch.
     ///
     /// # Errors
     /// `other`, when it belongs to another connection.
@@ -143,8 +144,8 @@ impl Drop for Credit {
     }
 }
 
-/// A connection as seen by services: the way back for answers. Cheap to clone; it does not keep
-/// the connection open.
+/// A service's handle to one connection, used to send replies. Cheap to clone; it does not keep the
+/// connection open.
 #[derive(Clone)]
 pub struct ReturnPath(pub(crate) Arc<Connection>);
 
@@ -161,25 +162,25 @@ impl ReturnPath {
         self.0.id
     }
 
-    /// Who is at the other end.
+    /// The node at the other end of the connection.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.0.node
     }
 
-    /// Which channel it belongs to.
+    /// The channel that the connection belongs to.
     #[must_use]
     pub fn channel(&self) -> ChannelId {
         self.0.channel
     }
 
-    /// Whether the connection ended; what it carried is answered no more.
+    /// Whether the connection has closed. Messages sent on it then get no reply.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.0.is_closed()
     }
 
-    /// Sends a message on this very connection.
+    /// Sends a message on this specific connection.
     ///
     /// # Errors
     /// [`SendError`]; nothing left this node.

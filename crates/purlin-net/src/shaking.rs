@@ -9,12 +9,12 @@ use crate::{
     tls::{Session, Written},
 };
 
-/// Why a handshake did not come to an end.
+/// Why a handshake did not complete.
 #[derive(Debug)]
 pub(crate) enum Broken {
-    /// The bytes are no handshake.
+    /// The peer sent an invalid handshake message.
     Message(HandshakeError),
-    /// TLS says no.
+    /// TLS failed.
     Tls(rustls::Error),
     /// The other side closed or the network failed.
     Lost(Cause),
@@ -30,7 +30,7 @@ impl From<std::io::Error> for Broken {
 pub(crate) struct Shaking {
     pub(crate) stream: Stream,
     pub(crate) session: Session,
-    /// Received and not yet used; after the handshake, the first frames.
+    /// Decrypted bytes that are not yet decoded. After the handshake, these are the first frames.
     pub(crate) plain: Vec<u8>,
     records: Box<[u8]>,
 }
@@ -40,7 +40,7 @@ impl Shaking {
         Self { stream, session, plain: Vec::new(), records: vec![0; 8 << 10].into_boxed_slice() }
     }
 
-    /// Brings TLS up.
+    /// Runs the TLS handshake.
     pub(crate) async fn secure(&mut self) -> Result<(), Broken> {
         loop {
             self.flush().await?;
@@ -60,12 +60,12 @@ impl Shaking {
         self.flush().await
     }
 
-    /// Sends the last message; whether it arrives does not matter to us.
+    /// Sends the final message, ignoring errors, and waits for the peer to close.
     pub(crate) async fn send_last(&mut self, message: &[u8]) {
         if self.send(message).await.is_ok() {
             self.session.push_close_notify();
             drop(self.flush().await);
-            // Let the other side read before the socket goes: a close with unread bytes resets.
+            // Let the peer read before the socket closes: closing with unread bytes sends a reset.
             drop(self.stream.shutdown(std::net::Shutdown::Write));
             while self.fill().await.is_ok() {
                 self.plain.clear();
@@ -90,7 +90,7 @@ impl Shaking {
         Ok((prologue, message))
     }
 
-    /// Reads once; used also to notice that the other side is gone.
+    /// Reads from the socket once and decrypts. Also used to detect that the peer disconnected.
     pub(crate) async fn fill(&mut self) -> Result<(), Broken> {
         let bytes = loop {
             self.stream.readable().await?;
@@ -104,7 +104,7 @@ impl Shaking {
         match self.session.receive(&self.records[..bytes], &mut self.plain) {
             Ok(_closed) => Ok(()),
             Err(error) => {
-                // The alert that tells the other side why.
+                // Send the TLS alert that gives the peer the reason.
                 drop(self.flush().await);
                 Err(Broken::Tls(error))
             }

@@ -1,4 +1,4 @@
-//! Counts: what went through, and everything that was refused.
+//! Counters for traffic, errors and refusals.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,14 +6,14 @@ use crate::{ChannelName, handshake::RefusalCode};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident => $metric:literal,)*) => {
-        /// One number per kind of trouble, counted where it is found.
+        /// One counter per kind of event or error, incremented where it is detected.
         #[derive(Debug, Default)]
         pub(crate) struct Counters {
             $(pub(crate) $name: Count,)*
             pub(crate) refused: [AtomicU64; 16],
         }
 
-        /// Counts since the transport was bound. All of these are survivable: the node stays up.
+        /// Statistics since the transport was bound. None of the counted errors stops the node.
         #[derive(Debug, Clone, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct TransportStats {
@@ -52,7 +52,7 @@ pub(crate) struct Count(AtomicU64);
 counters! {
     /// Connections accepted, before any check.
     connections_accepted => "purlin_net_connections_accepted_total",
-    /// Handshakes that TLS ended: another authority, no certificate, or no TLS at all.
+    /// Failed TLS handshakes: an unknown authority, no certificate, or no TLS at all.
     tls_failed => "purlin_net_tls_failed_total",
     /// Connections that were closed before their handshake was complete.
     handshakes_cut => "purlin_net_handshakes_cut_total",
@@ -62,7 +62,7 @@ counters! {
     frames_malformed => "purlin_net_frames_malformed_total",
     /// Connections closed because the peer exceeded its credit or broke fragmentation.
     violations => "purlin_net_violations_total",
-    /// Frames for a service that nobody registered; the sender was told.
+    /// Frames for an unregistered service; the sender was notified.
     unknown_service => "purlin_net_unknown_service_total",
     /// Error frames received: the peer could not use what we sent.
     errors_received => "purlin_net_errors_received_total",
@@ -70,7 +70,7 @@ counters! {
     service_panics => "purlin_net_service_panics_total",
     /// Bytes accepted for sending whose connection ended before they were written.
     bytes_lost => "purlin_net_bytes_lost_total",
-    /// Connections that ended because the peer was silent.
+    /// Connections closed by the keepalive timeout.
     silent => "purlin_net_silent_total",
     /// Attempts to connect.
     dials => "purlin_net_dials_total",
@@ -84,15 +84,15 @@ counters! {
     datagrams_malformed => "purlin_net_datagrams_malformed_total",
     /// Datagrams under a key this node does not have.
     datagrams_unknown_key => "purlin_net_datagrams_unknown_key_total",
-    /// Datagrams whose seal is broken: forged, damaged, or for another cluster or receiver.
+    /// Datagrams that failed authentication: forged, damaged, or for another cluster or receiver.
     datagrams_forged => "purlin_net_datagrams_forged_total",
-    /// Datagrams seen before, or too old to tell.
+    /// Datagrams that are duplicates or older than the replay window.
     datagrams_replayed => "purlin_net_datagrams_replayed_total",
-    /// Datagrams of an incarnation that a later one replaced.
+    /// Datagrams from a superseded incarnation.
     datagrams_stale => "purlin_net_datagrams_stale_total",
     /// Datagrams the system would not send, its buffer being full or the address unreachable.
     datagrams_unsent => "purlin_net_datagrams_unsent_total",
-    /// Messages, dials and datagrams lost by a fault rule.
+    /// Messages, dials and datagrams dropped by a fault rule.
     faults_lost => "purlin_net_faults_lost_total",
 }
 
@@ -122,7 +122,7 @@ impl TransportStats {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChannelStats {
-    /// Which channel.
+    /// The channel's name.
     pub name: ChannelName,
     /// Connections open now.
     pub connections: u64,
@@ -130,7 +130,7 @@ pub struct ChannelStats {
     pub frames_sent: u64,
     /// Payload bytes sent since start.
     pub bytes_sent: u64,
-    /// Messages received since start.
+    /// Frames (including fragments and control frames) received since start.
     pub frames_received: u64,
     /// Payload bytes received since start.
     pub bytes_received: u64,
@@ -138,7 +138,7 @@ pub struct ChannelStats {
     pub full: u64,
     /// Bytes waiting to be written now.
     pub backlog_bytes: u64,
-    /// Bytes that may still be sent now before the receivers must consume, over all connections.
+    /// Remaining send credit in bytes, summed over all connections.
     pub credit_bytes: u64,
 }
 

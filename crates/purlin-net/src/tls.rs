@@ -1,8 +1,8 @@
-//! TLS 1.3 with certificates on both sides, driven without IO of its own.
+//! Mutual TLS 1.3, with sessions that do not own their sockets.
 //!
 //! The usual stream adapters own socket and session, so only the task that holds the stream can
-//! send. Here the session is a value: whoever holds its lock turns plaintext into records and
-//! writes them, which lets a caller send from its own task.
+//! send. Here the session is a separate value. Any task that holds its lock turns plaintext into
+//! records and writes them, which lets a caller send from its own task.
 
 use std::{
     io::{self, BufRead as _, Write},
@@ -41,7 +41,7 @@ mod tests;
 
 /// A node's certificate, key and authority, ready for connections.
 ///
-/// Can be exchanged while the node runs ([`TlsIdentity::reload`]): connections made afterwards use
+/// Can be replaced while the node runs ([`TlsIdentity::reload`]): connections made afterwards use
 /// the new certificate, existing ones keep theirs.
 #[derive(Debug, Clone)]
 pub struct TlsIdentity {
@@ -61,9 +61,10 @@ struct Loaded {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     summary: CertificateSummary,
-    /// When the authority that issued the certificate ends; an error when none of them did.
+    /// When the issuing authority expires; an error if no trusted authority validates the
+    /// certificate.
     issuer: Result<WallTime, webpki::Error>,
-    /// Of the texts it was read from.
+    /// The fingerprint of the PEM texts that this was loaded from.
     fingerprint: Fingerprint,
 }
 
@@ -98,7 +99,7 @@ impl TlsIdentity {
     }
 
     /// As [`TlsIdentity::from_issued`], with handshakes and records computed by `crypto` instead of
-    /// ring. For simulations, in which they would be half of the work.
+    /// ring. For simulations, in which real cryptography would be half of the work.
     ///
     /// # Errors
     /// [`CertError::Malformed`]; also when `crypto` cannot do TLS 1.3.
@@ -117,9 +118,9 @@ impl TlsIdentity {
         Ok(Self { current: Arc::new(ArcSwap::from_pointee(loaded)), files: None })
     }
 
-    /// Reads the files again, for a certificate that was renewed. On an error the old one stays.
+    /// Reloads the files, for example after a renewal. On error, the current identity stays in use.
     ///
-    /// A [`Transport`](crate::Transport) does this by itself when the files change.
+    /// A [`Transport`](crate::Transport) does this automatically when the files change.
     ///
     /// # Errors
     /// [`CertError`]; also when the identity did not come from files.
@@ -129,8 +130,8 @@ impl TlsIdentity {
         Ok(())
     }
 
-    /// As [`TlsIdentity::reload`]; files with which `node` could not talk to others at `now` are
-    /// faulty too.
+    /// Like [`TlsIdentity::reload`], but also rejects a certificate that peers would not accept
+    /// from `node` at `now`.
     pub(crate) fn reload_for(&self, node: &NodeName, now: WallTime) -> Result<(), CertError> {
         let (files, loaded) = self.read_again()?;
         let mut faults = loaded.faults(now);
@@ -154,12 +155,12 @@ impl TlsIdentity {
         Ok((files, files.load()?))
     }
 
-    /// Of the texts in use; `None` when they did not come from files.
+    /// The fingerprint of the PEM texts in use; `None` if they did not come from files.
     pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
         self.files.as_ref().map(|_| self.current.load().fingerprint)
     }
 
-    /// Of what the files hold at this moment.
+    /// The fingerprint of the files' current contents.
     pub(crate) fn fingerprint_of_files(&self) -> Option<Fingerprint> {
         let Files { authority, certificate, key } = &**self.files.as_ref()?;
         Some(Fingerprint::of_files([&**authority, certificate, key]))
@@ -170,12 +171,12 @@ impl TlsIdentity {
     pub fn validity(&self) -> Validity {
         let current = self.current.load();
         let certificate = current.summary.not_after;
-        // Without an issuer among the authorities only the certificate itself has an end.
+        // If no trusted authority issued the certificate, use the certificate's own expiry.
         let authority = current.issuer.clone().unwrap_or(certificate);
         Validity { certificate, authority }
     }
 
-    /// Whom the certificate is for and how long it is valid.
+    /// The certificate's subject, issuer, names and validity period.
     #[must_use]
     pub fn summary(&self) -> CertificateSummary {
         self.current.load().summary.clone()
@@ -193,17 +194,17 @@ impl TlsIdentity {
         self.summary().valid_for_millis(now) == 0
     }
 
-    /// Why peers with the same authorities would refuse the certificate at `now`, a sentence each: it
-    /// was issued by another authority, is not for both sides of a connection, is not valid yet, or has
-    /// expired.
+    /// Why peers with the same authorities would refuse the certificate at `now`, a sentence each:
+    /// it was issued by another authority, is not for both server and client authentication, is not
+    /// valid yet, or has expired.
     #[must_use]
     pub fn faults(&self, now: WallTime) -> Vec<String> {
         self.current.load().faults(now)
     }
 
     pub(crate) fn dial(&self) -> Result<Session, rustls::Error> {
-        // The name is checked after the handshake, when the other side has said who it is; the
-        // name given here only fills the protocol field and must not leak whom we look for.
+        // The peer's name is checked after the TLS handshake, once the peer has identified itself.
+        // This name is only a placeholder and must not reveal which node is being dialled.
         let name = ServerName::try_from("purlin").expect("a DNS name");
         let config = Arc::clone(&self.current.load().client);
         Ok(Session::new(ClientConnection::new(config, name)?.into()))
@@ -285,7 +286,7 @@ fn load(
         let unknown = rustls::Error::InconsistentKeys(InconsistentKeys::Unknown);
         pair.keys_match().map_or_else(|error| error == unknown, |()| true)
     };
-    // The protocol wants the node's own certificate first; some tools write the authority's first.
+    // TLS requires the node's own certificate first; some tools write the authority's first.
     match chain.iter().position(is_own) {
         Some(own) => chain.swap(0, own),
         None => {
@@ -426,16 +427,16 @@ impl ServerCertVerifier for AuthorityOnly {
 /// How much plaintext is turned into records before they go to the socket.
 const ENCRYPT_BYTES: usize = 128 << 10;
 
-/// How far a write came.
+/// The result of a write attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Written {
-    /// Everything is on the socket.
+    /// All bytes were written to the socket.
     All,
-    /// The socket takes no more now.
+    /// The socket's send buffer is full.
     Blocked,
 }
 
-/// One TLS session and the plaintext it has taken over.
+/// A TLS session and the plaintext queued for encryption.
 #[derive(Debug)]
 pub(crate) struct Session {
     tls: Connection,
@@ -455,8 +456,8 @@ impl Session {
         self.tls.is_handshaking()
     }
 
-    /// Whether the other side's certificate is for `node` and no other name matches by accident:
-    /// DNS names ignore case, node names do not.
+    /// Whether the peer's certificate is for exactly `node`. Node names are case-sensitive, unlike
+    /// DNS names, so the usual name check is not enough.
     pub(crate) fn is_for(&self, node: &NodeName) -> bool {
         let leaf = self.tls.peer_certificates().and_then(<[_]>::first);
         let Some(Ok(leaf)) = leaf.map(webpki::EndEntityCert::try_from) else {
@@ -469,8 +470,8 @@ impl Session {
             && leaf.valid_dns_names().any(|found| found == node.as_str())
     }
 
-    /// Turns received records into plaintext, appended to `plain`. `true` when the other side
-    /// said that nothing follows.
+    /// Decrypts received records and appends the plaintext to `plain`. Returns `true` if the peer
+    /// sent `close_notify`.
     pub(crate) fn receive(
         &mut self,
         mut records: &[u8],
@@ -478,10 +479,10 @@ impl Session {
     ) -> Result<bool, rustls::Error> {
         while !records.is_empty() {
             match self.tls.read_tls(&mut records) {
-                // It said before that nothing follows; whatever does is not ours to read.
+                // The peer already sent `close_notify`; ignore any later bytes.
                 Ok(0) => return Ok(true),
                 Ok(_) => {}
-                // Only when plaintext is not drained, and it is, below.
+                // Occurs only if the plaintext buffer is full, and the code below drains it.
                 Err(_) => return Err(rustls::Error::General("record buffer full".to_owned())),
             }
             let state = self.tls.process_new_packets()?;
@@ -498,7 +499,7 @@ impl Session {
 
     fn drain_plaintext(&mut self, plain: &mut Vec<u8>) {
         let mut reader = self.tls.reader();
-        // An error means "nothing now" or "nothing more"; both end the loop.
+        // An error means that no data is available or that the stream has ended.
         while let Ok(chunk) = reader.fill_buf() {
             let bytes = chunk.len();
             if bytes == 0 {
@@ -509,12 +510,12 @@ impl Session {
         }
     }
 
-    /// Takes over `bytes` to send; nothing is written yet.
+    /// Queues `bytes` for sending; nothing is written yet.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.batch.extend_from_slice(bytes);
     }
 
-    /// Says that nothing follows.
+    /// Queues a TLS `close_notify` alert.
     pub(crate) fn push_close_notify(&mut self) {
         self.tls.send_close_notify();
     }

@@ -41,16 +41,18 @@ use crate::{
     tls::TlsIdentity,
 };
 
-/// How a silent peer is told from a quiet one.
+/// Keepalive settings, which distinguish an unresponsive peer from an idle one.
 ///
-/// Every connection carries a ping each `interval`; one on which nothing at all was received for
-/// `silent_after` is closed with [`Cause::Silent`]. A slow peer still answers pings, so slowness
-/// never closes a connection.
+/// Every connection carries a ping each `interval`. A connection on which nothing at all was
+/// received for `silent_after` is closed with [`Cause::Silent`]. A slow peer still answers pings,
+/// so slowness never closes a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct KeepAlive {
-    /// Time between pings. Default 1 s (guess); half a millisecond of work per peer and minute.
+    /// Time between pings. Default 1 s (an estimate), which costs half a millisecond of work per
+    /// peer per minute.
     pub interval: Duration,
-    /// At least three intervals, so that one lost segment is no verdict. Default 4 s.
+    /// How long a connection may receive nothing before it is closed. At least three intervals, so
+    /// that one lost segment does not close it. Default 4 s.
     pub silent_after: Duration,
 }
 
@@ -66,9 +68,10 @@ pub struct Limits {
     /// The longest frame payload accepted; longer messages travel as fragments. 16 KiB to 16 MiB,
     /// default 256 KiB: large enough that headers do not matter, small enough to buffer.
     pub frame_bytes_max: u32,
-    /// Handshakes in progress at once; more are closed unanswered and counted. Default 256.
+    /// The maximum number of concurrent incoming handshakes; further connections are closed
+    /// unanswered and counted. Default 256.
     pub handshakes_max: usize,
-    /// Peers known at once; more are refused as [`RefusalCode::Busy`]. Default 1024.
+    /// The maximum number of peers; more are refused as [`RefusalCode::Busy`]. Default 1024.
     pub peers_max: usize,
 }
 
@@ -78,18 +81,18 @@ impl Default for Limits {
     }
 }
 
-/// Everything [`Transport::bind`] needs to know.
+/// The configuration for [`Transport::bind`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransportConfig {
-    /// The cluster's name; nodes of another are refused.
+    /// The cluster's name. Nodes of other clusters are refused.
     pub cluster: ClusterName,
-    /// Who this node is.
+    /// This node's name and incarnation.
     pub node: NodeId,
     /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
     pub bind: SocketAddr,
-    /// What to tell others to dial, behind address translation or when `bind` is a wildcard;
-    /// `None` for the bound address.
+    /// The address that other nodes should dial. Set it behind NAT or when `bind` is a wildcard.
+    /// `None` uses the bound address.
     pub advertise: Option<SocketAddr>,
     /// This node's certificate and its authority.
     pub tls: TlsIdentity,
@@ -97,15 +100,15 @@ pub struct TransportConfig {
     pub gossip_keys: GossipKeys,
     /// The channels, [`ChannelSpec::built_in`] first, then the user's own.
     pub channels: Vec<ChannelSpec>,
-    /// Bounds.
+    /// Limits on frame size, handshakes and peers.
     pub limits: Limits,
-    /// How a silent peer is noticed.
+    /// How an unresponsive peer is detected.
     pub keep_alive: KeepAlive,
     /// How a lost connection is dialled again.
     pub reconnect: Reconnect,
-    /// The oldest and newest protocol version to speak. Narrow it only to test upgrades.
+    /// The oldest and newest protocol version to support. Narrow it only to test upgrades.
     pub versions: (u16, u16),
-    /// Where its sockets come from. Default [`Kernel`]; a simulator puts its own here.
+    /// The socket implementation. Default [`Kernel`]; a simulator supplies its own.
     pub network: Arc<dyn Network>,
 }
 
@@ -207,15 +210,15 @@ pub enum BindError {
     Io {
         /// The address asked for.
         addr: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("setting `{field}`: {why}")]
     Config {
-        /// Which one.
+        /// The setting's name.
         field: String,
-        /// The value and the bound.
+        /// The invalid value and the limit that it violates.
         why: String,
     },
     /// The certificate is for another node than this one.
@@ -223,24 +226,24 @@ pub enum BindError {
     Certificate {
         /// The names in the certificate.
         found: Vec<String>,
-        /// This node.
+        /// This node's name.
         node: NodeName,
     },
     /// The certificate is no longer valid. Issue a new one.
     #[error("certificate of node `{node}` has expired")]
     Expired {
-        /// This node.
+        /// This node's name.
         node: NodeName,
     },
 }
 
-/// Why a node could not be asked who it is.
+/// The node at an address could not be identified.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot contact {addr}: {cause}")]
 pub struct ContactError {
-    /// The address.
+    /// The address that was dialled.
     pub addr: SocketAddr,
-    /// Why.
+    /// Why the connection or the handshake failed.
     pub cause: Cause,
 }
 
@@ -248,7 +251,7 @@ pub struct ContactError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddPeerError {
-    /// It is this node.
+    /// The node has the same name as the local node.
     #[error("{0} is this node")]
     Myself(NodeId),
     /// A later incarnation is known.
@@ -262,9 +265,9 @@ pub enum AddPeerError {
     /// [`Limits::peers_max`] is reached.
     #[error("{peers} peers reach limit {max}")]
     TooMany {
-        /// How many there are.
+        /// The current number of peers.
         peers: usize,
-        /// The limit.
+        /// The maximum number of peers.
         max: usize,
     },
     /// The transport is closed.
@@ -292,14 +295,15 @@ pub(crate) struct Inner {
     services: ArcSwap<Services>,
     events: broadcast::Sender<PeerEvent>,
     peers: RwLock<BTreeMap<NodeName, Peer>>,
-    /// The latest incarnation seen per name; outlives the peers, so that no old life comes back.
+    /// The latest incarnation seen per name. Entries outlive the peers, so that an old incarnation
+    /// cannot reconnect.
     latest: Mutex<BTreeMap<NodeName, Incarnation>>,
     admission: RwLock<Option<Admission>>,
     next_connection: AtomicU64,
     /// Traffic of connections that ended, per channel.
     retired: Vec<Mutex<ChannelStats>>,
     closing: watch::Sender<bool>,
-    /// Whose handshakes were refused, and why.
+    /// The handshake refusals that were already logged, by address and reason.
     refusals: Mutex<Reports<(IpAddr, RefusalCode)>>,
     credentials: Mutex<credentials::Files>,
     /// Its sender is dropped when the port for streams is free again.
@@ -314,10 +318,11 @@ impl fmt::Debug for Inner {
     }
 }
 
-/// A node's side of all its connections. Cheap to clone; closes when the last clone is dropped.
+/// A node's listener and its connections to all peers. Cheap to clone; closes when the last clone
+/// is dropped.
 ///
-/// Not a membership: it connects to whom it is told and to whom dials it, and reports what it
-/// sees. Nothing is kept across a restart.
+/// The transport does not track membership. It connects to added peers, accepts nodes that dial it,
+/// and reports their reachability. Nothing is kept across a restart.
 #[derive(Clone)]
 pub struct Transport {
     inner: Arc<Inner>,
@@ -325,12 +330,13 @@ pub struct Transport {
     _close: Arc<CloseOnDrop>,
 }
 
-/// A [`Transport`] seen by those it keeps: holding it does not keep the transport open.
+/// A weak reference to a [`Transport`], for the services it owns. It does not keep the transport
+/// open.
 #[derive(Debug, Clone)]
 pub struct WeakTransport(Weak<Inner>);
 
 impl WeakTransport {
-    /// As [`Transport::peers`]; none once the transport is gone.
+    /// As [`Transport::peers`]; empty once the transport is dropped.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
         let inner = self.0.upgrade();
@@ -353,14 +359,15 @@ impl fmt::Debug for Transport {
     }
 }
 
-/// At most so many events wait for a reader that is behind; it then hears how many it missed.
+/// The capacity of the event queue. A reader that lags further receives the number of missed
+/// events.
 const EVENTS_MAX: usize = 4096;
 
 impl Transport {
     /// Listens for streams and datagrams and begins to accept.
     ///
-    /// Call it inside a tokio runtime with time, and with IO if the network is [`Kernel`]; its
-    /// tasks run there.
+    /// Call it inside a tokio runtime with timers enabled, and with I/O enabled if the network is
+    /// [`Kernel`]. The transport's tasks run in that runtime.
     ///
     /// # Errors
     /// [`BindError`], before anything is started.
@@ -438,7 +445,7 @@ impl Transport {
         Ok(Self { inner, datagrams, _close: close })
     }
 
-    /// Who this node is.
+    /// This node's name and incarnation.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.inner.config.node
@@ -450,19 +457,19 @@ impl Transport {
         &self.inner.config.cluster
     }
 
-    /// Where it listens.
+    /// The address that the transport listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local
     }
 
-    /// What it tells others to dial.
+    /// The address that other nodes should dial.
     #[must_use]
     pub fn advertise(&self) -> SocketAddr {
         self.inner.advertise
     }
 
-    /// The clock it runs on.
+    /// The transport's clock.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.inner.around.clock
@@ -488,7 +495,8 @@ impl Transport {
         Some(self.inner.config.channels.get(channel.index())?.credit_bytes)
     }
 
-    /// Asks who listens at `addr`: a TLS connection and a handshake that makes nobody a peer.
+    /// Identifies the node that listens at `addr`, using a TLS connection and a handshake. Neither
+    /// side adds the other as a peer.
     ///
     /// # Errors
     /// [`ContactError`] with the cause, for instance the refusal of a node of another cluster.
@@ -510,7 +518,7 @@ impl Transport {
         Err(ContactError { addr, cause })
     }
 
-    /// Makes `node` a peer: its control channel is dialled, and dialled again, until it is
+    /// Makes `node` a peer: its control channel is dialled and kept connected until the peer is
     /// removed. Adding it again only updates its address. A later incarnation replaces an earlier
     /// one, which ends as [`Cause::Superseded`].
     ///
@@ -520,16 +528,17 @@ impl Transport {
         self.inner.add_peer(node, addr, true)
     }
 
-    /// Closes all connections to `node`, saying goodbye, and dials it no more. It may still dial
-    /// us; refuse it by [`Transport::set_admission`]. Does nothing when it is no peer.
+    /// Closes all connections to `node` with a goodbye frame and stops dialling it. The node can
+    /// still dial this one; use [`Transport::set_admission`] to refuse it. Does nothing if `node`
+    /// is not a peer.
     pub fn remove_peer(&self, node: &NodeId) {
         if let Some(peer) = self.peer(node) {
             self.inner.forget(&peer);
         }
     }
 
-    /// Dials `node` no more, but leaves its connections open until they end: what is under way
-    /// still arrives. For a peer that said goodbye.
+    /// Stops dialling `node` but leaves its connections open, so messages in flight still arrive.
+    /// Use it for a peer that has announced that it is leaving.
     pub fn release_peer(&self, node: &NodeId) {
         if let Some(peer) = self.peer(node) {
             peer.release();
@@ -542,26 +551,27 @@ impl Transport {
         self.inner.peer(node)
     }
 
-    /// All peers, by name.
+    /// All peers, sorted by name.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
         self.inner.peers.read().values().cloned().collect()
     }
 
-    /// A handle that does not keep the transport open: for services, which the transport keeps.
+    /// Returns a handle that does not keep the transport open. For services, which the transport
+    /// owns.
     #[must_use]
     pub fn downgrade(&self) -> WeakTransport {
         WeakTransport(Arc::downgrade(&self.inner))
     }
 
-    /// What happens to peers from now on. A reader that falls 4096 events behind hears
-    /// `Lagged(missed)` and should look at [`Transport::peers`].
+    /// Subscribes to future peer events. A reader that falls 4096 events behind receives
+    /// `Lagged(missed)` and should resynchronise from [`Transport::peers`].
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<PeerEvent> {
         self.inner.events.subscribe()
     }
 
-    /// Hands messages for `id` to `service` from now on, replacing who had them before.
+    /// Registers `service` to receive the messages for `id`, replacing any previous service.
     pub fn register(&self, id: ServiceId, service: Arc<dyn Service>) {
         self.inner.services.rcu(|services| {
             let mut services = Services::clone(services);
@@ -570,19 +580,19 @@ impl Transport {
         });
     }
 
-    /// Asks `admission` about every node that dials; its reason is sent back and reported. Nodes
-    /// already connected stay.
+    /// Sets the check that every dialling node must pass. The reason for a refusal is sent to that
+    /// node and reported locally. Existing connections stay open.
     pub fn set_admission(&self, admission: Admission) {
         *self.inner.admission.write() = Some(admission);
     }
 
-    /// The datagram side of the same port.
+    /// The handle for datagrams, which use the same port number.
     #[must_use]
     pub fn datagrams(&self) -> &Datagrams {
         &self.datagrams
     }
 
-    /// The fault hook.
+    /// The fault injection rules.
     #[must_use]
     pub fn faults(&self) -> &Faults {
         &self.inner.around.faults
@@ -597,21 +607,22 @@ impl Transport {
     /// Reads authorities, certificate, key and gossip keys again from the files they came from, and
     /// uses them for new connections and datagrams. Established connections keep theirs.
     ///
-    /// The transport does this by itself within some two seconds after a file has changed.
+    /// The transport does this automatically within about two seconds after a file changes.
     ///
     /// # Errors
-    /// [`CertError`] for the first file that cannot be used; what was in use stays in use then.
+    /// [`CertError`] for the first file that cannot be used. The credentials that it would have
+    /// replaced stay in use.
     pub fn reload_credentials(&self) -> Result<(), CertError> {
         credentials::reload(&self.inner, &self.datagrams)
     }
 
-    /// Counts since start.
+    /// Transport statistics since startup.
     #[must_use]
     pub fn stats(&self) -> TransportStats {
         self.inner.stats()
     }
 
-    /// Closes everything; peers hear a goodbye. Other clones are closed too.
+    /// Closes the transport for all its clones and sends a goodbye frame to each peer.
     pub fn close(&self) {
         self.inner.close();
         self.datagrams.close();
@@ -647,7 +658,7 @@ async fn accept_loop(inner: Weak<Inner>, mut streams: Box<dyn Accept>) {
                 });
             }
             Err(error) => {
-                // Out of file descriptors, say: the node stays up and tries again.
+                // For example, file descriptors ran out. The node keeps running and retries.
                 if !std::mem::replace(&mut is_reported, true) {
                     tracing::warn!(%error, "cannot accept connections of other nodes");
                 }
@@ -658,7 +669,8 @@ async fn accept_loop(inner: Weak<Inner>, mut streams: Box<dyn Accept>) {
     }
 }
 
-/// Looks at every connection a few times per interval, and publishes traffic once a second.
+/// Runs each connection's keepalive check several times per interval, and publishes metrics once a
+/// second.
 async fn tick_loop(inner: Weak<Inner>, keep_alive: KeepAlive) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
     let mut ticks = tokio::time::interval(every);
@@ -741,7 +753,7 @@ impl Inner {
     }
 
     pub(crate) fn tell(&self, event: PeerEvent) {
-        // Nobody has to listen.
+        // Ignore the error: there may be no subscribers.
         drop(self.events.send(event));
     }
 
@@ -753,7 +765,7 @@ impl Inner {
         refusal: &Refusal,
     ) {
         self.counters().refused(refusal.code);
-        // A node that is refused tries again every other second.
+        // Warn only once, because a refused node retries about every two seconds.
         if self.refusals.lock().is_due((addr.ip(), refusal.code)) {
             tracing::warn!(%addr, ?peer, by_us, reason = %refusal, "handshake refused");
         } else {
@@ -762,7 +774,7 @@ impl Inner {
         self.tell(PeerEvent::HandshakeRefused { addr, peer, by_us, reason: refusal.clone() });
     }
 
-    /// A handshake with the node at `addr` went well.
+    /// Records a successful handshake with `addr`, so that its next refusal is logged as a warning.
     pub(crate) fn on_handshake(&self, addr: SocketAddr) {
         self.refusals.lock().worked(|(refused, _)| *refused == addr.ip());
     }
@@ -852,7 +864,7 @@ impl Inner {
         {
             return Err(AddPeerError::Superseded { peer: node.clone(), latest });
         }
-        // Names are bounded by the certificates issued; still, a bound is a bound.
+        // The issued certificates already limit the number of names; enforce a hard bound anyway.
         if latest.len() >= 16 * self.config.limits.peers_max && !latest.contains_key(&node.name) {
             latest.pop_first();
         }

@@ -16,13 +16,13 @@ use purlin_net::{
 };
 use world::*;
 
-/// The node still does its work for good peers.
+/// Checks that the node still receives messages from a well-behaved peer.
 async fn still_up(transport: &Transport) {
     let collector = Collector::on(transport);
     let friend = crate::transport("friend").await;
     let peer = friend.add_peer(transport.node().clone(), transport.local_addr()).unwrap();
     until("a good peer gets through", || {
-        // Again and again: a dial on a busy machine may fail, and what waited for it is lost.
+        // Resend each time: a dial may fail on a busy machine, which drops the queued messages.
         let ask = |payload: &mut purlin_net::PayloadBuf<'_>| payload.put(b"still up?");
         let (key, urgency) = (purlin_net::PartitionKey::ZERO, purlin_net::Urgency::Batch);
         drop(peer.send(purlin_net::ChannelId::STREAM, SERVICE, key, urgency, ask));
@@ -38,7 +38,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 fn raw_tcp(addr: SocketAddr, bytes: &[u8]) {
     let mut socket = TcpStream::connect(addr).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    // The node may have hung up already.
+    // The node may already have closed the connection.
     drop(socket.write_all(bytes));
     drop(socket.shutdown(std::net::Shutdown::Write));
     drop(socket.read_to_end(&mut Vec::new()));
@@ -254,7 +254,7 @@ async fn an_unknown_channel() {
         _ => None,
     })
     .await;
-    // The refusal may have come before the message: then that was told the same.
+    // If the refusal arrived before the send, the send failed with the same cause.
     let early = sent.err().map(|error| match error {
         SendError::NotConnected { cause, .. } => cause,
         other => panic!("{other}"),
@@ -281,7 +281,7 @@ async fn a_node_that_membership_does_not_admit() {
     assert_eq!(reason.detail, "n1@1 has left");
 }
 
-/// Shakes hands properly on the stream channel, then sends `bytes` and reads to the end.
+/// Completes a valid handshake on the stream channel, then sends `bytes` and reads to the end.
 async fn after_handshake(node: &Transport, bytes: Vec<u8>) -> Vec<u8> {
     let addr = node.local_addr();
     let name = node.node().name.to_string();
@@ -297,7 +297,7 @@ async fn after_handshake(node: &Transport, bytes: Vec<u8>) -> Vec<u8> {
     .await
 }
 
-/// The last frame before the end is a goodbye with `reason`.
+/// Asserts that the last frame received is a goodbye with `reason`.
 fn assert_goodbye(heard: &[u8], reason: frame::Farewell) {
     let mut tail = Vec::new();
     frame::append(&mut tail, Kind::Goodbye, ServiceId(0), 0, &[reason as u8]);

@@ -111,7 +111,7 @@ async fn held_credit_stops_the_sender_with_full_and_nothing_else() {
     let (one, two, peer) = pair_of(config("n1", 1), two).await;
     let collector = Collector::on(&two);
     collector.hold.store(true, std::sync::atomic::Ordering::Relaxed);
-    // Open the channel first: credit is known once the peer has said how much it gives.
+    // Open the channel first: the credit is known only after the handshake.
     send(&peer, &[0; 1_000]);
     until("the channel is open", || collector.count() == 1).await;
     let mut accepted = 1;
@@ -129,7 +129,7 @@ async fn held_credit_stops_the_sender_with_full_and_nothing_else() {
     assert_eq!(refused, SendError::Full { bound: Bound::Credit, bytes: 10_000, max: 10_000 });
     assert_eq!(one.stats().channels[2].full, 1);
 
-    // Other channels do not notice.
+    // Other channels are not affected.
     peer.send(ChannelId::BULK, SERVICE, PartitionKey::ZERO, Urgency::Now, |p| p.put(b"bulk"))
         .unwrap();
     until("bulk arrives", || collector.messages.lock().iter().any(|m| m == b"bulk")).await;

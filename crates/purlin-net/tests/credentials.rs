@@ -13,7 +13,7 @@ use purlin_net::{
 use tokio::net::UdpSocket;
 use world::*;
 
-/// Replaces `path` as a careful tool does: whole, and private.
+/// Replaces `path` atomically with a file that only its owner can read.
 fn put(path: &Path, text: &str) {
     let aside = path.with_extension("new");
     write_key(&aside, text).unwrap();
@@ -47,8 +47,8 @@ async fn changed_files_are_taken_up_and_faulty_ones_change_nothing() {
     let ends = || one.tls().validity().certificate;
     let first = ends();
 
-    // Both kinds are looked at in one go: once the gossip key has been taken, so would have been
-    // the certificate.
+    // One poll checks both files. Once the new gossip key is in use, the invalid certificate has
+    // been checked too.
     put(&dir.join("node.pem"), "broken");
     put(&dir.join("gossip.key"), &"22".repeat(32));
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();

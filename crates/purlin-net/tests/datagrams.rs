@@ -1,4 +1,4 @@
-//! Datagrams between two real transports, and what others make of them.
+//! Tests datagrams between two real transports, including invalid and replayed ones.
 #![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
 
 mod world;
@@ -22,7 +22,7 @@ async fn recv(transport: &Transport) -> Vec<u8> {
     within("a datagram", transport.datagrams().recv()).await.2.to_vec()
 }
 
-/// Pulls datagrams so that bad ones are judged; none may come out.
+/// Receives in the background so that invalid datagrams are counted. Panics if one is delivered.
 fn judge(transport: &Transport) -> tokio::task::JoinHandle<()> {
     let datagrams = transport.datagrams().clone();
     tokio::spawn(async move {
@@ -147,7 +147,7 @@ async fn faults_apply_to_datagrams() {
     let incoming = two.faults().add(rule(Direction::Incoming, lost)).unwrap();
     send(b"lost there");
     let judging = judge(&two);
-    // The copy of the doubled one is a replay: the network may double, the receiver does not.
+    // The receiver drops the duplicate as a replay, so the datagram is delivered only once.
     until("both are judged", || {
         two.stats().datagrams_replayed == 1 && two.stats().faults_lost == 1
     })
@@ -172,7 +172,7 @@ async fn a_node_on_all_addresses_of_both_families_talks_to_one_on_ipv4() {
     two.datagrams().send(one.node(), addr, b"ack").unwrap();
     let (_, from, payload) = within("it", one.datagrams().recv()).await;
     assert_eq!(&payload[..], b"ack");
-    // The address is an IPv4 one in the form of IPv6; an answer to it arrives as well.
+    // `from` is an IPv4-mapped IPv6 address. A reply to it must arrive too.
     one.datagrams().send(two.node(), from, b"again").unwrap();
     assert_eq!(recv(&two).await, b"again");
     let deadline = Deadline::after(two.clock().now(), PATIENCE);

@@ -1,8 +1,8 @@
-//! Hostile bytes against every decoder that reads from the network: no panic, bounded memory.
+//! Fuzzes every decoder that reads from the network, checking for panics and unbounded memory use.
 //!
 //! Runs for `PURLIN_FUZZ_SECONDS` seconds (3 unless set) from a seed that it prints;
-//! `PURLIN_FUZZ_SEED` repeats one. Inputs are random, or good messages that were damaged, cut,
-//! repeated and glued together, because random bytes alone rarely get past a header.
+//! `PURLIN_FUZZ_SEED` replays a run. Inputs are random, or valid messages that were corrupted,
+//! truncated, repeated and concatenated, because random bytes alone rarely get past a header.
 #![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
 
 mod world;
@@ -39,7 +39,7 @@ fn bytes(rng: &mut Rng, max: usize) -> Vec<u8> {
     (0..length).map(|_| byte(rng)).collect()
 }
 
-/// Changes a good message the way networks and attackers do.
+/// Applies random corruptions to a valid message.
 fn damage(rng: &mut Rng, mut message: Vec<u8>) -> Vec<u8> {
     for _ in 0..rng.below(4) {
         if message.is_empty() {
@@ -52,7 +52,7 @@ fn damage(rng: &mut Rng, mut message: Vec<u8>) -> Vec<u8> {
             2 => message.truncate(at),
             3 => message.insert(at, byte(rng)),
             4 => {
-                // Interesting lengths: nothing, everything, one too many.
+                // Boundary lengths: zero, the maximum, the limit and just above it.
                 let number = [0, u32::MAX, FRAME_MAX, FRAME_MAX + 1, 1 << 31][rng.below(5)];
                 let end = message.len().min(at + 4);
                 message[at..end].copy_from_slice(&number.to_le_bytes()[..end - at]);

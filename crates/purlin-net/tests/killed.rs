@@ -1,4 +1,4 @@
-//! A real process killed the hard way: its peer knows within milliseconds.
+//! Tests that a peer detects a process killed by `SIGKILL` within milliseconds.
 #![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
 
 mod world;
@@ -14,7 +14,8 @@ use world::*;
 
 const HANG: Method<(), ()> = Method::new("test.hang");
 
-/// How the child is told where its certificate is; without it the child's test does nothing.
+/// The environment variable with the child's certificate directory. Without it, `child_node` does
+/// nothing.
 const DIR: &str = "PURLIN_TEST_KILLED_DIR";
 
 fn identity_in(dir: &Path, node: &str) -> TlsIdentity {
@@ -94,7 +95,7 @@ async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
         _ => None,
     })
     .await;
-    // Told by the kernel, in milliseconds; whom nobody hears for long is `Silent`.
+    // The kernel reports `Refused` within milliseconds. A keepalive timeout would give `Silent`.
     assert_eq!(cause, Cause::Refused);
     let ended = within("the call's end", call).await.unwrap().unwrap_err();
     assert!(matches!(ended, CallError::Lost { .. }), "{ended}");

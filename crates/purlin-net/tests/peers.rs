@@ -1,4 +1,4 @@
-//! How peers come, go and come back.
+//! Tests how peers connect, disconnect and reconnect.
 
 mod world;
 
@@ -14,7 +14,7 @@ use world::*;
 fn eager(text: &str, incarnation: u64) -> TransportConfig {
     let mut config = config(text, incarnation);
     config.keep_alive.interval = Duration::from_millis(50);
-    // Not so eager that somebody who waits for a core is taken for silent.
+    // Long enough that a node starved of CPU does not hit the keepalive timeout.
     config.keep_alive.silent_after = Duration::from_secs(30);
     config.reconnect.max = Duration::from_millis(200);
     config.reconnect.connect_within = Duration::from_millis(500);
@@ -121,7 +121,7 @@ async fn an_added_peer_is_found_again_when_it_comes_back() {
     two.close();
     drop(two);
     until("it is down", || !peer.is_up()).await;
-    // The same life again, as after a partition: nobody has to tell `one`.
+    // The same incarnation returns, as after a partition. `one` must reconnect automatically.
     let mut again = eager("n2", 1);
     again.bind = addr;
     let two = start(again).await;
@@ -148,7 +148,7 @@ async fn a_removed_peer_is_not_dialled_again() {
     .await;
     assert_eq!(cause, Cause::Closed);
     assert!(one.peers().is_empty());
-    // It was never added there, so it is forgotten there too.
+    // `two` never added `one`, so it also removes the peer.
     until("both forgot", || two.peers().is_empty()).await;
     let dials = one.stats().dials;
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -170,7 +170,7 @@ async fn a_silent_peer_is_noticed_and_a_healed_cut_reconnects() {
         _ => None,
     })
     .await;
-    // Whichever side notices first.
+    // The cause depends on which side detects the partition first.
     assert!(matches!(cause, Cause::Silent | Cause::Unreachable), "{cause}");
     until("it is counted", || one.stats().silent + two.stats().silent >= 1).await;
     assert!(one.faults().remove(cut));
@@ -182,7 +182,8 @@ async fn a_slow_service_keeps_its_connection() {
     struct Slow;
     impl purlin_net::Service for Slow {
         fn on_frame(&self, _frame: purlin_net::Incoming<'_>) {
-            // Far too long, but not silent: other frames were heard in between.
+            // Far too slow for a service, but frames keep arriving, so the keepalive does not time
+            // out.
             std::thread::sleep(Duration::from_millis(100));
         }
     }

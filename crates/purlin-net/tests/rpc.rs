@@ -33,7 +33,7 @@ async fn calling() -> (Transport, Transport, Peer, Rpc, Rpc) {
     (one, two, peer, rpc_one, rpc_two)
 }
 
-/// Counts how many of its kind live.
+/// A guard that counts its live instances.
 struct Alive(Arc<AtomicUsize>);
 
 impl Alive {

@@ -1,8 +1,8 @@
-//! What a certificate says: whom it is for, who issued it, how long it is valid.
+//! Parses X.509 certificates: subject, issuer and validity period.
 //!
-//! Nothing is trusted because of what is read here: rustls verifies certificates. This is for
-//! people (`purlin cert show`), for warnings before a certificate ends, and for issuing
-//! certificates under an authority that another tool made.
+//! This module makes no trust decisions: rustls verifies certificates. The parsed fields are used
+//! for display (`purlin cert show`), for expiry warnings, and for issuing certificates under an
+//! authority that another tool created.
 
 use std::time::Duration;
 
@@ -23,23 +23,24 @@ use x509_cert::{
 
 use super::pem_fault;
 
-/// Without the checks of what an authority may write, such as the length of a serial number:
-/// certificates that rustls accepts must be readable here too.
+/// A certificate parsed without profile checks, such as the length of the serial number. Every
+/// certificate that rustls accepts must be readable here too.
 type Certificate = CertificateInner<Raw>;
 
-/// What people want to know about a certificate.
+/// The subject, issuer, DNS names and validity period of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSummary {
-    /// The subject's common name: the node or, for an authority, the cluster. Of a subject without
-    /// one the whole name, as in `O=SPIRE,C=US`; without any subject the first alternative name.
+    /// The subject's common name: the node name or, for an authority, the cluster name. Without a
+    /// common name, this is the whole subject, such as `O=SPIRE,C=US`. If the subject is empty, it
+    /// is the first alternative name.
     pub subject: String,
     /// The issuer's common name, or its whole name if it has none.
     pub issuer: String,
-    /// The DNS names it is valid for.
+    /// The DNS names that the certificate is valid for.
     pub names: Vec<String>,
-    /// Valid from.
+    /// Start of the validity period.
     pub not_before: WallTime,
-    /// Valid until.
+    /// End of the validity period.
     pub not_after: WallTime,
 }
 
@@ -47,7 +48,7 @@ impl CertificateSummary {
     /// Reads the first certificate of a PEM text.
     ///
     /// # Errors
-    /// A sentence about what is wrong with it.
+    /// A message that describes why the certificate cannot be parsed.
     pub fn of_pem(pem: &str) -> Result<Self, String> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
             .map_err(|error| pem_fault(&error).to_owned())?;
@@ -57,11 +58,11 @@ impl CertificateSummary {
     /// Reads a certificate.
     ///
     /// # Errors
-    /// A sentence about what is wrong with it.
+    /// A message that describes why the certificate cannot be parsed.
     pub fn of_der(der: &CertificateDer<'_>) -> Result<Self, String> {
         let certificate = parse(der)?;
         let certificate = certificate.tbs_certificate();
-        // An extension that cannot be read names nobody; rustls refuses the certificate then.
+        // Treat a malformed extension as having no names. rustls refuses such a certificate.
         let alternatives = certificate.get_extension::<SubjectAltName>().ok().flatten();
         let alternatives = alternatives.map(|(_, names)| names.0).unwrap_or_default();
         let names: Vec<_> = alternatives
@@ -88,14 +89,14 @@ impl CertificateSummary {
         })
     }
 
-    /// How long it is still valid at `now`, in milliseconds; zero once expired.
+    /// The remaining validity at `now`, in milliseconds; zero once expired.
     #[must_use]
     pub fn valid_for_millis(&self, now: WallTime) -> u64 {
         self.not_after.as_millis().saturating_sub(now.as_millis())
     }
 }
 
-/// What certificates take over from the authority that issues them.
+/// The fields of an authority's certificate that are needed to issue certificates under it.
 #[derive(Debug)]
 pub(super) struct AuthorityName {
     /// Its subject, in DER. Verifiers compare the bytes.
@@ -140,7 +141,8 @@ impl AuthorityName {
         sign_with(certificate, ISSUER, &self.subject, key)
     }
 
-    /// Issues the first certificate of `pem` for the public key of the first one of `owner`.
+    /// Reissues the first certificate in `pem` with the public key of the first certificate in
+    /// `owner`.
     pub(super) fn issue_for(
         &self,
         pem: &str,
@@ -158,7 +160,7 @@ impl AuthorityName {
     }
 }
 
-/// Where fields stand in `TBSCertificate ::= SEQUENCE { version, serialNumber, signature, issuer,
+/// Field positions in `TBSCertificate ::= SEQUENCE { version, serialNumber, signature, issuer,
 /// validity, subject, subjectPublicKeyInfo, … }`.
 pub(super) const ISSUER: usize = 3;
 #[cfg(test)]
@@ -200,7 +202,7 @@ fn title(name: &Name) -> String {
     }
 }
 
-/// `at` as people write it: `2026-11-20 05:43:26Z`.
+/// Formats `at` as a UTC date and time, such as `2026-11-20 05:43:26Z`.
 #[must_use]
 pub fn date(at: WallTime) -> String {
     match DateTime::from_unix_duration(Duration::from_millis(at.as_millis())) {

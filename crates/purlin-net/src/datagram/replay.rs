@@ -1,8 +1,8 @@
-//! Recognising copies: a sliding window of packet numbers per sender. Pure.
+//! Replay protection: a sliding window of packet numbers per sender. No I/O.
 //!
-//! A sealed datagram stays valid for whoever recorded it. Each sender numbers its packets, and the
-//! receiver remembers the highest number and which of the 1024 below it were seen: copies and
-//! packets too old to tell are dropped, reordered ones pass.
+//! An attacker can record a sealed datagram and send it again. Each sender therefore numbers its
+//! packets, and the receiver tracks the highest number and which of the 1024 below it were seen.
+//! Duplicates and packets older than the window are dropped. Reordered packets are accepted.
 //!
 //! # Source
 //! The anti-replay window of IPsec (RFC 6479), in blocks of 64 so that sliding moves no bits.
@@ -12,25 +12,25 @@ use std::collections::BTreeMap;
 use purlin_core::{Incarnation, NodeId, NodeName};
 
 const BLOCKS: u64 = 17;
-/// Packets this far behind the highest are still told apart.
+/// How many of the most recent packet numbers are tracked per sender.
 pub const WINDOW: u64 = (BLOCKS - 1) * 64;
 
-/// At most so many senders are remembered; then the one unheard for longest is forgotten. Only
-/// genuine packets make an entry.
+/// The maximum number of tracked senders. At the limit, the least recently seen sender is evicted.
+/// Only authenticated packets create an entry.
 pub const SENDERS_MAX: usize = 4096;
 
-/// What a packet number means.
+/// The result of a replay check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// Never seen: deliver it.
+    /// The packet is new and should be delivered.
     New,
-    /// Seen, or so old that nobody can tell.
+    /// The packet is a duplicate, or older than the window.
     Before,
-    /// Of an incarnation that a later one replaced.
+    /// The packet is from a superseded incarnation.
     Stale,
 }
 
-/// The numbers seen of one sender.
+/// The packet numbers received from one sender.
 #[derive(Debug, Clone, Default)]
 pub struct Window {
     /// One above the highest number seen.
@@ -39,7 +39,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Notes `number`; whether it is new.
+    /// Records `number` and returns whether it is new.
     pub fn insert(&mut self, number: u64) -> bool {
         if number == u64::MAX || number.saturating_add(WINDOW) < self.end {
             return false;
@@ -84,14 +84,14 @@ pub struct ReplayGuard {
 }
 
 impl ReplayGuard {
-    /// Knows nobody.
+    /// Creates a guard with no known senders.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Judges packet `number` of a genuine sender. A later incarnation starts over and makes the
-    /// earlier one stale. The same incarnation keeps its salt, drawn at its start.
+    /// Checks packet `number` from an authenticated sender. A later incarnation resets the window
+    /// and makes the earlier one stale. An incarnation must keep the salt it drew at startup.
     pub fn check(&mut self, sender: &NodeId, salt: [u8; 8], number: u64) -> Seen {
         self.clock += 1;
         let heard = self.clock;

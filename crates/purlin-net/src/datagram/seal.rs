@@ -1,4 +1,4 @@
-//! Sealing datagrams: authenticated encryption bound to cluster, sender and receiver. Pure.
+//! Sealing datagrams: authenticated encryption bound to cluster, sender and receiver. No I/O.
 //!
 //! ```text
 //! 0         1        5      13       21            29          30
@@ -8,8 +8,8 @@
 //! One key per cluster is shared by many senders, and ChaCha20-Poly1305 must never use a nonce
 //! twice under one key. So no sender uses the shared key itself: each derives its own from it
 //! (HKDF-SHA256 over its identity and a salt drawn at its start) and counts its packets in the
-//! nonce. The tag also covers version, cluster, sender and receiver, so a packet recorded
-//! elsewhere, or meant for an earlier life of the receiver, does not open.
+//! nonce. The tag also covers version, cluster, sender and receiver, so a packet recorded on the
+//! way to another node, or meant for an earlier incarnation of the receiver, fails authentication.
 //!
 //! # Source
 //! RFC 8439 (the cipher), RFC 5869 (the derivation).
@@ -26,10 +26,10 @@ const VERSION: u8 = 1;
 const TAG_BYTES: usize = 16;
 const FIXED_BYTES: usize = 30;
 
-/// What sealing adds at most: the header with the longest name, and the tag.
+/// The maximum overhead of sealing: the header with the longest name, plus the tag.
 pub const OVERHEAD_BYTES_MAX: usize = FIXED_BYTES + purlin_core::ids::NAME_BYTES_MAX + TAG_BYTES;
 
-/// At most so many derived keys are kept; then all are derived again.
+/// The maximum number of cached derived keys. At the limit, the cache is cleared.
 const DERIVED_MAX: usize = 4096;
 
 /// A key shared by the cluster.
@@ -114,7 +114,7 @@ fn associated(header: &[u8], cluster: &ClusterName, receiver: &NodeId) -> Vec<u8
     data
 }
 
-/// Seals what one node sends.
+/// Encrypts and authenticates one node's outgoing datagrams.
 pub struct Sealer {
     key_id: [u8; 4],
     key: LessSafeKey,
@@ -130,8 +130,8 @@ impl fmt::Debug for Sealer {
 }
 
 impl Sealer {
-    /// Seals under `key` as `node`. `salt` must be random; even a repeated one is harmless while
-    /// incarnations are unique.
+    /// Creates a sealer for the sender `node` under `key`. `salt` must be random, although a
+    /// repeated salt is harmless as long as incarnations are unique.
     #[must_use]
     pub fn new(key: &GossipKey, cluster: &ClusterName, node: NodeId, salt: [u8; 8]) -> Self {
         let derived = key.derive(cluster, &node, salt);
@@ -144,7 +144,7 @@ impl Sealer {
         Self::new(key, &self.cluster, self.node.clone(), self.salt)
     }
 
-    /// The packet number `number`, which must be used once only, for `receiver`.
+    /// Seals `payload` for `receiver` and returns the packet. `number` must never be reused.
     ///
     /// # Panics
     /// Never: the cipher refuses only payloads of gigabytes.
@@ -171,34 +171,34 @@ impl Sealer {
     }
 }
 
-/// Why a packet does not open.
+/// Why a packet cannot be decrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsealError {
     /// Too short, too long, another version, or no valid name.
     #[error("not a datagram of this version")]
     Malformed,
-    /// Sealed under a key that is not here.
+    /// The packet is sealed under a key that this node does not have.
     #[error("sealed under an unknown key")]
     UnknownKey,
-    /// The tag does not fit: forged, damaged, of another cluster or for another receiver.
+    /// Authentication failed: the packet is forged, corrupt, or for another cluster or receiver.
     #[error("the seal is broken")]
     Forged,
 }
 
-/// A packet that opened.
+/// An authenticated and decrypted packet.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened<'a> {
-    /// Who sealed it.
+    /// The node that sent the packet.
     pub sender: NodeId,
-    /// The salt of that sender's start.
+    /// The salt that the sender drew at startup.
     pub salt: [u8; 8],
     /// Its packet number.
     pub number: u64,
-    /// What was sealed.
+    /// The decrypted payload.
     pub payload: &'a [u8],
 }
 
-/// Opens what others sealed for one node.
+/// Authenticates and decrypts one node's incoming datagrams.
 pub struct Opener {
     keys: Vec<GossipKey>,
     cluster: ClusterName,
@@ -213,19 +213,19 @@ impl fmt::Debug for Opener {
 }
 
 impl Opener {
-    /// Opens under any of `keys`, as `node`.
+    /// Creates an opener for the receiver `node` that accepts any of `keys`.
     #[must_use]
     pub fn new(keys: Vec<GossipKey>, cluster: ClusterName, node: NodeId) -> Self {
         Self { keys, cluster, node, derived: BTreeMap::new() }
     }
 
-    /// Opens under any of `keys` from now on, and under no other.
+    /// Replaces the accepted keys with `keys`.
     pub(crate) fn set_keys(&mut self, keys: Vec<GossipKey>) {
         self.derived.retain(|(_, _, id), _| keys.iter().any(|key| key.id == *id));
         self.keys = keys;
     }
 
-    /// Opens `packet` in place. Whether it is a copy is for [`super::replay`] to say.
+    /// Authenticates and decrypts `packet` in place. Duplicates are detected by [`super::replay`].
     ///
     /// # Errors
     /// [`UnsealError`].
@@ -249,7 +249,7 @@ impl Opener {
                 let opened = derived
                     .open_in_place(nonce(number), Aad::from(aad), sealed)
                     .map_err(|_unspecified| UnsealError::Forged)?;
-                // Kept only for genuine senders, so that forgers cannot fill it.
+                // Cache the key only after authentication, so forged packets cannot fill the cache.
                 if self.derived.len() >= DERIVED_MAX {
                     self.derived.clear();
                 }

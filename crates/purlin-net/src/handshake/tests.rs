@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-// As if this were the second release.
+// The version range of a hypothetical second release.
 const OURS: (u16, u16) = (1, 2);
 
 fn node(name: &str, incarnation: u64) -> NodeId {

@@ -73,7 +73,7 @@ struct World {
     sides: [Link; 2],
     wires: BTreeMap<(u64, usize), VecDeque<Message>>,
     dead: BTreeSet<(u64, usize)>,
-    /// What each side uses, in the order it began to.
+    /// The connections that each side has used, in order.
     used: [Vec<u64>; 2],
 }
 
@@ -159,7 +159,7 @@ fn two_dials_become_one_connection_in_every_order_of_delivery() {
                 world.deliver(number, side);
             }
         }
-        // Both use the same single connection and never used another: no data was on a loser.
+        // Both sides only ever used the same connection, so no data was sent on the dropped one.
         let [one, two] = &world.used;
         assert_eq!(one, two, "seed {seed}");
         assert_eq!(one.len(), 1, "seed {seed}");

@@ -28,7 +28,7 @@ fn send(outbox: &mut Outbox, bytes: usize, urgency: Urgency) -> Result<Step, Ref
     outbox.append(SERVICE, urgency, |payload| payload.put(&vec![7; bytes]))
 }
 
-/// Plays the writer until nothing is left; returns what went out.
+/// Acts as the writer until the outbox is empty, and returns the bytes taken.
 fn drain(outbox: &mut Outbox) -> Vec<u8> {
     let (mut all, mut batch) = (Vec::new(), Vec::new());
     while outbox.take(&mut batch) {

@@ -1,4 +1,4 @@
-//! How a call ends when it does not end with a reply.
+//! Errors of remote calls.
 
 use purlin_core::{Advice, NodeId, Outcome};
 
@@ -9,24 +9,24 @@ use crate::error::{Cause, SendError};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// It never left this node.
+    /// The request never left this node.
     #[error("not sent: {0}")]
     NotSent(SendError),
     /// Too many calls of this node wait for replies. Nothing was sent.
     #[error("{calls} pending calls reach limit {max}")]
     TooMany {
-        /// How many wait.
+        /// The number of pending calls.
         calls: usize,
         /// [`super::RpcLimits::calls_max`].
         max: usize,
     },
-    /// No reply by the deadline. It may have run, or may still run.
+    /// No reply by the deadline. The request may have run, or may still run.
     #[error("no reply by the deadline")]
     Deadline,
-    /// The connection ended before the reply. It may have run.
+    /// The connection ended before the reply. The request may have run.
     #[error("connection to {peer} ended before the reply: {cause}")]
     Lost {
-        /// Whom was called.
+        /// The node that was called.
         peer: NodeId,
         /// Why the connection ended.
         cause: Cause,
@@ -37,43 +37,43 @@ pub enum CallError {
     /// The peer does not know the method. Nothing ran.
     #[error("no such method: {0}")]
     NoMethod(String),
-    /// The peer could not decode the request: the two sides mean different types. Nothing ran.
+    /// The peer could not decode the request: the two sides use different types. Nothing ran.
     #[error("request cannot be decoded: {0}")]
     Undecodable(String),
-    /// The handler refused; it says that nothing was done.
+    /// The handler rejected the request without doing anything.
     #[error("rejected: {text}")]
     Rejected {
-        /// What it said.
+        /// The handler's reason.
         text: String,
-        /// Whether another node may accept it.
+        /// Whether another node may accept the request.
         elsewhere: bool,
     },
-    /// The peer handles as many requests as it may. Nothing ran.
+    /// The peer is at its limit of concurrent requests. Nothing ran.
     #[error("overloaded: {0}")]
     Overloaded(String),
     /// The peer is being drained and takes no new calls. Nothing ran; call another node.
     #[error("draining: {0}")]
     Draining(String),
-    /// The handler panicked half-way.
+    /// The handler panicked and may have done part of its work.
     #[error("handler panicked: {0}")]
     Panicked(String),
     /// The handler ended without an answer, for instance because its process died.
     #[error("abandoned: {0}")]
     Abandoned(String),
-    /// It ran, but its reply could not be sent: too large, or not encodable.
+    /// The handler ran, but its reply could not be sent: too large, or not encodable.
     #[error("reply cannot be sent: {0}")]
     ReplyUnsendable(String),
-    /// It ran, but its reply cannot be decoded here: the two sides mean different types.
+    /// The handler ran, but its reply cannot be decoded here: the two sides use different types.
     #[error("reply cannot be decoded: {0}")]
     BadReply(String),
-    /// The process called is not there; for handlers that stand for processes.
+    /// The target process does not exist. Returned by handlers that forward to processes.
     #[error("no such process: {0}")]
     NoProcess(String),
-    /// The process called is a later life than the one meant; for handlers that stand for
-    /// processes.
+    /// The target process is a later incarnation than the one addressed. Returned by handlers that
+    /// forward to processes.
     #[error("stale: {0}")]
     Stale(String),
-    /// A failure of a later version.
+    /// A failure with an unknown code, sent by a newer version.
     #[error("failed with unknown code: {0}")]
     Other(String),
 }
@@ -98,7 +98,7 @@ impl CallError {
         }
     }
 
-    /// Whether it may have run.
+    /// Returns whether the request was not done or may have run (unknown).
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -122,7 +122,7 @@ impl CallError {
         }
     }
 
-    /// What to do now.
+    /// Returns whether and where the caller should retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -182,7 +182,7 @@ impl Rejection {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// It has a handler already.
+    /// The method already has a handler.
     #[error("method `{0}` is served already")]
     Taken(String),
     /// Two names have the same number on the wire; rename one.

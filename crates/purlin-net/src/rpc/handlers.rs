@@ -1,4 +1,4 @@
-//! Who answers calls, and what runs for them.
+//! The handler table, and the execution and cancellation of handlers.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,7 +26,7 @@ use super::{
     wire::{FailureCode, MethodId},
 };
 
-/// Method numbers are hashes already.
+/// A pass-through hasher, because method numbers are already hashes.
 #[derive(Default)]
 pub(crate) struct Identity(u64);
 
@@ -46,13 +46,13 @@ impl Hasher for Identity {
 
 type Table = HashMap<MethodId, (Arc<str>, Arc<dyn RawHandler>), BuildHasherDefault<Identity>>;
 
-/// Which call of which connection.
+/// Identifies an incoming call by connection and call number.
 pub(crate) type At = (u64, CallId);
 type OnCancel = Box<dyn FnOnce() + Send>;
 
 pub(crate) struct Handlers {
     table: ArcSwap<Table>,
-    /// What to do when a caller gives up.
+    /// The callbacks to run when a call is cancelled.
     cancels: Mutex<BTreeMap<At, OnCancel>>,
     /// Calls not answered yet.
     pub(crate) running: AtomicUsize,
@@ -116,18 +116,18 @@ impl Handlers {
     }
 
     pub(crate) fn forget_cancel(&self, at: At) {
-        // Taken out under the lock, dropped outside of it: it may own anything.
+        // Drop the callback outside the lock, because its destructor may run arbitrary code.
         let forgotten = self.cancels.lock().remove(&at);
         drop(forgotten);
     }
 
-    /// The caller gave up. Whether anything ran for it.
+    /// Runs a call's cancellation callback. Returns whether there was one.
     pub(crate) fn cancel(&self, at: At) -> bool {
         let then = self.cancels.lock().remove(&at);
         then.map(|then| then()).is_some()
     }
 
-    /// The connection ended: nobody can hear the answers.
+    /// Runs the cancellation callbacks of a closed connection. Returns their number.
     pub(crate) fn cancel_all(&self, connection: u64) -> u64 {
         let all: Vec<_> = {
             let mut cancels = self.cancels.lock();
@@ -144,7 +144,7 @@ impl Handlers {
     }
 }
 
-/// Decodes, runs and encodes for a handler of plain types.
+/// Adapts a typed handler: decodes the request, runs the handler and encodes the reply.
 pub(crate) struct TypedHandler<Q, R, F> {
     rpc: Weak<RpcInner>,
     handler: F,
@@ -159,7 +159,7 @@ impl<Q, R, F> TypedHandler<Q, R, F> {
 
 type Running<R> = Pin<Box<dyn Future<Output = Result<R, Rejection>> + Send>>;
 
-/// One poll of a handler: what came of it, or the text of its panic.
+/// Polls a handler once. A panic is caught and returned as its message.
 fn poll_guarded<R>(
     running: &mut Running<R>,
     context: &mut Context<'_>,
@@ -231,14 +231,14 @@ fn finish<R: Serialize>(
     }
     let Some(responder) = responder else { return };
     match outcome {
-        // If it cannot leave, that is counted and the caller told as far as possible.
+        // `reply` counts a failed send and notifies the caller where possible.
         Ok(Ok(reply)) => drop(responder.reply(|payload| payload.encode(&reply))),
         Ok(Err(rejection)) => responder.reject(&rejection),
         Err(text) => responder.fail(FailureCode::Panicked, &text),
     }
 }
 
-/// Goes on with a handler that waits, until it is done, its caller gives up or the deadline comes.
+/// Runs a pending handler in its own task until it finishes, is cancelled or reaches its deadline.
 fn spawn<R: Serialize + Send + 'static>(
     rpc: Arc<RpcInner>,
     responder: Option<Responder>,
@@ -250,7 +250,7 @@ fn spawn<R: Serialize + Send + 'static>(
     if let Some(responder) = &mut responder {
         responder.on_cancel(move || drop(stop));
     } else {
-        // A cast has no caller to give up: its handler runs to its end.
+        // A cast cannot be cancelled, so its handler runs to completion.
         tokio::spawn(async move {
             let outcome = std::future::poll_fn(|context| poll_guarded(&mut running, context));
             finish(&rpc, None, outcome.await);

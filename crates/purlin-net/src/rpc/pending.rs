@@ -1,8 +1,8 @@
 //! Calls that wait for their replies: slots with generations.
 //!
-//! A reply names its slot directly, so nothing is looked up; the generation tells a late reply
-//! from one for the call that has the slot now. Slots are spread over a few locks, because callers
-//! on all cores begin and end calls at once.
+//! A reply contains its slot index, so no search is needed. The generation distinguishes a late
+//! reply from a reply to the slot's current call. Slots are sharded over several locks, because
+//! callers on all cores begin and end calls concurrently.
 
 use std::{
     sync::{
@@ -144,7 +144,8 @@ impl Pending {
         Ok(call)
     }
 
-    /// Gives the slot back without waiting for an end. Whether the call was still waiting.
+    /// Frees the call's slot without waiting for a result. Returns whether the call was still
+    /// waiting.
     pub(crate) fn forget(&self, call: CallId) -> bool {
         let mut shard = self.shards[call.shard()].lock();
         if shard.slot(call).is_none() {
@@ -156,7 +157,7 @@ impl Pending {
         matches!(state, State::Waiting { .. })
     }
 
-    /// The caller looks whether its call ended.
+    /// Polls for the call's result, and frees the slot when it returns the result.
     #[inline]
     pub(crate) fn poll(&self, call: CallId, waker: &Waker) -> Poll<Ended> {
         let mut shard = self.shards[call.shard()].lock();
@@ -181,7 +182,7 @@ impl Pending {
         }
     }
 
-    /// Ends a call. `false` when nobody waits for it any more.
+    /// Completes a call. Returns `false` if the call is no longer waiting.
     #[inline]
     pub(crate) fn finish(&self, call: CallId, ended: Ended) -> bool {
         let mut shard = self.shards[call.shard()].lock();
@@ -203,7 +204,8 @@ impl Pending {
 
     /// Ends all calls whose deadline is past; returns how many, and the next deadline.
     pub(crate) fn expire(&self, now: Instant) -> (u64, Option<Instant>) {
-        // Whoever begins a call from here on wakes us again if its deadline is earlier.
+        // Reset the alarm first, so that a call begun from now on with an earlier deadline wakes
+        // the expiry task.
         self.alarm_at.store(u64::MAX, Ordering::Release);
         let mut next: Option<Instant> = None;
         let expired = self.end_where(

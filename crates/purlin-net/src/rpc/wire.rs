@@ -1,4 +1,4 @@
-//! Remote calls on the wire. Pure.
+//! The wire format of remote calls. No I/O.
 //!
 //! ```text
 //! request | 1 | flags | call (8) | method (8) | remaining ms (4) | [trace (25)] | body
@@ -53,7 +53,7 @@ impl fmt::Debug for MethodId {
 #[repr(u8)]
 #[non_exhaustive]
 pub enum FailureCode {
-    /// Nobody serves the method there.
+    /// The callee has no handler for the method.
     NoMethod = 1,
     /// The request could not be decoded.
     Undecodable = 2,
@@ -73,11 +73,11 @@ pub enum FailureCode {
     Deadline = 9,
     /// The process called does not exist.
     NoProcess = 10,
-    /// The process called is a later life than the one meant.
+    /// The target process is a later incarnation than the one addressed.
     Stale = 11,
     /// The node is being drained and takes no new calls.
     Draining = 12,
-    /// A code of a later version.
+    /// An unknown code, sent by a newer version.
     Other = 255,
 }
 
@@ -101,10 +101,10 @@ impl FailureCode {
     }
 }
 
-/// What requests and casts have in common.
+/// The header fields that requests and casts share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Which method.
+    /// The requested method.
     pub method: MethodId,
     /// The caller's trace.
     pub trace: Option<TraceContext>,
@@ -124,10 +124,10 @@ impl Head {
     }
 }
 
-/// Writes everything of a request but its body.
+/// Writes the header of a request.
 #[inline]
 pub(crate) fn request(payload: &mut PayloadBuf<'_>, call: u64, within: Duration, head: &Head) {
-    // Rounded up: a callee that stops a little late is better than one that never begins.
+    // Round up, so that a short timeout does not become zero and prevent the handler from running.
     let millis = within.as_nanos().div_ceil(1_000_000);
     let millis = u32::try_from(millis).unwrap_or(u32::MAX);
     let mut fixed = [0; 22];
@@ -140,7 +140,7 @@ pub(crate) fn request(payload: &mut PayloadBuf<'_>, call: u64, within: Duration,
     head.put_trace(payload);
 }
 
-/// Writes everything of a cast but its body.
+/// Writes the header of a cast.
 #[inline]
 pub(crate) fn cast(payload: &mut PayloadBuf<'_>, head: &Head) {
     let mut fixed = [0; 10];
@@ -151,7 +151,7 @@ pub(crate) fn cast(payload: &mut PayloadBuf<'_>, head: &Head) {
     head.put_trace(payload);
 }
 
-/// Writes everything of a reply but its body.
+/// Writes the header of a reply.
 #[inline]
 pub(crate) fn reply(payload: &mut PayloadBuf<'_>, call: u64) {
     let mut fixed = [0; 9];
@@ -176,54 +176,54 @@ pub(crate) fn cancel(payload: &mut PayloadBuf<'_>, call: u64) {
 /// A message of the call protocol, borrowed from its frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// Run this and answer.
+    /// A request that expects a reply.
     Request {
-        /// The caller's number for it.
+        /// The call number, assigned by the caller.
         call: u64,
-        /// How long the caller still waits.
+        /// The time remaining until the caller's deadline.
         within: Duration,
         /// Method and trace.
         head: Head,
         /// The encoded request.
         body: &'a [u8],
     },
-    /// Run this.
+    /// A one-way request without a reply.
     Cast {
         /// Method and trace.
         head: Head,
         /// The encoded message.
         body: &'a [u8],
     },
-    /// The answer.
+    /// The reply to a request.
     Reply {
-        /// The caller's number.
+        /// The call number, assigned by the caller.
         call: u64,
         /// The encoded reply.
         body: &'a [u8],
     },
-    /// Why there is no answer.
+    /// Reports that a request or cast failed.
     Failure {
-        /// The caller's number; zero for casts.
+        /// The call number; zero for casts.
         call: u64,
-        /// Why.
+        /// The kind of failure.
         code: FailureCode,
-        /// For people.
+        /// A human-readable description.
         text: &'a str,
     },
-    /// The caller waits no more.
+    /// Cancels a call because the caller has stopped waiting.
     Cancel {
-        /// The caller's number.
+        /// The call number, assigned by the caller.
         call: u64,
     },
 }
 
-/// The bytes are no message of the call protocol; they are counted and dropped.
+/// The bytes are not a valid RPC message. The message is counted and dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("rpc message of kind {kind:?} with {bytes} bytes is malformed")]
 pub struct WireError {
     /// The first byte, if any.
     pub kind: Option<u8>,
-    /// How long it is.
+    /// The message length in bytes.
     pub bytes: usize,
 }
 
@@ -276,7 +276,7 @@ impl<'a> Message<'a> {
         })
     }
 
-    /// The call's number from the first bytes of a request that was refused as a frame.
+    /// Extracts the call number from the first bytes of a request, as returned in an error frame.
     #[must_use]
     pub fn call_of_head(head: &[u8]) -> Option<u64> {
         (head.first() == Some(&REQUEST)).then(|| number(head.get(2..)?).map(|(call, _)| call))?

@@ -1,4 +1,4 @@
-//! Identities as other tools make them: what is read of them, and handshakes in memory.
+//! Tests parsing and in-memory handshakes with certificates like those that other tools issue.
 
 use purlin_core::{Clock as _, ClusterName, SystemClock};
 use rcgen::{
@@ -60,7 +60,7 @@ fn dns(name: &str) -> SanType {
     SanType::DnsName(name.try_into().unwrap())
 }
 
-/// What each side makes of the other.
+/// Runs a TLS handshake in memory and returns the dialler's and the acceptor's session.
 fn shake(one: &TlsIdentity, other: &TlsIdentity) -> Result<(Session, Session), rustls::Error> {
     let (mut dialler, mut acceptor) = (one.dial()?, other.accept()?);
     let mut plain = Vec::new();

@@ -1,11 +1,11 @@
-//! Nodes on loopback, for the tests of the crates above.
+//! Nodes on loopback, for the tests of crates in higher layers.
 
 use std::{sync::LazyLock, time::Duration};
 
 use purlin_core::{Clock as _, ClusterName, Incarnation, NodeId, NodeName, SystemClock};
 use purlin_net::{Authority, GossipKeys, TlsIdentity, TransportConfig, certs::NODE_VALID_FOR};
 
-/// Under load of a busy machine everything takes its time; a test that fails waits this long.
+/// The timeout for waits in tests. It is long enough for a heavily loaded machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| {
@@ -17,8 +17,8 @@ static KEY: LazyLock<String> = LazyLock::new(GossipKeys::generate);
 
 /// The transport of a node of the running test, on any free port.
 ///
-/// Each test has its own cluster: a port that one test gave back may be another's a moment later,
-/// and these nodes go on calling at the old address.
+/// Each test has its own cluster name. Another test may reuse a freed port while this test's nodes
+/// are still dialling it.
 pub(crate) fn config(name: &str, life: u64) -> TransportConfig {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let sum = test.bytes().fold(5_381_u64, |sum, byte| sum.wrapping_mul(33) ^ u64::from(byte));

@@ -1,4 +1,4 @@
-//! A small world of transports on loopback, for the tests of this crate.
+//! Fixtures for this crate's tests: transports on loopback.
 #![allow(
     dead_code,
     missing_docs,
@@ -25,7 +25,7 @@ use tokio::sync::broadcast;
 
 pub const SERVICE: ServiceId = ServiceId(20);
 
-/// Under load of a busy machine everything takes its time; a test that fails waits this long.
+/// The timeout for waits in tests. It is long enough for a heavily loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| authority("shop"));
@@ -82,7 +82,7 @@ pub async fn start(config: TransportConfig) -> Transport {
             let clock = Arc::new(SystemClock::new());
             match Transport::bind(config.clone(), clock, Rng::from_os()).await {
                 Ok(transport) => return transport,
-                // An earlier life's listener closes in its own task.
+                // The previous incarnation's listener closes asynchronously.
                 Err(BindError::InUse { .. }) => tokio::task::yield_now().await,
                 Err(error) => panic!("{error}"),
             }
@@ -91,7 +91,7 @@ pub async fn start(config: TransportConfig) -> Transport {
     .await
 }
 
-/// An address at which nobody listens, nor will: the port is taken, and stays so.
+/// Returns an address that always refuses connections: the port stays bound without a listener.
 pub fn nobody() -> std::net::SocketAddr {
     static TAKEN: Mutex<Vec<tokio::net::TcpSocket>> = Mutex::new(Vec::new());
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -105,7 +105,7 @@ pub async fn transport(text: &str) -> Transport {
     start(config(text, 1)).await
 }
 
-/// Two nodes, `n1` and `n2`, the first with the second as its peer and up.
+/// Starts `n1` and `n2`, adds `n2` as a peer of `n1` and waits until they are connected.
 pub async fn pair() -> (Transport, Transport, Peer) {
     pair_of(config("n1", 1), config("n2", 1)).await
 }
@@ -155,7 +155,7 @@ pub fn send(peer: &Peer, message: &[u8]) {
     .unwrap();
 }
 
-/// A service that remembers what it got and may hold on to the credit.
+/// A service that records the messages it receives and can withhold their credit.
 #[derive(Debug, Default)]
 pub struct Collector {
     pub messages: Mutex<Vec<Vec<u8>>>,
@@ -189,7 +189,7 @@ impl Service for Collector {
     }
 }
 
-/// A peer that speaks TLS with a good certificate and then says whatever it likes. Blocking.
+/// A blocking TLS client with a valid certificate that can send arbitrary bytes.
 pub struct RawPeer(rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>);
 
 impl RawPeer {
@@ -232,7 +232,7 @@ impl RawPeer {
         self.0.flush()
     }
 
-    /// Ends TLS as if nothing followed, and sends more bytes all the same.
+    /// Sends a TLS `close_notify`, then writes `bytes` to the socket anyway.
     pub fn close_notify_and_write(&mut self, bytes: &[u8]) {
         use std::io::Write as _;
         self.0.conn.send_close_notify();
@@ -271,7 +271,7 @@ impl RawPeer {
     }
 }
 
-/// A hello as `me` would say it on the stream channel.
+/// Builds the hello that `me` would send for the stream channel.
 pub fn hello(me: NodeId) -> purlin_net::handshake::Hello {
     use purlin_net::handshake::{Capabilities, Hello, Purpose, VERSION, VERSION_MIN, Window};
     Hello {
