@@ -1,4 +1,4 @@
-//! The public face: start, look, wait, drain, leave.
+//! The public API of the membership: start, inspect, wait, drain and leave.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,16 +26,16 @@ use crate::{
     view::{Board, Events, Member, View, Watch},
 };
 
-/// How long [`Cluster::leave`] waits for the members to confirm the farewell.
+/// How long [`Cluster::leave`] waits for the members to acknowledge the leave message.
 const LEAVE_WITHIN: Duration = Duration::from_secs(2);
-/// Commands waiting for the membership loop; askers wait for room.
+/// The capacity of the membership loop's command queue. Callers wait while it is full.
 const COMMANDS_MAX: usize = 64;
 
-/// What a node needs to be a member.
+/// The configuration of a node's membership.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClusterConfig {
-    /// What this node says of itself. Its `cluster_addr` must be where others reach the transport,
+    /// This node's metadata. Its `cluster_addr` must be where others reach the transport,
     /// [`Transport::advertise`].
     pub meta: Meta,
     /// How failures are detected.
@@ -43,7 +43,7 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// `meta`, and failure detection for one data centre.
+    /// Creates a configuration with `meta` and the failure detection preset for one data centre.
     #[must_use]
     pub fn new(meta: Meta) -> Self {
         let swim = Config::lan().build().expect("the preset is within its bounds: tested");
@@ -55,12 +55,12 @@ impl ClusterConfig {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// What the node says of itself breaks a limit.
+    /// The node's metadata exceeds a limit.
     #[error(transparent)]
     Meta(#[from] MetaError),
 }
 
-/// The cluster is gone from this process: [`Cluster::stop`] was called. Nothing was done.
+/// The membership has stopped because [`Cluster::stop`] was called. Nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("membership has stopped")]
 pub struct Stopped;
@@ -72,7 +72,7 @@ impl Stopped {
         Outcome::NotDone
     }
 
-    /// Always [`Advice::GiveUp`]: this node is on its way out.
+    /// Always [`Advice::GiveUp`]: this node is shutting down.
     #[must_use]
     pub fn advice(&self) -> Advice {
         Advice::GiveUp
@@ -83,26 +83,27 @@ impl Stopped {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateMetaError {
-    /// The result breaks a limit.
+    /// The changed metadata exceeds a limit.
     #[error(transparent)]
     Meta(#[from] MetaError),
-    /// There is no membership any more.
+    /// The membership has stopped.
     #[error(transparent)]
     Stopped(#[from] Stopped),
 }
 
-/// Too few members in time: who was seen, and what stood in the way of the others.
+/// Too few members were alive at the deadline. Lists the known members and the errors in reaching
+/// others.
 ///
-/// The node goes on trying; wait again, or correct what the text names.
+/// The node keeps trying to join. Wait again, or fix the errors in the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TooFewMembers {
-    /// How many were wanted, this node included.
+    /// The required number of members, including this node.
     pub wanted: usize,
-    /// How long was waited.
+    /// How long the call waited.
     pub waited: Duration,
-    /// Everybody seen, in whichever state.
+    /// All known members and their states.
     pub seen: Vec<(NodeName, State)>,
-    /// The latest trouble with each seed address and with discovery.
+    /// The latest error for each seed address and for discovery.
     pub troubles: Vec<String>,
 }
 
@@ -132,14 +133,14 @@ impl TooFewMembers {
         Outcome::NotDone
     }
 
-    /// Always [`Advice::Retry`]: members may still come.
+    /// Always [`Advice::Retry`]: members may still join.
     #[must_use]
     pub fn advice(&self) -> Advice {
         Advice::Retry
     }
 }
 
-/// The latest trouble on the way to other nodes. One per address, so bounded.
+/// The latest errors in discovering and contacting seeds. Bounded: one per address.
 #[derive(Debug, Default)]
 pub(crate) struct Troubles {
     contacts: Mutex<BTreeMap<SocketAddr, Option<String>>>,
@@ -182,8 +183,8 @@ struct Shared {
 
 /// This node's membership of its cluster. Cheap to clone.
 ///
-/// Not a directory of services and not a lock: two sides of a cut both go on with the members
-/// they see. Nothing is kept across a restart; a restarted node is a new member.
+/// It is neither a service directory nor a lock: during a partition, both sides keep running with
+/// the members they can reach. Nothing is kept across a restart; a restarted node is a new member.
 #[derive(Clone)]
 pub struct Cluster(Arc<Shared>);
 
@@ -195,20 +196,22 @@ impl fmt::Debug for Cluster {
 }
 
 impl Cluster {
-    /// Becomes a member: contacts what `discovery` finds, answers probes, and watches the others.
+    /// Starts the membership: contacts the addresses from `discovery`, answers probes and probes
+    /// the other members.
     ///
-    /// Returns at once; [`wait_for_members`](Self::wait_for_members) is the barrier. Runs until
-    /// [`stop`](Self::stop) or until the last clone is dropped. `rng` spreads probes in time; in
-    /// production it is [`Rng::from_os`].
+    /// Returns immediately; use [`wait_for_members`](Self::wait_for_members) to wait for other
+    /// members. Runs until [`stop`](Self::stop) or until the last clone is dropped. `rng` spreads
+    /// probes in time; in production it is [`Rng::from_os`].
     ///
     /// # Errors
     /// [`StartError`] when the configuration breaks a limit; nothing runs then.
     ///
     /// # Guarantees
-    /// Healthy: members that say goodbye are `Left` everywhere within milliseconds; killed ones
-    /// `Down` as soon as the system refuses their connections; silent ones in 1 to 2 s (`lan`).
-    /// Partitioned: each side sees the other as `Down`; it heals by itself within seconds.
-    /// Restarted: the same name comes back as a new incarnation, and the old one never does.
+    /// Healthy: a member that leaves is `Left` everywhere within milliseconds. A killed member is
+    /// `Down` as soon as connections to it are refused, and an unresponsive member in 1 to 2 s
+    /// (`lan`). Partitioned: each side sees the other as `Down`, and the views merge automatically
+    /// within seconds after the partition heals. Restarted: the node rejoins under the same name as
+    /// a new incarnation, and the old incarnation never returns.
     pub fn start(
         config: ClusterConfig,
         transport: Transport,
@@ -224,7 +227,7 @@ impl Cluster {
         let (commands, commands_rx) = mpsc::channel(COMMANDS_MAX);
         let (frames_tx, frames) = mpsc::channel(FRAMES_MAX);
         let (superseded_tx, superseded) = watch::channel(false);
-        // Before registering, so that no peer's arrival is missed.
+        // Subscribe before registering the service, so that no peer event is missed.
         let peer_events = transport.events();
         transport.register(SERVICE, Arc::new(Frames(frames_tx)));
         let driver = Driver {
@@ -249,59 +252,63 @@ impl Cluster {
         Ok(Self(Arc::new(Shared { node, board, commands, troubles, superseded, drainer, clock })))
     }
 
-    /// This node.
+    /// This node's name and incarnation.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.0.node
     }
 
-    /// The membership as this node sees it now. Costs a reference count; call it each time.
+    /// Returns the current membership view. It only clones an `Arc`, so there is no need to cache
+    /// it.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.0.board.view()
     }
 
-    /// The member called `name`, in whichever state.
+    /// The member called `name`, in any state.
     #[must_use]
     pub fn member(&self, name: &NodeName) -> Option<Member> {
         self.view().get(name).cloned()
     }
 
-    /// When this node last heard any other, on its own clock; the start of the clock before the first.
+    /// When this node last received a message from another node, on the local clock. Before the
+    /// first message, this is the start of the clock.
     ///
-    /// A node that is cut off may take long to give the others up: nobody confirms its suspicions, and it
-    /// doubts itself first. That nobody speaks to it any more it can know at once.
+    /// An isolated node may take long to mark the others down: no member confirms its suspicions,
+    /// and its worsening local health lengthens its timeouts. This timestamp shows the isolation
+    /// immediately.
     #[must_use]
     pub fn heard_at(&self) -> Instant {
         self.0.board.heard_at()
     }
 
-    /// Waits for changes of the view.
+    /// Returns a handle for awaiting changes of the view.
     #[must_use]
     pub fn watch(&self) -> Watch {
         self.0.board.watch()
     }
 
-    /// What happens from now on.
+    /// Subscribes to future membership events.
     #[must_use]
     pub fn events(&self) -> Events {
         self.events_after(self.0.board.story().last())
     }
 
-    /// What happened after the event number `seq`; 0 for all that is remembered. To resume where
-    /// a reader stopped.
+    /// Subscribes to the events after number `seq`, to resume where a reader stopped. Pass 0 for
+    /// all retained events.
     #[must_use]
     pub fn events_after(&self, seq: u64) -> Events {
         self.0.board.story().follow(seq)
     }
 
-    /// Waits until at least `count` members are alive, this node included: the barrier at boot.
+    /// Waits until at least `count` members are alive, this node included. Use it as a barrier at
+    /// startup.
     ///
     /// # Errors
-    /// [`TooFewMembers`] after `within`, saying who was seen and why others may be missing.
+    /// [`TooFewMembers`] after `within`, listing the known members and why others may be missing.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes no state.
     pub async fn wait_for_members(
         &self,
         count: usize,
@@ -326,7 +333,7 @@ impl Cluster {
         })
     }
 
-    /// Changes what this node says of itself; the others hear of it within about a second.
+    /// Changes this node's metadata. The other members receive the change within about a second.
     ///
     /// # Errors
     /// [`UpdateMetaError`]; nothing was changed then.
@@ -340,11 +347,12 @@ impl Cluster {
         Ok(answer.await.map_err(|_closed| Stopped)??)
     }
 
-    /// Waits until a later life of this node's name is in the cluster, which ends this one: two
-    /// processes were started under one name, or this one slept through its own replacement.
+    /// Waits until a later incarnation with this node's name joins the cluster and supersedes this
+    /// one. That happens if two processes were started under one name, or if this process was
+    /// paused and replaced meanwhile.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Safe: it changes no state.
     pub async fn superseded(&self) {
         let mut superseded = self.0.superseded.clone();
         if superseded.wait_for(|superseded| *superseded).await.is_err() {
@@ -352,27 +360,28 @@ impl Cluster {
         }
     }
 
-    /// Registers what must happen when this node is drained. Hooks registered after a drain has
-    /// begun its stage are not run.
+    /// Registers a hook to run when this node is drained. The hook does not run if a drain has
+    /// already begun the hook's stage.
     pub fn on_drain(&self, hook: Arc<dyn DrainHook>) {
         self.0.drainer.add_hook(hook);
     }
 
-    /// Registers where requests come in, to be closed and emptied by a drain.
+    /// Registers a source of incoming requests. A drain closes it and waits for its requests to
+    /// finish.
     pub fn add_intake(&self, intake: Arc<dyn Intake>) {
         self.0.drainer.add_intake(intake);
     }
 
-    /// Leaves without losing anything: announces it, hands over, finishes what was accepted, says
-    /// goodbye. See [`crate::drain`].
+    /// Leaves the cluster gracefully: announces the drain, hands off work, finishes accepted
+    /// requests and sends the leave message. See [`crate::drain`].
     ///
-    /// Asking again joins the drain under way, and hurries it if `within` is over sooner.
-    /// Afterwards the transport still runs; closing it is up to its owner.
+    /// A second call joins the drain in progress, and shortens its deadline if `within` ends
+    /// sooner. The transport keeps running afterwards; its owner must close it.
     ///
     /// # Guarantees
     /// A request accepted before the drain is answered unless the deadline comes first; a request
-    /// that comes later is refused with a typed "draining", nothing done. Partitioned: members
-    /// that cannot be reached are not waited for beyond 2 s.
+    /// that comes later is refused with a typed "draining" error (outcome: not done). Partitioned:
+    /// members that cannot be reached are not waited for beyond 2 s.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the drain.
@@ -380,7 +389,7 @@ impl Cluster {
         self.0.drainer.drain(Deadline::after(self.0.clock.now(), within)).await
     }
 
-    /// How the drain stands, now and whenever it goes on.
+    /// Returns a receiver for the drain's current progress and its updates.
     #[must_use]
     pub fn drain_progress(&self) -> watch::Receiver<DrainProgress> {
         self.0.drainer.progress()
@@ -392,32 +401,34 @@ impl Cluster {
         self.0.drainer.progress().borrow().phase != Phase::Serving
     }
 
-    /// Whether this node has left the cluster, by a drain or without one. It never comes back in this life.
+    /// Whether this node has left the cluster, with or without a drain. This incarnation cannot
+    /// rejoin.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.view().get(&self.0.node.name).is_some_and(|me| me.state == State::Left)
     }
 
-    /// Says goodbye without a drain, and waits up to 2 s until the members have confirmed it.
-    /// Final for this incarnation. Repeating it is harmless.
+    /// Leaves the cluster without a drain, and waits up to 2 s until the members have acknowledged
+    /// it. Final for this incarnation. Repeating it is harmless.
     ///
     /// # Errors
-    /// [`Stopped`] when there is no membership any more.
+    /// [`Stopped`] if the membership has stopped.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the farewell back.
+    /// Dropping the future does not undo the leave.
     pub async fn leave(&self) -> Result<(), Stopped> {
         let (done, answer) = oneshot::channel();
         self.0.commands.send(Command::Leave(done)).await.map_err(|_closed| Stopped)?;
-        // Not confirmed in time: the farewell is out, and the rest is the failure detector's.
+        // Ignore a timeout: the leave message was sent, and the failure detector covers members
+        // that missed it.
         tokio::time::timeout(LEAVE_WITHIN, answer).await.ok();
         Ok(())
     }
 
-    /// Ends the membership without a word: to the others it looks like a crash. For tests, and
+    /// Ends the membership without notifying the other members, which see a crash. For tests, and
     /// for the moment after [`leave`](Self::leave).
     pub async fn stop(&self) {
-        // Already stopped is stopped.
+        // The send fails only if the membership has already stopped.
         self.0.commands.send(Command::Stop).await.ok();
         self.0.commands.closed().await;
     }

@@ -1,14 +1,14 @@
-//! Where the other nodes may be found: addresses worth contacting, from many kinds of source.
+//! Discovery: finds the addresses of other nodes from several kinds of source.
 //!
-//! A node that starts knows nobody. Reading a list once at start is the easy answer, and it fails
-//! when the list is not there yet, when a name moves, or when all seeds were replaced while the
-//! node was cut off. A [`Discovery`] therefore goes on for as long as the node runs: it reports
-//! complete lists, as they change, and its troubles in between. Who is a *member* is not its
-//! business; it only proposes whom to ask.
+//! A starting node knows no other nodes. Reading a seed list once at startup fails if the list does
+//! not exist yet, if a name changes its address, or if all seeds were replaced during a partition.
+//! A [`Discovery`] therefore runs as long as the node does. It reports the complete list after each
+//! change, and any errors in between. It only supplies addresses to contact and does not decide
+//! which nodes are *members*.
 //!
-//! In reading order: `seed` (one address as people write it), [`StaticSeeds`], [`SeedFile`],
-//! [`DnsSeeds`] with `refresh` (when to look again and what to keep: pure), [`Combined`], and
-//! [`conformance`], which checks an implementation of your own.
+//! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], [`DnsSeeds`] with
+//! `refresh` (the lookup schedule, without I/O), [`Combined`], and [`conformance`], which checks an
+//! implementation of your own.
 
 mod combined;
 pub mod conformance;
@@ -38,39 +38,39 @@ pub use static_seeds::StaticSeeds;
 /// - [`Discovery::next`] resolves with the first list as soon as it is known, and after that only
 ///   when the list has changed or something went wrong; otherwise it waits.
 /// - A list is complete: it replaces the one before. It may be empty.
-/// - After an error the last list stays in force, and the source tries again by itself, backing off.
+/// - After an error the last list stays in use, and the source retries automatically with backoff.
 /// - `next` is cancel safe: a dropped future loses nothing that was not yet returned.
 /// - It never ends; a source that can never change waits for ever.
 pub trait Discovery: Send + fmt::Debug {
     /// What this source is, for logs and listings, such as `dns SRV _purlin._tcp.example.org`.
     fn describe(&self) -> String;
 
-    /// Waits for the next complete list, or the next trouble.
+    /// Waits for the next complete list, or the next error.
     ///
     /// # Errors
-    /// [`DiscoveryError`]; the last list stays in force and the next call goes on.
+    /// [`DiscoveryError`]. The last list stays in use, and `next` can be called again.
     fn next(&mut self) -> BoxFuture<'_, Result<BTreeSet<SocketAddr>, DiscoveryError>>;
 }
 
-/// Why a source could not say where nodes are. The last list stays in force; the source tries
-/// again by itself.
+/// Why a source could not provide addresses. The last list stays in use, and the source retries
+/// automatically.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiscoveryError {
-    /// A text is no `host:port`. Correct the configuration.
+    /// A seed is not of the form `host:port`. Correct the configuration.
     #[error("seed {text:?} is no `host:port`: {reason}")]
     Seed {
-        /// What was written.
+        /// The invalid text.
         text: String,
-        /// What is wrong with it.
+        /// Why the text is invalid.
         reason: &'static str,
     },
-    /// A text is no `host:port` and no `srv:name`. Correct the configuration.
+    /// A DNS seed is neither `host:port` nor `srv:name`. Correct the configuration.
     #[error("DNS seed {text:?} is neither `host:port` nor `srv:name`: {reason}")]
     DnsName {
-        /// What was written.
+        /// The invalid text.
         text: String,
-        /// What is wrong with it.
+        /// Why the text is invalid.
         reason: String,
     },
     /// The operating system could not resolve the host of a seed.
@@ -78,25 +78,25 @@ pub enum DiscoveryError {
     Resolve {
         /// The seed, as configured.
         seed: String,
-        /// What the system says.
+        /// The operating system's error.
         reason: String,
-        /// When it is tried again.
+        /// The delay until the next attempt.
         retry_in: Duration,
     },
-    /// A DNS lookup failed: no server answered, or it could not. The last list stays in force for
-    /// as long as this lasts.
+    /// A DNS lookup failed: no server answered, or a server returned an error. The last list stays
+    /// in use for as long as lookups fail.
     #[error("DNS lookup of {record} {host} failed: {reason}; next attempt in {retry_in:?}")]
     Dns {
         /// The name that was looked up.
         host: String,
         /// The record type.
         record: DnsRecord,
-        /// What the resolver says.
+        /// The resolver's error.
         reason: String,
-        /// When it is tried again.
+        /// The delay until the next attempt.
         retry_in: Duration,
     },
-    /// DNS says that the name does not exist or has no such record.
+    /// The name does not exist in DNS or has no record of this type.
     #[error(
         "DNS has no {record} record for {host}; the last known addresses are kept for {kept_for:?}"
     )]
@@ -105,34 +105,34 @@ pub enum DiscoveryError {
         host: String,
         /// The record type.
         record: DnsRecord,
-        /// How long the last list stays in force; zero when there is none.
+        /// How long the last list stays in use; zero when there is none.
         kept_for: Duration,
     },
-    /// The seed file cannot be read. The last list stays in force.
+    /// The seed file cannot be read. The last list stays in use.
     #[error("cannot read seed file {}: {reason}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         reason: String,
     },
-    /// A line of the seed file is wrong. The whole new content is refused and the last good list
-    /// stays in force: half a list may be a file that is still being written.
+    /// A line of the seed file is invalid. The whole file is rejected, because it may be only
+    /// partly written, and the last valid list stays in use.
     #[error("seed file {}, line {line}: {text:?} is no `host:port`: {reason}", path.display())]
     Line {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Which line, counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is written there.
+        /// The invalid text.
         text: String,
-        /// What is wrong with it.
+        /// Why the text is invalid.
         reason: &'static str,
     },
     /// A source of another kind failed.
     #[error("{discovery}: {reason}")]
     Other {
-        /// Which source, as [`Discovery::describe`] says.
+        /// The source, as returned by [`Discovery::describe`].
         discovery: String,
         /// What went wrong.
         reason: String,

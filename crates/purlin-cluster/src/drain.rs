@@ -1,41 +1,41 @@
-//! Leaving well: the drain, as a pure state machine.
+//! Graceful shutdown: the drain, as a pure state machine.
 //!
-//! A process that just stops turns its callers' requests into unknown outcomes. A drain is the
-//! order in which nothing is lost: say it, stop being chosen, hand over what one owns, finish what
-//! one has accepted, and only then say goodbye. Every step has the deadline over it: a drain that
-//! hangs is worse than one that reports what it had to leave behind.
+//! A process that stops abruptly leaves its callers' requests with unknown outcomes. A drain avoids
+//! this. The node announces the drain so that it gets no new work, hands off what it owns, finishes
+//! accepted requests, and only then leaves the cluster. Every step is limited by a deadline, so the
+//! drain reports unfinished work instead of hanging.
 //!
-//! `Drain` decides; the loop in `drainer` waits.
+//! `Drain` makes the decisions; the loop in `drainer` does the I/O and runs the timers.
 
 use std::{fmt, time::Duration};
 
 use futures_util::future::BoxFuture;
 use purlin_core::{Deadline, Instant};
 
-/// How long members have to confirm that they have read a piece of news of ours. Who does not is
-/// suspected by then; waiting longer would let one stalled member hold up everybody's shutdown.
+/// How long members have to acknowledge an announcement. An unresponsive member is suspect by then.
+/// A longer wait would let one stalled member delay the shutdown of all others.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a node stays reachable after everybody has read its farewell: requests that were on
-/// their way at that moment still get their refusal. Longer than a round trip between regions.
+/// How long a node stays reachable after all members have acknowledged its leave, so that requests
+/// already in flight receive a refusal. Longer than a round trip between regions.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// How far a drain is.
+/// The phases of a drain, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
-    /// No drain: the node takes work.
+    /// No drain has started; the node accepts work.
     Serving,
-    /// Telling the members, so that nobody places anything here or sends new calls.
+    /// The node notifies the members, so that they stop placing work on it and sending it calls.
     Announcing,
-    /// Processes and state go to other nodes.
+    /// Processes and state move to other nodes.
     HandingOff,
-    /// Leaderships go to other nodes.
+    /// Leadership roles move to other nodes.
     Transferring,
     /// New calls are refused; those accepted before are being answered.
     Finishing,
-    /// Saying goodbye.
+    /// The node sends its leave message to the members.
     Leaving,
-    /// Gone: this incarnation never comes back.
+    /// The node has left. This incarnation cannot rejoin.
     Left,
 }
 
@@ -66,93 +66,94 @@ impl fmt::Display for Phase {
 pub enum Stage {
     /// Move processes and state to other nodes.
     HandOff,
-    /// Give leaderships away.
+    /// Transfer leadership roles to other nodes.
     Transfer,
 }
 
-/// What a layer above does when its node is drained.
+/// Work that a higher layer performs when its node is drained.
 ///
-/// All hooks of a stage run at once; the next stage begins when all have ended or the deadline
+/// All hooks of a stage run concurrently; the next stage begins when all have ended or the deadline
 /// has passed, whichever is first. A hook that is still running then is dropped.
 pub trait DrainHook: Send + Sync + 'static {
-    /// What is drained, for people: `supervised processes`.
+    /// A human-readable name for what the hook drains, such as `supervised processes`.
     fn name(&self) -> &str;
 
-    /// When it runs.
+    /// The stage in which the hook runs.
     fn stage(&self) -> Stage;
 
-    /// Does it. Runs once per drain; must bear being dropped at any await.
+    /// Runs the hook, once per drain. The future must be safe to drop at any await point.
     ///
     /// # Errors
-    /// A sentence saying what stays behind. The drain goes on and reports it.
+    /// A message that describes the unfinished work. The drain continues and reports it.
     fn run(&self, deadline: Deadline) -> BoxFuture<'_, Result<(), String>>;
 }
 
-/// Where requests come in, and which of them are unanswered.
+/// A source of incoming requests that a drain can close and wait for.
 ///
 /// While finishing, the drain closes every intake and waits until all are empty.
 pub trait Intake: Send + Sync + 'static {
-    /// What comes in, for people: `rpc calls`.
+    /// A human-readable name for the requests, such as `rpc calls`.
     fn name(&self) -> &str;
 
-    /// From now on answers new requests with a typed "draining, nothing was done". Must be atomic
-    /// with accepting: what was accepted before is counted by [`in_flight`](Self::in_flight).
+    /// Refuses all further requests with a typed "draining" error (outcome: not done). Must be
+    /// atomic with accepting: every request accepted earlier is counted by
+    /// [`in_flight`](Self::in_flight).
     fn refuse_new(&self);
 
     /// How many requests were accepted and have no answer written yet.
     fn in_flight(&self) -> usize;
 
-    /// Whether it is closed only when all others are empty: for what accepted requests still use, such
-    /// as replicated data. Default no.
+    /// Whether to close this intake only after all others are empty. For services that accepted
+    /// requests still need, such as replicated data. Default `false`.
     fn closes_last(&self) -> bool {
         false
     }
 
-    /// What stays undone here if the node leaves now, for people. Asked once, just before the goodbye.
-    /// Default nothing.
+    /// Describes the work that stays unfinished if the node leaves now. Called once, just before
+    /// the leave message is sent. Default `None`.
     fn left_behind(&self) -> Option<String> {
         None
     }
 }
 
-/// How a drain stands, for whoever watches.
+/// A snapshot of a drain's progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrainProgress {
-    /// How far it is.
+    /// The current phase.
     pub phase: Phase,
     /// Requests accepted and not yet answered; counted while finishing.
     pub in_flight: usize,
-    /// What went wrong on the way: hooks that failed, members that did not confirm, the deadline.
+    /// Problems so far, such as failed hooks, missing acknowledgements or an expired deadline.
     pub problems: Vec<String>,
 }
 
-/// Something that happened to a drain.
+/// An input to the drain state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// Somebody wants it, to be over at the deadline.
+    /// A drain was requested and must finish by this deadline.
     Begin(Deadline),
-    /// All reachable members have confirmed the news or the farewell.
+    /// All reachable members have acknowledged the drain announcement or the leave message.
     Announced,
-    /// All hooks of a stage have ended, these of them badly.
+    /// All hooks of a stage have ended. Holds the errors of the hooks that failed.
     StageDone(Stage, Vec<String>),
-    /// So many requests are unanswered, after new ones are refused.
+    /// The number of unanswered requests, counted after the intakes were closed.
     InFlight(usize),
-    /// Time has passed.
+    /// The timer fired.
     Woke,
 }
 
-/// Something to do for a drain.
+/// An action for the drain loop to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
-    /// Tell the members that this node is draining.
+    /// Notify the members that this node is draining.
     Announce,
     /// Run the hooks of this stage; stop those of earlier ones.
     Run(Stage),
-    /// Close all intakes and count what is in flight until it is none.
+    /// Close all intakes and poll the number of requests in flight until it is zero.
     RefuseNew,
-    /// Say goodbye to the members.
+    /// Send the leave message to the members.
     Leave,
-    /// It is over.
+    /// The drain is complete.
     Done,
 }
 
@@ -186,7 +187,7 @@ impl Drain {
                 self.confirm_by = Some(Deadline::after(now, CONFIRM_WITHIN));
                 self.enter(Phase::Announcing, Output::Announce, out);
             }
-            // A second wish for what is under way can only make it more urgent.
+            // A second drain request can only shorten the deadline.
             (_, Input::Begin(deadline)) => {
                 self.deadline = self.deadline.map(|old| old.min(deadline));
             }
@@ -210,7 +211,7 @@ impl Drain {
             (Phase::Leaving, Input::Announced) => {
                 self.linger_until.get_or_insert_with(|| Deadline::after(now, LINGER));
             }
-            // Late or doubled news of an earlier phase.
+            // Ignore late or duplicate inputs from an earlier phase.
             (_, Input::Announced | Input::StageDone(..) | Input::InFlight(_) | Input::Woke) => {}
         }
         self.check_time(now, out);
@@ -278,7 +279,7 @@ impl Drain {
         }
     }
 
-    /// Reports what stays behind.
+    /// Adds descriptions of unfinished work to the drain's report.
     pub(crate) fn add_problems(&mut self, problems: impl IntoIterator<Item = String>) {
         self.problems.extend(problems);
     }

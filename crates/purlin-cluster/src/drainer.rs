@@ -1,4 +1,4 @@
-//! The loop around the drain: runs hooks, counts, waits.
+//! The I/O loop of the drain: runs hooks, counts requests in flight and runs the timers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +15,8 @@ use crate::{
     driver::Command,
 };
 
-/// How often unanswered requests are counted while finishing. A drain happens once in a process's
-/// life; asking is cheaper than a counter that wakes somebody on every answer.
+/// How often unanswered requests are counted while finishing. A process drains only once, so
+/// polling is cheaper than a notification on every reply.
 const COUNT_EVERY: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
@@ -26,7 +26,7 @@ struct Shared {
     hooks: Mutex<Vec<Arc<dyn DrainHook>>>,
     intakes: Mutex<Vec<Arc<dyn Intake>>>,
     wishes: mpsc::UnboundedSender<Deadline>,
-    /// Taken by the first wish.
+    /// Taken and spawned by the first drain request.
     runner: Mutex<Option<Runner>>,
     transport: Transport,
     progress: watch::Sender<DrainProgress>,
@@ -67,7 +67,7 @@ impl Drainer {
         if let Some(runner) = runner {
             tokio::spawn(runner.run(Arc::clone(&self.0)));
         }
-        // Refused only when the drain is over.
+        // The send fails only if the drain has already completed.
         self.0.wishes.send(deadline).ok();
         let mut progress = self.progress();
         let over = progress.wait_for(|progress| progress.phase == Phase::Left).await;
@@ -77,9 +77,9 @@ impl Drainer {
 }
 
 impl Shared {
-    /// Requests without an answer and, once there are none, connections with answers that are not
-    /// written yet. In this order: an answer is first written, then no longer counted. When there are
-    /// none of these either, the intakes are closed that close last, and theirs are counted.
+    /// Counts unanswered requests or, if there are none, connections with unwritten replies. The
+    /// order matters: a reply is queued before its request stops being counted. Once both counts
+    /// are zero, closes the `closes_last` intakes and counts their requests.
     fn in_flight(&self) -> usize {
         let unanswered = self.unanswered(false);
         if unanswered > 0 {
@@ -135,7 +135,8 @@ impl Runner {
                     }
                     Output::Leave => {
                         counting = false;
-                        // The deadline may have come before it was their turn.
+                        // The deadline may have passed before the `closes_last` intakes were
+                        // closed.
                         shared.refuse_new(true);
                         self.drain.add_problems(shared.left_behind());
                         self.leave(&mut tasks);
@@ -154,7 +155,8 @@ impl Runner {
         let now = self.clock.now();
         let until_wake = self.drain.wake_at().map(|at| at - now);
         tokio::select! {
-            // Rare things first; counting again and again must not put off the deadline.
+            // Poll rare events first, so that the frequent counting cannot starve the deadline
+            // timer.
             biased;
             Some(deadline) = self.wishes.recv() => Input::Begin(deadline),
             Some(Ok(input)) = tasks.join_next() => input,
@@ -206,8 +208,8 @@ impl Runner {
     }
 }
 
-/// Sends a command that is answered when all members have confirmed. If the membership has
-/// stopped there is nobody to tell.
+/// Sends a command and waits until all members have acknowledged it. Returns immediately if the
+/// membership has stopped.
 async fn ask(
     commands: mpsc::Sender<Command>,
     command: impl FnOnce(oneshot::Sender<()>) -> Command,

@@ -1,7 +1,7 @@
-//! The loop around the failure detector: the only code here that waits.
+//! The I/O loop that drives the failure detector.
 //!
 //! It feeds [`Swim`] with datagrams, control frames, the transport's events, discovered addresses
-//! and time, and carries out what comes back. What any of it means is decided in [`crate::swim`]
+//! and time, and performs the resulting outputs. All protocol decisions are made in [`crate::swim`]
 //! and [`crate::seeding`].
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
@@ -25,29 +25,29 @@ use crate::{
     view::Board,
 };
 
-/// After so many packets, what is due or waits behind them has its turn.
+/// After this many consecutive packets, due timers and queued control frames are handled first.
 const HEARD_IN_A_ROW: u32 = 32;
 
 /// Membership packets on the control channel.
 pub(crate) const SERVICE: ServiceId = ServiceId(2);
-/// Control frames waiting for the loop. Full sync and announcements only, so a full queue means
-/// that the loop stands; what is dropped is sent again.
+/// The capacity of the control frame queue. It carries little besides full syncs and announcements,
+/// so it fills only if the loop is stalled. Dropped frames are sent again.
 pub(crate) const FRAMES_MAX: usize = 1_024;
-/// Contacts to down members under way at once; further ones wait for their next turn.
+/// The maximum number of concurrent contacts to down members. Others wait for their next retry.
 const RECONTACTS_MAX: usize = 8;
-/// How long a contact may take. Longer than a TLS handshake on a loaded machine, short enough
-/// that a black hole is tried again soon.
+/// How long a contact may take. Longer than a TLS handshake on a loaded machine, short enough that
+/// a black-holed address is retried soon.
 const CONTACT_WITHIN: Duration = Duration::from_secs(2);
 /// How often round trips in the view and the metrics are refreshed.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// What the rest of the process wants from the loop.
+/// A request to the membership loop.
 pub(crate) enum Command {
-    /// Change what we say of ourselves.
+    /// Change this node's metadata.
     Meta(Box<dyn FnOnce(&mut Meta) + Send>, oneshot::Sender<Result<(), MetaError>>),
-    /// Make sure that all members have read it; answered when they have.
+    /// Send this node's metadata to all members. Replies when all have acknowledged it.
     Announce(oneshot::Sender<()>),
-    /// Say goodbye; answered when all members have read it.
+    /// Leave the cluster. Replies when all members have acknowledged it.
     Leave(oneshot::Sender<()>),
     /// End the loop.
     Stop,
@@ -74,7 +74,7 @@ pub(crate) enum Reason {
 
 pub(crate) type Contacted = (Reason, SocketAddr, Result<Contact, ContactError>);
 
-/// Something the loop woke up for.
+/// The event that woke the loop.
 enum Happened {
     Command(Option<Command>),
     Frame(NodeId, Bytes),
@@ -99,7 +99,7 @@ pub(crate) struct Driver {
     pub(crate) peer_events: broadcast::Receiver<PeerEvent>,
     pub(crate) contacts: JoinSet<Contacted>,
     pub(crate) announced: Option<oneshot::Sender<()>>,
-    /// Packets, since time and waiting control frames had their turn.
+    /// Packets received since timers and queued control frames were last checked.
     pub(crate) heard_in_a_row: u32,
     pub(crate) refresh_at: Instant,
 }
@@ -161,10 +161,10 @@ impl Driver {
         let sleep = tokio::time::sleep(wake - now);
         let datagrams = self.transport.datagrams();
         tokio::select! {
-            // What this node brings about itself comes first; it is little. Then what others say,
-            // probes before bulk. Time comes last: an answer that is here already must be heard
-            // before its deadline is held against the one who gave it. A flood of packets would
-            // keep time and frames waiting for ever; the count above does not let it.
+            // Local events come first, because they are rare. Packets follow, probes before control
+            // frames. The timer comes last, so that an ack that has already arrived is processed
+            // before its probe times out. The counter above stops a packet flood from starving the
+            // timer and the frames.
             biased;
             command = self.commands.recv() => Happened::Command(command),
             event = self.peer_events.recv() => Happened::Peer(event),
@@ -194,7 +194,7 @@ impl Driver {
                 if checked.is_ok() {
                     self.swim.step(now, Input::Meta(meta), out);
                 }
-                // Who asked may have gone; the change stands.
+                // The caller may have stopped waiting; the change applies anyway.
                 done.send(checked).ok();
             }
             Command::Announce(done) => {
@@ -297,7 +297,7 @@ impl Driver {
         });
     }
 
-    /// True if the view changed.
+    /// Performs one output. Returns `true` if the view changed.
     fn carry_out(&mut self, output: Output, events: &mut Vec<Event>) -> bool {
         match output {
             Output::Send { to, addr, path, bytes } => {
@@ -343,7 +343,7 @@ impl Driver {
         }
     }
 
-    /// Losing a packet is fine, so no error here goes further than a counter.
+    /// Sends a packet. The protocol tolerates loss, so errors are only counted.
     fn send(&self, to: &NodeId, addr: Option<SocketAddr>, path: Path, bytes: &[u8]) {
         let sent = match (path, addr) {
             (Path::Datagram, Some(addr)) => {

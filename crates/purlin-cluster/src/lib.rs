@@ -1,19 +1,19 @@
-//! Who is in the cluster, and how one leaves it well.
+//! Cluster membership, failure detection and graceful shutdown.
 //!
-//! A node starts with a [`Transport`](purlin_net::Transport) and a [`discovery::Discovery`] and
-//! becomes a [`Cluster`]: it finds the others, tells them who it is, and sees them join, fall
-//! silent, come back and leave. What it sees is a [`view::View`] with an epoch; what happened are
-//! numbered [`view::ClusterEvent`]s with reasons.
+//! A node starts a [`Cluster`] from a [`Transport`](purlin_net::Transport) and a
+//! [`discovery::Discovery`]. It finds the other nodes, announces itself, and tracks members as they
+//! join, fail, recover and leave. The current membership is a [`view::View`] with an epoch. Changes
+//! are numbered [`view::ClusterEvent`]s that include the reason.
 //!
 //! In reading order:
-//! - [`cluster`]: the public face
-//! - [`view`]: the membership as others see it: snapshots, watching, events, selectors
+//! - [`cluster`]: the public API
+//! - [`view`]: reading the membership: snapshots, watching, events, selectors
 //! - [`members_rpc`]: remote calls by member name and selector
 //! - [`swim`]: the failure detector, a pure state machine
-//! - [`discovery`]: where other nodes may be found; `seeding`: which of them to contact when
-//! - [`drain`]: leaving well, a pure state machine
+//! - [`discovery`]: finds seed addresses; `seeding`: schedules contacts to them
+//! - [`drain`]: graceful shutdown, a pure state machine
 //! - [`remote`]: processes across nodes
-//! - `driver`, `drainer`: the loops around the two, without protocol decisions
+//! - `driver`, `drainer`: the I/O loops around the two state machines, without protocol decisions
 
 pub mod cluster;
 pub mod discovery;

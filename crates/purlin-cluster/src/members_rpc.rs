@@ -1,7 +1,8 @@
-//! Remote calls between members: by name, and to all that a selector means.
+//! Remote calls between members, addressed by name or by selector.
 //!
-//! [`Rpc`] calls peers, which are connections. Here one calls members, which have a state: who is
-//! down or has left is not called at all, and that answer costs nothing and is certain.
+//! [`Rpc`] calls transport peers. This module calls members and checks their state first. A call to
+//! a member that is down or has left fails immediately with the outcome not done, without network
+//! traffic.
 
 use std::{fmt, future::Future, sync::Arc};
 
@@ -23,18 +24,18 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MemberCallError {
-    /// Nobody of this name is known. Nothing was sent.
+    /// No member has this name. Nothing was sent.
     #[error("no member is called {0}")]
     NoMember(NodeName),
     /// The member is down or has left. Nothing was sent.
     #[error("member {node} is {state}")]
     Gone {
-        /// Who.
+        /// The member that was called.
         node: NodeId,
         /// `Down` or `Left`.
         state: State,
     },
-    /// It is this node: call your own function. Nothing was sent.
+    /// The name refers to this node; call the function directly. Nothing was sent.
     #[error("{0} is this node")]
     Myself(NodeName),
     /// The call itself ended without a reply.
@@ -43,7 +44,7 @@ pub enum MemberCallError {
 }
 
 impl MemberCallError {
-    /// Whether it may have run.
+    /// Returns whether the request was not done or may have run (unknown).
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -52,7 +53,7 @@ impl MemberCallError {
         }
     }
 
-    /// What to do now.
+    /// Returns whether and where the caller should retry.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -84,8 +85,9 @@ impl fmt::Debug for MembersRpc {
 }
 
 impl MembersRpc {
-    /// Calls over `rpc` to the members of `cluster`, both on `transport`. A drain of the cluster
-    /// from now on refuses new calls to this node and waits for the accepted ones.
+    /// Creates a handle that calls the members of `cluster` through `rpc`. Both must use
+    /// `transport`. From now on, a drain of this node refuses new incoming calls and waits for the
+    /// accepted ones.
     ///
     /// Make it once per node and clone it.
     #[must_use]
@@ -94,7 +96,7 @@ impl MembersRpc {
         Self { cluster, transport, rpc }
     }
 
-    /// The calls underneath, to peers instead of members.
+    /// The underlying `Rpc`, which addresses peers instead of members.
     #[must_use]
     pub fn rpc(&self) -> &Rpc {
         &self.rpc
@@ -153,11 +155,12 @@ impl MembersRpc {
     /// As [`Rpc::call`].
     ///
     /// # Errors
-    /// [`MemberCallError`]; [`MemberCallError::outcome`] says whether it may have run.
+    /// [`MemberCallError`]; [`MemberCallError::outcome`] returns whether the request may have run.
     ///
     /// # Guarantees
     /// At most once. Partitioned: ends as unknown at the latest by its deadline, at once when the
-    /// member is found down. Restarted: a call made to the old life never reaches the new one.
+    /// member is found down. Restarted: a call made to the old incarnation never reaches the new
+    /// one.
     ///
     /// # Cancel safety
     /// As [`Rpc::call`].
@@ -179,7 +182,7 @@ impl MembersRpc {
     /// Sends `message` to `method` on the member called `name` and does not wait.
     ///
     /// # Errors
-    /// [`MemberCallError`], always with nothing done: the message never left this node.
+    /// [`MemberCallError`], always with the outcome not done: the message never left this node.
     pub fn cast<Q: Serialize, R>(
         &self,
         name: &NodeName,
@@ -191,11 +194,11 @@ impl MembersRpc {
         Ok(self.rpc.cast(&peer, method, message, options)?)
     }
 
-    /// Calls `method` on all members alive that `selector` means, this node left out. One outcome
-    /// per member, in the order of their names; ready at the deadline at the latest.
+    /// Calls `method` on all alive members that match `selector`, except this node. Returns one
+    /// outcome per member, sorted by name, by the deadline at the latest.
     ///
     /// # Guarantees
-    /// As [`call`](Self::call) for each. Whom to call is decided once, by the view of this moment.
+    /// As [`call`](Self::call) for each member. The targets are chosen once, from the current view.
     ///
     /// # Cancel safety
     /// As [`Rpc::call`], for every member.
@@ -227,7 +230,7 @@ impl MembersRpc {
     }
 }
 
-/// The calls that other nodes make here.
+/// The drain intake for incoming RPC calls.
 struct Calls(Rpc);
 
 impl Intake for Calls {

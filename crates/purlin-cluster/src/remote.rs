@@ -1,21 +1,22 @@
 //! Processes across nodes: the same calls, casts and monitors, over the network.
 //!
-//! `purlin-process` knows addresses and mailboxes, `purlin-net` channels; here they meet. A call
-//! is encoded straight into its connection's buffer, and its reply is decoded by the reader into
-//! the slot the caller waits at. A message arrives in the mailbox of its target without a task of
-//! its own. Three things the network adds are decided here:
+//! This module connects the addresses and mailboxes of `purlin-process` to the channels of
+//! `purlin-net`. A call is encoded directly into its connection's buffer, and the reader task
+//! decodes the reply into the caller's reply slot. A message reaches its target's mailbox without
+//! an extra task. The module handles three problems that the network adds:
 //!
 //! - **One slow process must not stall the others.** Casts to one process count against a window
 //!   per sending node until it takes them out of its mailbox; a full window is
 //!   [`CastError::Full`](purlin_process::CastError), on the sender, at once.
-//! - **An old life must not be mistaken for the new one.** A [`Pid`] carries the incarnation; one
-//!   of an earlier life is [`CallError::Stale`](purlin_process::CallError), told apart from a
+//! - **An old incarnation must not be mistaken for the new one.** A [`Pid`] carries the
+//!   incarnation. Using the `Pid` of an earlier incarnation fails with
+//!   [`CallError::Stale`](purlin_process::CallError), which is distinct from the error for a
 //!   process that does not exist.
-//! - **An end must not be missed.** Monitors are sent again when a connection comes back; a node
-//!   that goes down ends all that were watched there.
+//! - **A process exit must not be missed.** Monitor requests are resent after a reconnect. When a
+//!   node goes down, all monitors on its processes fire.
 //!
-//! In reading order: `wire` (what is said), `pending` (calls that wait), `target` (sending),
-//! `inbound` (receiving), `watching` (monitors).
+//! In reading order: `wire` (message format), `pending` (calls awaiting replies), `target`
+//! (sending), `inbound` (receiving), `watching` (monitors).
 
 mod inbound;
 mod pending;
@@ -51,16 +52,18 @@ use self::{inbound::Route, pending::Pending, target::Target, watching::Watching}
 /// The service number of remote processes.
 pub(crate) const SERVICE: ServiceId = ServiceId(4);
 
-/// Bounds of one node's traffic with processes elsewhere.
+/// Limits on a node's traffic with remote processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RemoteLimits {
-    /// Calls of this node that wait for replies; more are refused as full. Default 100,000.
+    /// The maximum number of outgoing calls awaiting replies; more are refused as full. Default
+    /// 100,000.
     pub calls_max: usize,
-    /// Casts to one process elsewhere that it has not taken out of its mailbox yet. More keep a
-    /// distant process busier, and fill its mailbox sooner; at least 128. Default 4,096: a quarter
-    /// of a mailbox, and more than fits into a millisecond.
+    /// The maximum number of casts sent to one remote process and not yet taken from its mailbox. A
+    /// larger window keeps a distant process busier but fills its mailbox sooner. At least 128.
+    /// Default 4,096: a quarter of a mailbox, and more than can be sent in a millisecond.
     pub window: u32,
-    /// Monitors that one other node may have here; more fire at once as failed. Default 100,000.
+    /// The maximum number of monitors that one remote node may have on local processes. Further
+    /// monitors fire immediately with a failure. Default 100,000.
     pub monitors_per_node_max: usize,
 }
 
@@ -70,7 +73,7 @@ impl Default for RemoteLimits {
     }
 }
 
-/// Counts since start.
+/// Remote process statistics since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RemoteStats {
@@ -78,18 +81,18 @@ pub struct RemoteStats {
     pub calls: u64,
     /// Casts sent.
     pub casts: u64,
-    /// Calls that wait for their answer now.
+    /// Calls currently awaiting a reply.
     pub calls_pending: u64,
-    /// Answers that came after their call had ended; dropped.
+    /// Replies that arrived after their call had ended and were dropped.
     pub answers_late: u64,
-    /// Answers of processes here that could not be sent.
+    /// Replies from local processes that could not be sent.
     pub answers_unsent: u64,
     /// Casts refused because the window to their target was full.
     pub window_full: u64,
-    /// Casts from elsewhere that did not reach a mailbox; the reasons are in
+    /// Casts from other nodes that did not reach a mailbox; the reasons are in
     /// [`Processes::inbound_counts`].
     pub casts_refused: u64,
-    /// Messages that make no sense; dropped.
+    /// Malformed messages, which were dropped.
     pub malformed: u64,
 }
 
@@ -115,31 +118,31 @@ pub enum WhereisError {
     /// No node of that name is connected.
     #[error("node {0} is not connected")]
     NoNode(NodeName),
-    /// The process there is of another kind.
+    /// The process with that name is of a different kind.
     #[error("process {name:?} on {node} is a {found}, not a {wanted}")]
     AnotherKind {
-        /// Where.
+        /// The node that was queried.
         node: NodeId,
         /// The name asked for.
         name: String,
-        /// What it is.
+        /// The actual kind of the process.
         found: String,
-        /// What was asked for.
+        /// The expected kind.
         wanted: &'static str,
     },
-    /// The node gave no answer. Asking again does no harm.
+    /// The node did not reply. Retrying is safe.
     #[error("node {node} could not be asked: {error}")]
     NoAnswer {
-        /// Where.
+        /// The node that was queried.
         node: NodeId,
-        /// Why.
+        /// Why the query failed.
         error: CallError,
     },
 }
 
-/// This node's side of all processes elsewhere. Cheap to clone; all clones are the same.
+/// Connects this node's processes to processes on other nodes. Cheap to clone; clones share state.
 ///
-/// One per transport: a second one replaces the first as receiver.
+/// Create only one per transport. A second instance takes over all incoming process messages.
 #[derive(Clone)]
 pub struct Remote(Arc<Inner>);
 
@@ -159,24 +162,24 @@ pub(crate) struct Inner {
     limits: RemoteLimits,
     pending: Pending,
     targets: Mutex<BTreeMap<Pid, Weak<Target>>>,
-    /// One per connection that brought something.
+    /// One route per connection that has delivered a call or cast.
     routes: RwLock<Vec<(u64, Arc<Route>)>>,
     watching: Watching,
     counts: Counts,
-    /// Calls from elsewhere whose answer is not on its way yet.
+    /// The number of incoming calls whose reply is not yet queued for sending.
     unanswered: Arc<AtomicUsize>,
 }
 
 impl Remote {
-    /// Lets the processes of this node and those of others talk over `transport`, within the
-    /// default limits.
+    /// Enables messaging between local and remote processes over `transport`, within the default
+    /// limits.
     #[must_use]
     pub fn start(transport: &Transport, processes: &Processes) -> Self {
         Self::with_limits(transport, processes, RemoteLimits::default())
     }
 
-    /// Lets the processes of this node and those of others talk over `transport`. Call it inside
-    /// the transport's runtime.
+    /// Enables messaging between local and remote processes over `transport`. Call it inside the
+    /// transport's runtime.
     #[must_use]
     pub fn with_limits(transport: &Transport, processes: &Processes, limits: RemoteLimits) -> Self {
         let limits = RemoteLimits { window: limits.window.max(2 * wire::RETURN_EVERY), ..limits };
@@ -198,11 +201,11 @@ impl Remote {
         Self(inner)
     }
 
-    /// The process `pid`, wherever it is, taken to be of type `S`; if it is not, it refuses what
-    /// it does not handle.
+    /// Returns an address for the local or remote process `pid`, assuming that it has type `S`. A
+    /// process of another type refuses the messages that it does not handle.
     ///
-    /// A process of this node that has ended, or is of another type, is addressed by the network's
-    /// path all the same, and answers that there is no process.
+    /// For a local process that has exited or has another type, this returns a remote address.
+    /// Messages to it fail with `NoProcess`.
     #[must_use]
     pub fn address<S: RemoteServer>(&self, pid: &Pid) -> Address<S> {
         if pid.node == *self.0.processes.node()
@@ -215,15 +218,16 @@ impl Remote {
         Address::Remote(RemoteRef::new(target))
     }
 
-    /// The way to the process `pid` of another node, without a type: for addresses that choose
-    /// their process anew with every message.
+    /// Returns an untyped handle to the remote process `pid`. For addresses that select their
+    /// process for each message.
     #[must_use]
     pub fn target(&self, pid: &Pid) -> Arc<dyn RemoteTarget> {
         self.0.target(pid)
     }
 
-    /// Tells `sink` once when the process `pid` ends, wherever it is; as [`Monitored::watch`]. Only processes that
-    /// other nodes may send to can be watched: of any other it says that there is none.
+    /// Notifies `sink` once when the local or remote process `pid` exits, like
+    /// [`Monitored::watch`]. Only remotely accessible processes can be monitored; for any other,
+    /// `sink` receives `NoProcess`.
     pub fn watch(&self, pid: &Pid, sink: Arc<dyn DownSink>) -> Unwatch {
         let processes = &self.0.processes;
         let monitor = processes.next_monitor();
@@ -239,16 +243,17 @@ impl Remote {
         }
     }
 
-    /// Asks the node called `node` for its process with the unique name `name`; `None` if it has
-    /// none that other nodes may send to. The own node is not asked but looked at.
+    /// Looks up the process with the unique name `name` on `node`. Returns `None` if that node has
+    /// no remotely accessible process with this name. If `node` is this node, the local registry is
+    /// read directly.
     ///
-    /// The answer is a moment old: the process may have ended meanwhile, and then says so.
+    /// The result may be stale. If the process has since exited, calls to it report that.
     ///
     /// # Errors
     /// [`WhereisError`].
     ///
     /// # Cancel safety
-    /// Dropping the future forgets the question.
+    /// Dropping the future abandons the lookup.
     pub async fn whereis<S: RemoteServer>(
         &self,
         node: &NodeName,
@@ -283,7 +288,7 @@ impl Remote {
         }
     }
 
-    /// Counts since start.
+    /// Remote process statistics since startup.
     #[must_use]
     pub fn stats(&self) -> RemoteStats {
         let counts = &self.0.counts;
@@ -300,7 +305,7 @@ impl Remote {
         }
     }
 
-    /// Publishes the counts as metrics; call it now and then, for instance at every scrape.
+    /// Publishes the counts as metrics; call it periodically, for instance at every scrape.
     pub fn publish_metrics(&self) {
         let stats = self.stats();
         for (name, value) in [
@@ -317,7 +322,7 @@ impl Remote {
     }
 }
 
-/// What a drain closes and empties: messages from other nodes to processes here.
+/// Lets a drain refuse messages from other nodes to local processes, and wait for accepted calls.
 impl Intake for Remote {
     fn name(&self) -> &str {
         "calls of processes"
@@ -325,8 +330,8 @@ impl Intake for Remote {
 
     fn refuse_new(&self) {
         self.0.processes.refuse_inbound();
-        // A call is counted before it looks whether it is refused, so whoever counts from here on
-        // sees every call that was not refused.
+        // A call is counted before it checks for refusal, so any count read after this fence
+        // includes every accepted call.
         fence(Ordering::SeqCst);
     }
 
@@ -347,10 +352,10 @@ impl Inner {
         target
     }
 
-    /// Forgets a target nobody refers to any more.
+    /// Removes a target that is no longer referenced.
     fn forget_target(&self, pid: &Pid) {
         let mut targets = self.targets.lock();
-        // Somebody may have asked for it anew meanwhile.
+        // Another task may have created a new target for `pid` meanwhile.
         if targets.get(pid).is_some_and(|target| target.strong_count() == 0) {
             targets.remove(pid);
         }
@@ -363,7 +368,8 @@ impl Inner {
         on_node.filter_map(|(_, target)| target.upgrade()).collect()
     }
 
-    /// Why nothing can be sent to `pid`'s node: a later life of it is known, or it is not there.
+    /// The error for a `pid` whose node is not connected: a later incarnation is known, the node is
+    /// this node, or it is unreachable.
     fn absent(&self, pid: &Pid) -> CallError {
         let peers = self.transport.peers();
         let later =
@@ -380,7 +386,7 @@ impl Inner {
         }
     }
 
-    /// What a failed send means to the caller. Nothing was sent in any case.
+    /// Converts a send error into a call error. In every case nothing was sent.
     fn unsent(&self, error: SendError, pid: &Pid) -> CallError {
         match error {
             SendError::Full { .. } | SendError::Deadline { .. } => {
@@ -391,13 +397,13 @@ impl Inner {
             SendError::NotConnected { .. }
             | SendError::NotAPeer(_)
             | SendError::UnknownChannel(_) => self.absent(pid),
-            // `SendError` may grow; whatever comes, nothing was sent.
+            // `SendError` is non-exhaustive. Every variant means that nothing was sent.
             _ => CallError::Unreachable(pid.node.clone()),
         }
     }
 }
 
-/// What the transport hands frames to.
+/// The transport service that receives process messages.
 struct Receiver(Weak<Inner>);
 
 impl Service for Receiver {
@@ -426,12 +432,14 @@ impl Inner {
                 CallError::Unreachable(node.clone())
             }
         });
-        // A connection that never opened carried no question for ends either; the transport tells
-        // nobody that a node which was down is still down.
+        // If the control connection never opened, its monitor requests were not sent. Fire the
+        // monitors here, because the transport emits no second `Down` for a node that was already
+        // down.
         if !was_open && path.channel() == ChannelId::CONTROL {
             self.node_down(node);
         }
-        // What was outstanding on this connection is lost; whoever waits for room may go on.
+        // Casts outstanding on this connection are lost. Reset the windows and wake waiting
+        // senders.
         for target in self.targets_on(node) {
             target.disconnected(connection);
         }
@@ -444,7 +452,7 @@ impl Swept for Inner {
     }
 }
 
-/// Keeps monitors true as nodes come and go.
+/// Follows peer events: resends monitors when a node connects, and fires them when it goes down.
 async fn follow(mut events: broadcast::Receiver<PeerEvent>, inner: Weak<Inner>) {
     loop {
         let event = events.recv().await;

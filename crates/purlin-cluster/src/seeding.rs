@@ -1,8 +1,8 @@
 //! Which seed addresses to contact, and when: a pure schedule.
 //!
-//! Discovery gives addresses, not members. An address is contacted until a member known to be
-//! alive is behind it, and again when it is not any more: two halves of a cluster that were
-//! started apart find each other this way. Addresses are few; each has its own pause.
+//! Discovery returns addresses, not members. An address is contacted whenever no alive member is
+//! known to have it. This also merges two halves of a cluster that were started separately. There
+//! are few addresses, and each has its own backoff.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,14 +12,15 @@ use std::{
 
 use purlin_core::{Instant, Rng};
 
-/// The first pause after a contact that did not lead to a member.
+/// The initial retry delay after a contact that did not lead to a member.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The longest one. A node that boots minutes before its seeds joins this late at worst.
+/// The maximum retry delay. A node that starts minutes before its seeds joins at most this long
+/// after they start.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// How long an address may lead to no node before that is reported. The nodes of a cluster are
+/// How long contacts to an address may fail before a warning is logged. The nodes of a cluster are
 /// often started together, and the first ones contact the others a little early.
 const SILENT_MAX: Duration = Duration::from_secs(5);
-/// How many contacts are under way at once.
+/// The maximum number of concurrent contacts.
 const AT_ONCE_MAX: usize = 8;
 /// How many addresses are kept; discovery results beyond it are ignored, in address order.
 pub(crate) const SEEDS_MAX: usize = 1_024;
@@ -29,12 +30,12 @@ struct Seed {
     next_at: Instant,
     pause: Duration,
     under_way: bool,
-    /// When the first of the contacts ended that have failed since one went well.
+    /// When the first contact in the current series of failures ended.
     failing_since: Option<Instant>,
     is_reported: bool,
 }
 
-/// The schedule.
+/// The contact schedule for all seed addresses.
 #[derive(Debug)]
 pub(crate) struct Seeding {
     seeds: BTreeMap<SocketAddr, Seed>,
@@ -46,7 +47,7 @@ impl Seeding {
         Self { seeds: BTreeMap::new(), rng }
     }
 
-    /// From now on these are the addresses; new ones are contacted at once.
+    /// Replaces the set of addresses. New addresses are due immediately.
     pub(crate) fn replace(&mut self, now: Instant, addrs: &BTreeSet<SocketAddr>) {
         self.seeds.retain(|addr, _| addrs.contains(addr));
         for addr in addrs.iter().take(SEEDS_MAX) {
@@ -60,8 +61,9 @@ impl Seeding {
         }
     }
 
-    /// The addresses to contact now; each must be answered with [`contacted`](Self::contacted).
-    /// `occupied` are the addresses of this node and of members alive.
+    /// Returns the addresses to contact now. Report each result with
+    /// [`contacted`](Self::contacted). `occupied` holds the addresses of this node and of alive
+    /// members.
     pub(crate) fn due(&mut self, now: Instant, occupied: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let mut free =
             AT_ONCE_MAX.saturating_sub(self.seeds.values().filter(|s| s.under_way).count());
@@ -83,11 +85,10 @@ impl Seeding {
         due
     }
 
-    /// A contact to `addr` ended, well or not. The pause grows either way: if it went well, a
-    /// member will soon occupy the address.
+    /// Records the result of a contact to `addr`. The delay grows even after a success, because a
+    /// member will then soon occupy the address.
     ///
-    /// True when an operator should hear that the address leads to no node: once, and again only
-    /// after it had worked.
+    /// Returns `true` if the address should be logged as unreachable, once per series of failures.
     pub(crate) fn contacted(&mut self, now: Instant, addr: SocketAddr, went_well: bool) -> bool {
         let Some(seed) = self.seeds.get_mut(&addr) else { return false };
         seed.under_way = false;
@@ -179,7 +180,7 @@ mod tests {
         assert_eq!(reports(0, 100, false), [5]);
         assert!(reports(100, 101, true).is_empty());
         assert_eq!(reports(101, 200, false), [106]);
-        // A member that was seen at the address counts as well.
+        // An alive member at the address also counts as a success.
         assert_eq!(seeding.due(at(300_000), &[addr(1)].into()), []);
         assert!(!seeding.contacted(at(300_000), addr(1), false));
         assert!(seeding.contacted(at(305_000), addr(1), false));

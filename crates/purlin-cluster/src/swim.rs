@@ -1,24 +1,27 @@
-//! Who is here? SWIM with Lifeguard, as a pure state machine: no sockets, no clock, no tasks.
+//! Membership and failure detection: SWIM with Lifeguard, as a pure state machine: no sockets, no
+//! clock, no tasks.
 //!
-//! The easy answer, heartbeats from everybody to everybody, costs a square of the cluster and
-//! takes one lost link for a death. SWIM asks one member at a time, lets others ask on its behalf,
-//! and rides the news on the questions. What is added here, and why:
+//! All-to-all heartbeats cause traffic that is quadratic in the cluster size, and mistake one
+//! broken link for a failed node. SWIM probes one member at a time, falls back to indirect probes
+//! through other members (helpers), and piggybacks membership updates (rumours) on the probes. This
+//! implementation adds:
 //!
-//! - **Doubt yourself first** (Lifeguard): missing words from helpers and accusations against
-//!   oneself stretch one's own timeouts; time in which this process did not run counts against
-//!   nobody.
-//! - **Several independent observers**: a node that only heard of a suspicion never passes the
-//!   verdict. A few members, the same on every node, look for themselves; their findings shorten
-//!   the suspicion, and without findings of one's own there is no verdict at all.
-//! - **The accused hears first**, and whoever repeats refuted news is corrected in the answer.
-//! - **Two roads**: probes go as datagrams, and in their last attempt over the control channel
-//!   too. Neither a dead TCP link nor blocked datagrams alone take a member down.
+//! - **Local health** (Lifeguard): a node lengthens its own timeouts when helpers do not reply or
+//!   when it is suspected. Time during which this process was stalled does not count towards any
+//!   timeout.
+//! - **Several independent observers**: a node declares a suspect down only if its own probe
+//!   failed, never on a gossiped suspicion alone. A few members, the same on every node, probe the
+//!   suspect independently. Their confirmations shorten the suspicion timeout.
+//! - **Fast refutation**: the suspect is notified first, and a node that sends an already refuted
+//!   update receives the correction in the reply.
+//! - **Two paths**: probes use datagrams, and their last attempt also uses the control channel. A
+//!   member is not marked down if only TCP or only UDP is blocked.
 //!
-//! [`Swim`] is told what happened and when ([`Input`]); it answers with what to do ([`Output`]).
-//! The driver and the simulator in the tests are the two loops around it.
+//! [`Swim`] receives events with the current time ([`Input`]) and returns actions ([`Output`]). Two
+//! loops run it: the driver in production and the simulator in the tests.
 //!
 //! In reading order: [`config`](Config), `member` (states and their order), `wire`, `beliefs`
-//! (what news changes), `probing`, `suspicion`, `health`, `dissemination`, `exchange`.
+//! (applying updates), `probing`, `suspicion`, `health`, `dissemination`, `exchange`.
 //!
 //! # Source
 //! Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2017 (Lifeguard); Suresh et al.
@@ -60,188 +63,191 @@ pub use member::{
 use member::{Member, Standing, Tombstones};
 use probing::{Probe, Purpose, Relay};
 
-/// Which road a packet takes.
+/// The network path that carries the packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
-    /// A sealed datagram: may be lost, doubled or late.
+    /// An encrypted datagram, which may be lost, duplicated or delayed.
     Datagram,
-    /// The `control` channel: in order while the connection lives.
+    /// The `control` channel, which is ordered while its connection stays open.
     Control,
 }
 
-/// Something that happened.
+/// An input to the failure detector.
 #[derive(Debug, Clone)]
 pub enum Input<'a> {
-    /// The time of the last [`Swim::wake_at`] has come. Early and repeated is harmless.
+    /// The timer from the last [`Swim::wake_at`] fired. Early or repeated wake-ups are harmless.
     Woke,
-    /// A packet from `from`, whose identity the road has authenticated.
+    /// A packet from `from`, whose identity the transport has authenticated.
     Packet {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// Where a datagram came from, for telling a stranger that it is out of date.
+        /// The source address of a datagram, used to notify a non-member that its incarnation is
+        /// stale.
         addr: Option<SocketAddr>,
-        /// How it came.
+        /// The path that the packet arrived on.
         path: Path,
-        /// What it holds; not trusted to be well-formed.
+        /// The packet's bytes, which may be malformed.
         bytes: &'a [u8],
     },
-    /// We found `node` at `addr`, a seed's address or that of a down member. It has proved who
-    /// it is.
+    /// A contact to a seed's or down member's address `addr` found and authenticated `node`.
     Contacted {
-        /// Who listens there.
+        /// The node that listens at the address.
         node: NodeId,
-        /// Where.
+        /// The node's address.
         addr: SocketAddr,
     },
-    /// The control channel to `node` stands, whoever of the two made it.
+    /// The control channel to `node` is connected, regardless of which side dialled.
     Met {
-        /// Who is at the other end.
+        /// The node at the other end of the channel.
         node: NodeId,
     },
-    /// Its address refuses connections. After the control channel stood this proves that the
-    /// process is gone; before, it may as well be the wrong address.
+    /// A node's address refuses connections. If the control channel was connected before, this
+    /// proves that the process has exited. Otherwise the address may just be wrong.
     Refused {
-        /// Whose.
+        /// The node that was dialled.
         node: NodeId,
     },
-    /// The control channel to it is dead or mute. No verdict, but a reason to look.
+    /// The control channel to a node closed or timed out. This starts a probe but does not mark the
+    /// node down.
     Silent {
-        /// Whose.
+        /// The node at the other end of the channel.
         node: NodeId,
     },
-    /// A member refuses our connections because it knows a later life of our name.
+    /// A member refused a connection because it knows a later incarnation of this node.
     Outlived,
-    /// From now on we say this of ourselves.
+    /// Replace this node's metadata.
     Meta(Meta),
-    /// Make sure that all members have read what we now say of ourselves.
+    /// Send this node's state and metadata to all members until they acknowledge it.
     Announce,
-    /// Say goodbye: from now on we are `Left`, for good.
+    /// Leave the cluster. This incarnation becomes `Left` permanently.
     Leave,
 }
 
-/// Something to do now, in order.
+/// An action for the driver. Actions must be performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send `bytes`; losing them is fine.
+    /// Send a packet. The protocol tolerates its loss.
     Send {
-        /// To whom: exactly this incarnation.
+        /// The recipient: exactly this incarnation.
         to: NodeId,
-        /// Where it is; absent for strangers, whom only their connection leads to.
+        /// The recipient's address. `None` if the packet must use an existing connection, as for a
+        /// node that is not yet a member.
         addr: Option<SocketAddr>,
-        /// By which road.
+        /// The network path that carries the packet.
         path: Path,
         /// The packet.
         bytes: Vec<u8>,
     },
-    /// The view changed in this way.
+    /// The view changed; publish this event.
     Event(Event),
-    /// The view changed in a way that is no event.
+    /// The view changed without an event.
     Changed,
     /// Keep connections to this member.
     Keep {
-        /// Whom.
+        /// The member to connect to.
         node: NodeId,
-        /// Where.
+        /// The member's address.
         addr: SocketAddr,
     },
-    /// Open no new connections to this member; those that stand may bring what is under way.
+    /// Open no new connections to this member. Existing connections stay open for messages in
+    /// flight.
     Release {
-        /// Whom.
+        /// The member to stop dialling.
         node: NodeId,
     },
     /// Close connections to this member and open no new ones.
     Forget {
-        /// Whom.
+        /// The member to disconnect.
         node: NodeId,
     },
-    /// Find out who listens at `addr` now: `node` used to, and is down.
+    /// Contact the address of a down member to find out which node listens there now.
     Recontact {
-        /// Who was there.
+        /// The member that is down.
         node: NodeId,
-        /// Where to look.
+        /// The member's last known address.
         addr: SocketAddr,
     },
     /// Every member that can be reached has confirmed the last [`Input::Announce`] or
     /// [`Input::Leave`].
     Announced,
-    /// A later life of our own name exists, so this one is over.
+    /// A later incarnation of this node exists, so this incarnation is no longer a member.
     Superseded,
 }
 
 /// How the view changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A member is new to us.
+    /// This node learned of a new member.
     Joined {
-        /// Who.
+        /// The new member.
         node: NodeId,
     },
-    /// Somebody gets no answer from it.
+    /// A member became suspect because a probe of it failed.
     Suspected {
-        /// Who.
+        /// The suspect member.
         node: NodeId,
-        /// Who said so first, if known.
+        /// The first member that reported the suspicion, if known.
         by: Option<NodeName>,
     },
-    /// It is alive after all.
+    /// A member refuted its suspect or down state.
     Refuted {
-        /// Who.
+        /// The member that refuted.
         node: NodeId,
-        /// What it had been taken for.
+        /// The member's previous state.
         was: State,
     },
-    /// It cannot be reached.
+    /// A member is unreachable and was marked down.
     Down {
-        /// Who.
+        /// The member that is down.
         node: NodeId,
-        /// How that is known.
+        /// Why the member was marked down.
         why: Why,
     },
-    /// It said goodbye.
+    /// A member left the cluster.
     Left {
-        /// Who.
+        /// The member that left.
         node: NodeId,
     },
-    /// It says something new of itself.
+    /// A member changed its metadata.
     MetaChanged {
-        /// Who.
+        /// The member whose metadata changed.
         node: NodeId,
     },
-    /// It is being drained. Also reported as [`Event::MetaChanged`].
+    /// A member started draining. Also reported as [`Event::MetaChanged`].
     Draining {
-        /// Who.
+        /// The draining member.
         node: NodeId,
     },
 }
 
-/// What the detector has done so far; all only grow, except `local_health`.
+/// The failure detector's counters. All are monotonic except `local_health`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Packets handed out to be sent.
+    /// Packets passed to the driver for sending.
     pub packets_sent: u64,
-    /// Packets handed in, good or bad.
+    /// Packets received, including malformed ones.
     pub packets_received: u64,
     /// Packets dropped as malformed or of another version.
     pub malformed: u64,
-    /// Rumours that had been overtaken.
+    /// Stale membership updates received.
     pub stale: u64,
-    /// Pings of our own probes.
+    /// Pings sent for this node's own probes.
     pub pings: u64,
-    /// Requests to others to ping for us.
+    /// Indirect ping requests sent to helpers.
     pub ping_requests: u64,
     /// Probes that got no answer in all their attempts.
     pub probes_failed: u64,
-    /// Answers to questions we no longer remember.
+    /// Acks for pings that are no longer tracked.
     pub late_answers: u64,
-    /// Times we contradicted bad news about ourselves.
+    /// Times this node refuted a report that it was suspect, down or had left.
     pub refutations: u64,
-    /// Verdicts of others we did not take over because the member had just spoken to us.
+    /// `Down` updates not accepted because this node had just received a packet from the member.
     pub objections: u64,
-    /// Times this process stood still.
+    /// Stalls of this process that were detected.
     pub stalls: u64,
     /// Full syncs we started.
     pub syncs: u64,
-    /// Members refused for their metadata or for lack of room.
+    /// Members refused because of invalid metadata or the `members_max` limit.
     pub refused_members: u64,
     /// The local health score now: 0 is healthy, [`LOCAL_HEALTH_MAX`] is worst.
     pub local_health: u32,
@@ -250,21 +256,21 @@ pub struct Counters {
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sighting {
-    /// Who.
+    /// The member's name and incarnation.
     pub node: NodeId,
-    /// What is believed of it.
+    /// The member's state in this node's view.
     pub state: State,
-    /// Why, when it is down.
+    /// Why the member is down; `None` in other states.
     pub why: Option<Why>,
-    /// How often it has refuted.
+    /// The member's refutation counter.
     pub refutation: Refutation,
-    /// What it says of itself.
+    /// The member's metadata.
     pub meta: Arc<Meta>,
-    /// Which version of that.
+    /// The version of `meta`.
     pub meta_version: u32,
     /// Smoothed round trip of direct probes, once measured.
     pub rtt: Option<Duration>,
-    /// Who gets no answer from it, while it is suspect or down.
+    /// The members whose probes of this member failed, while it is suspect or down.
     pub accusers: Vec<NodeName>,
 }
 
@@ -284,26 +290,27 @@ struct Me {
     state: MeState,
 }
 
-/// What comes up when, on the running clock.
+/// The schedule of periodic work, on the `RunningTime` clock, which excludes stalls.
 #[derive(Debug)]
 struct Due {
     probe: Instant,
-    /// Counts probes, to alternate between ward and round.
+    /// Counts probes, to alternate between the ring successor and the shuffled round.
     turn: u32,
     round: Vec<NodeName>,
     gossip: Option<Instant>,
     sync: Instant,
     pull_from: Option<NodeName>,
-    /// The full identity of `pull_from` while it is a stranger.
+    /// The full identity of `pull_from` while it is not yet a member.
     pull_id: Option<NodeId>,
     pull_free: Instant,
     recontact_free: Instant,
     forget: Instant,
 }
 
-/// How often departed members are looked through for those to forget.
+/// How often down and left members are checked for removal.
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
-/// Strangers contacted and not met yet; of more, only the identity is learnt when they are met.
+/// The maximum number of contacted nodes that await a control channel. Further nodes only exchange
+/// identities when they connect, without a full sync.
 const CONTACTED_MAX: usize = 1_024;
 
 /// Membership and failure detection of one node. See the module's documentation.
@@ -315,24 +322,24 @@ pub struct Swim {
     config: Config,
     me: Me,
     members: BTreeMap<NodeName, Member>,
-    /// Those of them that are suspected or down, who alone have a date of their own: asked for
-    /// after every packet, which must not cost a look at all members.
+    /// The suspect and down members, which are the only members with their own timers. The next
+    /// timer is computed after every packet, and this index avoids a scan of all members.
     unsettled: BTreeSet<NodeName>,
-    /// Control channels that stand to nodes of which nothing is known yet: their packets are a
-    /// moment behind. At most `members_max`; one that does not fit is a slower verdict, not a wrong
-    /// one.
+    /// Nodes whose control channel is connected but whose first packet has not arrived yet. At most
+    /// `members_max`. A missing entry makes failure detection slower, but not wrong.
     met_strangers: BTreeMap<NodeName, Incarnation>,
     tombstones: Tombstones,
     rumours: Rumours,
     probes: BTreeMap<NodeName, Probe>,
     relays: BTreeMap<u32, Relay>,
-    /// Whom we found at an address and want to learn the cluster from.
+    /// Nodes found by a contact. A full sync with each starts when its control channel connects.
     contacted: BTreeSet<NodeId>,
     announcement: Option<Announcement>,
     health: LocalHealth,
     time: RunningTime,
     due: Due,
-    /// Whether beliefs taken over are news to others; false only inside a newcomer's first sync.
+    /// Whether to gossip accepted updates. `false` only while a new node applies its first full
+    /// sync.
     pass_on: bool,
     seq: u32,
     rng: Rng,
@@ -340,10 +347,10 @@ pub struct Swim {
 }
 
 impl Swim {
-    /// A node alone, that will say `meta` of itself.
+    /// Creates the state of a node that has the metadata `meta` and knows no other members.
     ///
     /// # Errors
-    /// [`MetaError`] when `meta` breaks a limit.
+    /// [`MetaError`] when `meta` exceeds a limit.
     pub fn new(
         config: Config,
         id: NodeId,
@@ -354,7 +361,7 @@ impl Swim {
         meta.check()?;
         let settings = config.settings();
         let due = Due {
-            // Nodes started together must not probe in step.
+            // Add jitter, so that nodes started together do not probe at the same time.
             probe: now + rng.jitter(settings.probe_interval),
             turn: 0,
             round: Vec::new(),
@@ -469,9 +476,9 @@ impl Swim {
         }
     }
 
-    /// A control channel stands, whoever made it: we say who we are, so that either side knows
-    /// the other whatever it knew before. Whole states are compared only with those we asked for
-    /// and with those we had lost: in a growing cluster everybody meets everybody.
+    /// Handles a new control channel, dialled by either side. Always sends this node's own record,
+    /// so both sides know each other. A full sync runs only with contacted nodes and with members
+    /// that were not alive, because in a growing cluster every pair of nodes connects.
     fn handle_met(&mut self, node: &NodeId, out: &mut Vec<Output>) {
         if !self.is_here() || node.name == self.me.id.name {
             return;
@@ -582,7 +589,7 @@ impl Swim {
         if !stall.is_zero() {
             self.start_over(now);
             if stall >= self.config.settings().suspicion_min {
-                // Long enough to have missed news.
+                // The stall was long enough to miss updates, so run a full sync now.
                 self.due.sync = now;
             }
         }
@@ -590,7 +597,7 @@ impl Swim {
     }
 
     fn next_due(&self) -> Instant {
-        // Also the longest sleep, so that a stall of an idle node is noticed.
+        // These timers also bound the sleep, so that an idle node detects its own stalls.
         let mut next = self.due.probe.min(self.due.forget);
         let mut at = |when: Option<Instant>| {
             if let Some(when) = when {
@@ -635,19 +642,19 @@ impl Swim {
         }
     }
 
-    /// This node.
+    /// This node's name and incarnation.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         &self.me.id
     }
 
-    /// What this node says of itself.
+    /// This node's metadata.
     #[must_use]
     pub fn meta(&self) -> &Arc<Meta> {
         &self.me.meta
     }
 
-    /// All members this node remembers, itself included, in the order of their names.
+    /// All known members, including this node, sorted by name.
     #[must_use]
     pub fn sightings(&self) -> Vec<Sighting> {
         let me = Sighting {
@@ -685,19 +692,19 @@ impl Swim {
         all
     }
 
-    /// The state of the member called `name`, if it is remembered, and which life is meant.
+    /// The incarnation and state of the member `name`, if it is known.
     #[must_use]
     pub fn state_of(&self, name: &NodeName) -> Option<(Incarnation, State)> {
         self.members.get(name).map(|m| (m.id.incarnation, m.state))
     }
 
-    /// Who has not confirmed the announcement under way.
+    /// The members that have not acknowledged the current announcement.
     #[must_use]
     pub fn unannounced(&self) -> Vec<NodeName> {
         self.announcement.iter().flat_map(|a| a.waiting.iter().cloned()).collect()
     }
 
-    /// What the detector has done so far.
+    /// The failure detector's current counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         Counters { local_health: self.health.score(), ..self.counters }

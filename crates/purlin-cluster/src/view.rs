@@ -1,7 +1,7 @@
-//! The membership as others in this process see it: snapshots, watching, and what happened.
+//! Read access to the membership: snapshots, change notifications and events.
 //!
-//! Readers far outnumber changes, so a view is immutable and read without a lock. Each change
-//! makes a new one with the next [`Epoch`]; who cares for every step follows the events instead.
+//! Readers far outnumber changes, so a view is immutable and read without a lock. Each change makes
+//! a new one with the next [`Epoch`]. To observe every change, follow the events instead.
 
 use std::{
     collections::BTreeMap,
@@ -22,46 +22,46 @@ use purlin_core::{
 
 use crate::swim::{Event, Meta, Sighting, State, Why};
 
-/// How many events are kept for those who come later or fall behind.
+/// How many events are retained for late or slow readers.
 pub const EVENTS_MAX: usize = 4_096;
 
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Who, and which life of it.
+    /// The member's name and incarnation.
     pub id: NodeId,
-    /// What is believed of it.
+    /// The member's state in this node's view.
     pub state: State,
-    /// Why, when it is down.
+    /// Why the member is down; `None` in other states.
     pub why: Option<Why>,
-    /// What it says of itself.
+    /// The member's metadata.
     pub meta: Arc<Meta>,
     /// The smoothed round trip of direct probes; absent for this node, and until measured.
     pub rtt: Option<Duration>,
-    /// Who gets no answer from it. Empty while it is alive.
+    /// The members whose probes of this member failed. Empty while it is alive.
     pub suspected_by: Vec<NodeName>,
 }
 
 impl Member {
-    /// What the node is called.
+    /// The member's name.
     #[must_use]
     pub fn name(&self) -> &NodeName {
         &self.id.name
     }
 
-    /// Where its transport is reached.
+    /// The address of the member's transport.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.meta.cluster_addr
     }
 
-    /// Whether work may be sent there: alive or merely suspected.
+    /// Whether the member may receive requests: it is alive or suspect.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
-    /// Whether new things may be placed there: alive and not being drained.
+    /// Whether the member may receive new placements: it is alive and not being drained.
     #[must_use]
     pub fn is_placeable(&self) -> bool {
         self.state == State::Alive && !self.meta.draining
@@ -75,13 +75,13 @@ pub struct View {
     pub epoch: Epoch,
     /// The node whose view this is.
     pub me: NodeId,
-    /// All members that are remembered, this node included, in the order of their names. Members
-    /// that left or are down stay for a while, see [`crate::swim::ConfigBuilder`].
+    /// All known members, this node included, sorted by name. Members that left or are down stay
+    /// for a while, see [`crate::swim::ConfigBuilder`].
     pub members: Vec<Member>,
 }
 
 impl View {
-    /// The member called `name`, in whichever state.
+    /// The member called `name`, in any state.
     #[must_use]
     pub fn get(&self, name: &NodeName) -> Option<&Member> {
         self.members.binary_search_by(|m| m.id.name.cmp(name)).ok().map(|at| &self.members[at])
@@ -92,18 +92,18 @@ impl View {
         self.members.iter().filter(|m| m.state == State::Alive)
     }
 
-    /// Members that are alive and fit `selector`, this node included if it fits.
+    /// Alive members that match `selector`, including this node if it matches.
     pub fn select<'a>(&'a self, selector: &'a Selector) -> impl Iterator<Item = &'a Member> {
         self.alive().filter(|m| selector.fits(m))
     }
 
-    /// Who suspects whom, as (accuser, accused).
+    /// All suspicions, as pairs of (suspecting member, suspected member).
     pub fn suspicions(&self) -> impl Iterator<Item = (&NodeName, &NodeName)> {
         self.members.iter().flat_map(|m| m.suspected_by.iter().map(|by| (by, &m.id.name)))
     }
 }
 
-/// Which members are meant: all that have everything asked for.
+/// A filter that matches the members that meet all its conditions.
 ///
 /// ```
 /// use purlin_cluster::view::Selector;
@@ -121,7 +121,7 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Everybody.
+    /// Matches all members.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
@@ -162,14 +162,14 @@ impl Selector {
         self
     }
 
-    /// Everybody but `me`.
+    /// Excludes the member named `me`.
     #[must_use]
     pub fn but(mut self, me: NodeName) -> Self {
         self.others = Some(me);
         self
     }
 
-    /// Whether `member` has everything asked for. Its state is not looked at, except by
+    /// Whether `member` meets all conditions. Its state is ignored, except by
     /// [`placeable`](Self::placeable).
     #[must_use]
     pub fn fits(&self, member: &Member) -> bool {
@@ -183,21 +183,22 @@ impl Selector {
     }
 }
 
-/// Something happened to the membership, as this node learned it.
+/// A membership change, as observed by this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterEvent {
-    /// Its number on this node, from 1, without gaps. Starts anew with the process.
+    /// The sequence number on this node, from 1 and without gaps. It resets when the process
+    /// restarts.
     pub seq: u64,
-    /// When, by this node's wall clock; for people.
+    /// The time of the event on this node's wall clock, for display only.
     pub at: WallTime,
-    /// The epoch of the first view that shows it.
+    /// The epoch of the first view that includes the change.
     pub epoch: Epoch,
-    /// What.
+    /// The change that occurred.
     pub what: Event,
 }
 
 impl Event {
-    /// Whom it is about.
+    /// The member that the event concerns.
     #[must_use]
     pub fn node(&self) -> &NodeId {
         match self {
@@ -226,13 +227,13 @@ impl Event {
     }
 }
 
-/// The board on which the driver pins views and events, and everybody else reads.
+/// Shared state through which the driver publishes views and events to readers.
 #[derive(Debug)]
 pub(crate) struct Board {
     view: ArcSwap<View>,
     changed: watch::Sender<Epoch>,
     story: Story<ClusterEvent>,
-    /// When anybody else was last heard, in nanoseconds since the start of the clock.
+    /// When a packet from another node last arrived, in nanoseconds since the start of the clock.
     heard_at: AtomicU64,
 }
 
@@ -247,7 +248,7 @@ impl Board {
         }
     }
 
-    /// Notes that another member was heard.
+    /// Records that a packet from another node arrived.
     pub(crate) fn heard(&self, now: Instant) {
         let since_start = u64::try_from(now.since_start().as_nanos()).unwrap_or(u64::MAX);
         self.heard_at.store(since_start, Ordering::Relaxed);
@@ -261,8 +262,8 @@ impl Board {
         self.view.load_full()
     }
 
-    /// Shows `sightings` and `events` that led there. A new epoch begins if more changed than
-    /// round trips, which drift all the time.
+    /// Publishes a view of `sightings` and the `events` that led to it. Starts a new epoch unless
+    /// only round-trip times changed, which they do constantly.
     pub(crate) fn publish(&self, at: WallTime, sightings: Vec<Sighting>, events: Vec<Event>) {
         let old = self.view.load();
         let members = members(sightings);
@@ -321,7 +322,7 @@ impl Watch {
     /// any more, and this waits for ever.
     ///
     /// # Cancel safety
-    /// Safe: a change seen by nobody is returned by the next call.
+    /// Safe: a change that was not yet returned is returned by the next call.
     pub async fn changed(&mut self) -> Arc<View> {
         if self.changed.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -329,7 +330,7 @@ impl Watch {
         self.board.view()
     }
 
-    /// The latest view, and marks it as seen.
+    /// Returns the latest view and marks it as seen.
     #[must_use]
     pub fn view(&mut self) -> Arc<View> {
         self.changed.mark_unchanged();
@@ -337,7 +338,8 @@ impl Watch {
     }
 }
 
-/// Follows the events, from any that is still remembered; after the node stopped it waits for ever.
+/// Reads membership events, starting at any retained event. After the node has stopped, it waits
+/// forever.
 pub type Events = Reader<ClusterEvent>;
 
 #[cfg(test)]

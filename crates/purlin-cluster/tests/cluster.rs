@@ -57,7 +57,7 @@ async fn start(text: &str, seeds: &[SocketAddr]) -> Node {
     start_at(text, 1, "127.0.0.1:0".parse().unwrap(), seeds).await
 }
 
-/// `n1`, `n2`, ..., all seeing each other.
+/// Starts the nodes `n1`, `n2`, ... and waits until each sees all the others.
 async fn cluster_of(count: usize) -> Vec<Node> {
     let mut nodes = vec![start("n1", &[]).await];
     let seed = nodes[0].transport.local_addr();
@@ -70,7 +70,7 @@ async fn cluster_of(count: usize) -> Vec<Node> {
     nodes
 }
 
-/// Waits until `node`'s view is as it should be.
+/// Waits until `holds` is true for the view of `node`.
 async fn until(node: &Node, what: &str, mut holds: impl FnMut(&View) -> bool) {
     let mut watch = node.cluster.watch();
     let waited = tokio::time::timeout(PATIENCE, async {
@@ -87,7 +87,7 @@ fn state(view: &View, of: &str) -> Option<State> {
     view.get(&name(of)).map(|m| m.state)
 }
 
-/// What happened to `of`, as `node` remembers it.
+/// The kinds of the events that `node` has recorded about `of`.
 fn story(node: &Node, of: &str) -> Vec<&'static str> {
     let mut events = node.cluster.events_after(0);
     let mut story = Vec::new();
@@ -189,7 +189,7 @@ async fn one_way_loss_between_two_of_three_takes_nobody_down() {
     let nodes = cluster_of(3).await;
     let rule = FaultRule::one_way_cut(name("n2"), purlin_net::Direction::Outgoing);
     nodes[0].transport.faults().add(rule).unwrap();
-    // Longer than the keepalive's patience and several suspicions.
+    // Longer than the keepalive timeout and several suspicion timeouts.
     tokio::time::sleep(Duration::from_secs(8)).await;
     for node in &nodes {
         for of in ["n1", "n2", "n3"] {
@@ -213,7 +213,7 @@ async fn a_leaver_is_left_everywhere_and_is_not_dialled_again() {
         eventually("n3 is no peer", || node.transport.peer(nodes[2].cluster.node()).is_none())
             .await;
     }
-    // Longer than the pauses between contacts to down members, who would be dialled.
+    // Longer than the recontact interval, so a down member would have been dialled by then.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for node in &nodes[..2] {
         assert!(!story(node, "n3").contains(&"down"));
@@ -298,7 +298,7 @@ async fn a_drain_announces_hands_over_finishes_and_leaves() {
     tokio::time::timeout(PATIENCE, finishing).await.unwrap().unwrap();
     assert!(desk.closed.load(Ordering::SeqCst) && n3.cluster.is_draining());
     for node in &nodes[..2] {
-        // Confirmed by everybody before anything else was done.
+        // All members acknowledged the drain announcement before the later phases began.
         let n3 = node.cluster.member(&name("n3")).unwrap();
         assert!(n3.meta.draining && !n3.is_placeable() && n3.state == State::Alive);
         assert!(story(node, "n3").contains(&"draining"));
@@ -318,7 +318,7 @@ async fn a_drain_announces_hands_over_finishes_and_leaves() {
 
 const ECHO: Method<u64, u64> = Method::new("test.echo");
 
-/// Serves `ECHO`, slowly; returns the calls between members.
+/// Serves `ECHO` with a delay and returns the node's `MembersRpc`.
 fn serve_echo(node: &Node) -> MembersRpc {
     serve_noting(node, Arc::default())
 }

@@ -22,7 +22,7 @@ use purlin_process::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-/// One node: its transport, its processes, and the way between them.
+/// One node: its transport, its processes, and the `Remote` that connects them.
 struct Node {
     transport: Transport,
     processes: Processes,
@@ -134,7 +134,7 @@ impl Ledger {
     }
 }
 
-/// A ledger on a node, by name, and what releases it when it waits.
+/// Spawns a named ledger on a node. Also returns the `Notify` that unblocks its waiting handlers.
 async fn ledger(on: &Node, name: &str) -> (LedgerHandle, Arc<tokio::sync::Notify>) {
     let stuck = Arc::new(tokio::sync::Notify::new());
     let options = SpawnOptions::named(name);
@@ -160,7 +160,7 @@ async fn a_handle_works_alike_here_and_there() {
         handle.note(1).await.unwrap();
     }
     assert_eq!(remote.add(2).await.unwrap(), [1, 1, 2]);
-    // Asked on its own node, the same name gives the local way.
+    // A lookup on the process's own node returns a local address.
     let own = find(&two, &two, "ledger").await;
     assert!(matches!(own.address(), Address::Local(_)));
     assert_eq!(one.remote.stats().calls_pending, 0);
@@ -256,8 +256,8 @@ async fn a_stale_incarnation_is_told_apart_from_an_unknown_process() {
     assert_eq!(find(&one, &two, "ledger").await.add(1).await.unwrap(), [1]);
 }
 
-/// Another release's idea of the ledger: one message the real one does not know, one that looks
-/// different inside.
+/// The ledger as another release might define it: one unknown message, and one with a different
+/// payload type.
 struct Newer;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -359,7 +359,7 @@ async fn a_deadline_is_kept_and_the_answer_that_comes_late_is_nobodys() {
     let (one, two) = pair().await;
     let (local, stuck) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
-    // Long enough for the call to be begun, on a busy machine too.
+    // Long enough for the handler to start, even on a busy machine.
     let within = Duration::from_secs(2);
     let error = soon(remote.within(within).wait()).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
@@ -367,7 +367,7 @@ async fn a_deadline_is_kept_and_the_answer_that_comes_late_is_nobodys() {
     assert_eq!(process.info().handling, Some("Ledger.wait"), "it was not begun in {within:?}");
     let within = Duration::from_millis(60);
     assert_eq!((error.outcome(), error.advice()), (Outcome::Unknown, Advice::SameRequestIdOnly));
-    // One that waits behind it in the mailbox past its deadline never runs.
+    // A second call whose deadline passes while it is in the mailbox never runs.
     let error = soon(remote.within(within).add(1)).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
     stuck.notify_one();
@@ -445,12 +445,12 @@ async fn a_full_window_holds_up_its_own_target_and_nobody_else() {
     assert_eq!(full.advice(), Advice::Retry);
     assert_eq!(sent, 128);
     assert_eq!(one.remote.stats().window_full, 1);
-    // The same channel, another process: nothing waits.
+    // Casts to another process on the same channel are not blocked.
     for n in 0..1_000 {
         soon(to_quick.note(n)).await.unwrap();
     }
     assert_eq!(soon(to_quick.in_order()).await.unwrap(), (1_000, true));
-    // A sender that is willing to wait does, and gets through when the process goes on.
+    // A sender configured to wait blocks, and succeeds once the process resumes.
     let impatient = target.clone().overload(Overload::Wait(Duration::from_millis(30)));
     let refused = soon(impatient.cast(LedgerNote { entry: 0 })).await.unwrap_err();
     assert!(matches!(refused, CastError::Full(_)), "{refused}");
@@ -501,9 +501,9 @@ async fn the_trace_of_a_call_travels_along() {
     assert_eq!(remote.trace().await.unwrap(), None);
 }
 
-// --- ends
+// --- process exits and monitors
 
-/// Watches from a process of `from`, and waits for the end.
+/// Monitors `target` from a process on `from` and waits for the exit reason.
 async fn monitored(from: &Node, target: &Address<Ledger>) -> ExitReason {
     let (_watcher, mut seen) = watch(from, target).await;
     seen.recv().await.unwrap()
@@ -589,7 +589,7 @@ async fn all_that_was_watched_on_a_node_ends_with_it() {
     assert_eq!(error.outcome(), Outcome::Unknown);
     let error = soon(remote.add(1)).await.unwrap_err();
     assert!(matches!(error, CallError::Unreachable(_) | CallError::Disconnected(_)), "{error}");
-    // Who watches only now hears it at once, or when the dial has failed.
+    // A monitor created now fires immediately, or when the dial fails.
     assert_eq!(soon(monitored(&one, remote.address())).await, ExitReason::NodeDown(node));
 }
 

@@ -1,4 +1,4 @@
-//! Does the cluster keep its promises? The pure core under a seeded network.
+//! Tests the membership guarantees by running the pure core on a seeded, simulated network.
 
 mod world;
 
@@ -8,7 +8,7 @@ use purlin_cluster::swim::{Event, Input, Meta, Output, State, Swim};
 use purlin_core::{Incarnation, Instant, NodeId, Rng};
 use world::{World, addr, lan, ms, name, secs, sweep};
 
-/// The latest `of` was declared down by any of the others, since `from`.
+/// Runs until all other nodes have marked `of` down, and returns the time that took.
 fn detection(world: &mut World, of: usize, within: Duration) -> Duration {
     let observers: Vec<_> = world.up().into_iter().filter(|n| *n != of).collect();
     world.until("all others see it down", within, |w| w.all_believe(&observers, of, State::Down))
@@ -63,7 +63,7 @@ fn a_reset_and_refused_node_is_down_at_once() {
     });
 }
 
-/// The channel stands a moment before its first packet tells who is at its end.
+/// The control channel connects shortly before the peer's first packet makes it a member.
 #[test]
 fn a_node_met_before_it_was_known_is_down_when_its_address_refuses() {
     let config = lan().build().unwrap();
@@ -214,7 +214,8 @@ fn a_restarted_node_is_back_and_its_old_life_never_is() {
         world.resets = seed % 2 == 0;
         let old = world.nodes[&3].swim.node().clone();
         world.crash(3);
-        // Before the others notice, while they suspect it, and after the verdict.
+        // Depending on the seed, restart before the node is suspect, while it is, or after it is
+        // down.
         world.run_for(ms(seed * 97 % 3_000));
         world.restart(3, 0);
         let took = world.until("back", secs(5), World::agrees);
@@ -236,7 +237,7 @@ fn a_restarted_node_is_back_and_its_old_life_never_is() {
 #[test]
 fn the_older_of_two_with_one_name_learns_that_it_is_over() {
     let mut world = World::formed(1, 3, lan());
-    // The same name starts elsewhere while the old process still runs: here it takes its place.
+    // Model a second process with the same name by replacing the old node without a crash.
     let old = world.nodes.remove(&2).unwrap();
     world.restart_as(2, &old);
     world.run_for(secs(3));
@@ -323,7 +324,7 @@ fn storms_of_faults_end_in_agreement() {
                 world.restart(n, to);
             }
         }
-        // A restarted node retries its seeds until it knows somebody; so does discovery.
+        // Model discovery: a restarted node retries its seeds until it finds a member.
         for n in 1..7 {
             world.meet(n, 0);
         }
@@ -357,7 +358,8 @@ fn metadata_reaches_everybody() {
     assert!(took <= secs(1), "{took:?}");
 }
 
-/// The bars at 128 nodes. Slow in debug builds, so few seeds here; `PURLIN_SIM_SEEDS` runs more.
+/// Traffic and detection targets at 128 nodes. Slow in debug builds, so few seeds here;
+/// `PURLIN_SIM_SEEDS` runs more.
 mod at_128_nodes {
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Several sources as one.
+//! Combines several discovery sources into one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,8 @@ type News = (usize, Result<BTreeSet<SocketAddr>, DiscoveryError>);
 /// The union of what several sources report.
 ///
 /// Each source runs in a task of its own, from the first call of [`Discovery::next`] on, so a slow
-/// one holds up no other; the tasks end with this value. A source that fails contributes its last
-/// list.
+/// source does not delay the others. Dropping this value stops the tasks. A source that fails
+/// contributes its last list.
 #[derive(Debug)]
 pub struct Combined {
     described: String,
@@ -30,12 +30,12 @@ pub struct Combined {
 }
 
 impl Combined {
-    /// All of `sources`; none are as good as one that never finds anything.
+    /// Combines `sources`. With no sources, it never reports a list.
     #[must_use]
     pub fn new(sources: Vec<Box<dyn Discovery>>) -> Self {
         let described =
             sources.iter().map(|source| source.describe()).collect::<Vec<_>>().join("; ");
-        // One place: a source goes on only when its news was taken.
+        // Capacity 1: a source waits until earlier results have been received.
         let (teller, news) = mpsc::channel(1);
         Self {
             described,

@@ -15,9 +15,9 @@ use futures_util::future::BoxFuture;
 
 use super::{Discovery, DiscoveryError};
 
-/// What the check needs to be able to do with the source under test.
+/// Controls the source under test for the conformance check.
 ///
-/// Methods that a source cannot support return `false`; what depends on them is then not checked.
+/// Methods that a source cannot support return `false`; the checks that need them are then skipped.
 pub trait Harness: Send {
     /// A new source that finds what was last [published](Harness::publish), at first `addrs`.
     fn start<'a>(
@@ -34,10 +34,10 @@ pub trait Harness: Send {
 
 type News = Result<BTreeSet<SocketAddr>, DiscoveryError>;
 
-/// A promise that was not kept.
+/// A violation of the trait's contract.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Breach {
-    /// The promise, as a sentence.
+    /// The violated guarantee, as a sentence.
     pub promise: &'static str,
     /// What happened instead.
     pub evidence: String,
@@ -51,14 +51,14 @@ impl fmt::Display for Breach {
 
 impl std::error::Error for Breach {}
 
-/// The most news a source may have in [`QUIET_FOR`] when nothing happens.
+/// The maximum number of reports that a source may make in [`QUIET_FOR`] while nothing changes.
 const QUIET_NEWS_MAX: usize = 2;
 
 /// How long the source is watched while nothing happens.
 const QUIET_FOR: Duration = Duration::from_millis(500);
 
-/// Takes a source through its life; every wait is at most `within` (give three times what your
-/// source needs to notice a change).
+/// Checks a source through startup, list changes, failure and recovery. Each wait times out after
+/// `within`; pass three times the time that your source needs to detect a change.
 ///
 /// # Errors
 /// The first [`Breach`].
@@ -127,7 +127,7 @@ async fn expect_list(
         loop {
             match source.next().await {
                 Ok(list) if list == *expected => return,
-                // Troubles and lists on the way there are allowed, not being stuck there.
+                // Errors and intermediate lists are allowed before the expected list.
                 other => seen.push(format!("{other:?}")),
             }
         }

@@ -32,7 +32,7 @@ use super::{
     seed::check_host,
 };
 
-/// What to look up.
+/// A DNS name to look up.
 ///
 /// Written `host:port` (the A and AAAA records of the host, each with that port) or `srv:name` (the
 /// targets and ports of a service, such as `srv:_purlin._tcp.example.org`).
@@ -102,16 +102,16 @@ impl fmt::Display for DnsRecord {
     }
 }
 
-/// Whom to ask, and how often.
+/// Which name servers to query, and how often.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsConfig {
-    /// The name servers to ask, over UDP and then TCP. Empty: those of the system, with its search
-    /// domains, read again when the system's configuration changes. Give them where the inside and
-    /// the outside see different zones.
+    /// The name servers to query, over UDP and then TCP. If empty, the system's name servers and
+    /// search domains are used, and reloaded when the system's configuration changes. Set this for
+    /// split-horizon DNS.
     pub nameservers: Vec<SocketAddr>,
     /// How long one attempt may take. Default 2 s; a lookup makes two.
     pub attempt_within: Duration,
-    /// When to look again. Times to live are honoured within its bounds.
+    /// The lookup schedule. TTLs are honoured within its bounds.
     pub schedule: Schedule,
 }
 
@@ -125,26 +125,28 @@ impl Default for DnsConfig {
     }
 }
 
-/// The nodes behind one name in DNS.
+/// Discovers nodes by looking up one DNS name.
 ///
-/// Looked up when the shortest time to live of the answer is over, but not more often than
+/// The name is looked up again when the shortest TTL in the answer expires, but not more often than
 /// [`Schedule::refresh_min`] nor less often than [`Schedule::refresh_max`]. While no server
-/// answers, lookups back off and the last list stays in force. When the servers say that the name
-/// does not exist, it stays for [`Schedule::keep_absent`]. When only a part of a lookup fails, such
-/// as one host of a service, the addresses last found for that part stay.
+/// answers, lookups back off and the last list stays in use. When the servers answer that the name
+/// does not exist, the list is kept for [`Schedule::keep_absent`]. When only a part of a lookup
+/// fails, such as one host of a service, the addresses last found for that part stay.
 ///
-/// A name without a final dot is looked up under the search domains, too. It is absent only if the
-/// servers say so of each name that this gives: a failure of one of them is a failure.
+/// A name without a final dot is also looked up under the search domains. It counts as absent only
+/// if all the resulting names are absent. If none has records and one lookup fails, the whole
+/// lookup counts as failed.
 pub struct DnsSeeds {
     name: DnsName,
     clock: Arc<dyn Clock>,
     names: NameServers,
-    /// The full name that had records last, of those that `name` may stand for.
+    /// The fully qualified form of `name` that most recently had records.
     found_as: Option<Name>,
-    /// What each name and record type gave last, for when it fails. Only of the last lookup.
+    /// The last addresses per name and record type, used when a lookup of them fails. Covers only
+    /// the last lookup.
     known: Mutex<BTreeMap<(Name, DnsRecord), BTreeSet<SocketAddr>>>,
     refresh: Refresh,
-    /// A trouble with a part of an answer that was good enough.
+    /// An error from part of an otherwise successful lookup, to be reported next.
     trouble: Option<DiscoveryError>,
 }
 
@@ -152,7 +154,7 @@ impl DnsSeeds {
     /// Prepares looking up `name`; nothing is sent yet.
     ///
     /// # Errors
-    /// [`DiscoveryError::Other`] when the system's name servers cannot be found out.
+    /// [`DiscoveryError::Other`] when the system's name servers cannot be determined.
     pub fn new(
         name: DnsName,
         config: &DnsConfig,
@@ -192,7 +194,7 @@ impl DnsSeeds {
             }
             tokio::time::sleep(self.refresh.due().saturating_since(self.clock.now())).await;
             self.names.reload_if_changed();
-            // The schedule honours times to live; a second memory would only make it late.
+            // The schedule already honours TTLs; the resolver's cache would only delay updates.
             self.names.resolver.clear_cache();
             let found = self.find().await;
             if let Some(list) = self.on_found(found)? {
@@ -201,7 +203,7 @@ impl DnsSeeds {
         }
     }
 
-    /// What the schedule makes of a lookup.
+    /// Applies a lookup result to the schedule and returns the list or error to report.
     fn on_found(&mut self, found: Found) -> Result<Option<BTreeSet<SocketAddr>>, DiscoveryError> {
         let problem = found.problem;
         match self.refresh.on_answer(self.clock.now(), found.answer) {
@@ -224,7 +226,7 @@ impl DnsSeeds {
         self.refresh.due().saturating_since(self.clock.now())
     }
 
-    /// Looks up the full names that the configured one may stand for, until one has records.
+    /// Looks up each fully qualified candidate for the configured name until one has records.
     ///
     /// The resolver could do that, but it tries the next name after a failure and then reports what the last
     /// name gave: "no such name", although nothing is known about the name that matters.
@@ -253,7 +255,8 @@ impl DnsSeeds {
                 }
                 Answer::Failed => {
                     failed.get_or_insert(found);
-                    // The next names are others' names, as long as this one is not known to be gone.
+                    // This name had records before. Until it is known to be absent, skip the later
+                    // candidates, which may belong to unrelated hosts.
                     if self.found_as.as_ref() == Some(&name) {
                         break;
                     }
@@ -287,7 +290,8 @@ impl DnsSeeds {
         Found::sum(parts, (shown(host), DnsRecord::A))
     }
 
-    /// Keeps what a part of a lookup gave, and adds what it gave before to one that failed.
+    /// Caches the addresses of a successful part, or attaches the cached addresses to a failed
+    /// part.
     fn remember(&self, host: &Name, record: DnsRecord, part: Part) -> Part {
         let mut known = self.known.lock();
         let key = (host.clone(), record);
@@ -314,12 +318,12 @@ impl DnsSeeds {
             Err(miss) => return Found::sum([Err(miss)], (shown(name), DnsRecord::Srv)),
         };
         let targets = records.iter().filter_map(|record| match &record.data {
-            // A lone dot says that the service is decidedly not there (RFC 2782).
+            // A target of "." means that the service is not available (RFC 2782).
             RData::SRV(srv) if !srv.target.is_root() => Some((srv.target.clone(), srv.port)),
             _ => None,
         });
         let targets: BTreeSet<_> = targets.collect();
-        // A host that is no target any more needs no memory.
+        // Drop the cached addresses of hosts that are no longer targets.
         self.known.lock().retain(|(host, _), _| targets.iter().any(|(target, _)| target == host));
         let parts = join_all(targets.iter().map(|(host, port)| self.addresses(host, *port))).await;
         let ttl = ttl_of(&records);
@@ -369,17 +373,17 @@ impl fmt::Debug for DnsSeeds {
     }
 }
 
-/// A name as people write it.
+/// Formats a name without the final dot.
 fn shown(name: &Name) -> String {
     name.to_string().trim_end_matches('.').to_owned()
 }
 
-/// The files that say how this machine resolves names.
+/// The system's resolver configuration files.
 #[derive(Debug, Clone)]
 struct SystemFiles {
     resolv_conf: PathBuf,
     hosts: PathBuf,
-    /// Where its name servers listen; tests cannot listen on port 53.
+    /// The name servers' port. Configurable because tests cannot listen on port 53.
     port: u16,
 }
 
@@ -402,7 +406,7 @@ struct NameServers {
     /// The files' content when the resolver was made.
     read: [Option<Vec<u8>>; 2],
     resolver: TokioResolver,
-    /// In the order in which they are tried.
+    /// The search domains, in the order in which they are tried.
     search: Vec<Name>,
     ndots: usize,
 }
@@ -423,14 +427,15 @@ impl NameServers {
             .with_options(options);
         let options = builder.options_mut();
         options.timeout = config.attempt_within;
-        // One more after the first: a single lost datagram is no failure. The schedule does the rest.
+        // Retry once, so that one lost datagram does not fail the lookup. The schedule handles
+        // further retries.
         options.attempts = 1;
         let resolver = builder.build()?;
         Ok(Self { config: config.clone(), files, read, resolver, search, ndots })
     }
 
-    /// Reads the system's configuration again if it has changed. What cannot be read changes
-    /// nothing: it may be in the middle of being written.
+    /// Reloads the system's configuration if it has changed. An unusable configuration is not
+    /// applied, because it may be only partly written.
     fn reload_if_changed(&mut self) {
         if !self.config.nameservers.is_empty() || self.files.read() == self.read {
             return;
@@ -447,7 +452,7 @@ impl NameServers {
         }
     }
 
-    /// The full names that `host` may stand for, in order.
+    /// The fully qualified candidates for `host`, in lookup order.
     fn candidates(&self, host: &str) -> Result<Vec<Name>, String> {
         let mut name = host.into_name().map_err(|error| error.to_string())?;
         if name.is_fqdn() {
@@ -520,7 +525,7 @@ fn ttl_of(records: &[Record]) -> Duration {
         .unwrap_or(Duration::ZERO)
 }
 
-/// What one part of a lookup gave.
+/// The result of one part of a lookup: addresses and their TTL.
 type Part = Result<(BTreeSet<SocketAddr>, Duration), Miss>;
 
 /// Why a lookup brought no records.
@@ -531,7 +536,7 @@ enum Miss {
     },
     Failed {
         problem: Problem,
-        /// What the same lookup gave before.
+        /// The addresses that the same lookup returned earlier.
         known: BTreeSet<SocketAddr>,
     },
 }
@@ -556,22 +561,22 @@ impl Problem {
     }
 }
 
-/// The sum of the lookups one list takes.
+/// The combined result of all lookups needed for one list.
 #[derive(Debug)]
 struct Found {
     answer: Answer,
-    /// Why a part of it is missing.
+    /// The error of a failed part, if any.
     problem: Option<Problem>,
-    /// What to name if the answer is that there is nothing.
+    /// The host and record type to report if no records exist.
     absent: (String, DnsRecord),
-    /// What the missing parts gave before, if that is not in the answer.
+    /// The cached addresses of failed parts, unless `answer` includes them.
     known: BTreeSet<SocketAddr>,
 }
 
 impl Found {
-    /// Some addresses beat a failed part, which may be the family the network does not have; that
-    /// part keeps the addresses it had. A failed part beats an absent one, because it might have had
-    /// some.
+    /// Combines the parts of a lookup. If any part has addresses, the lookup succeeds and failed
+    /// parts keep their cached addresses; the network may just lack that address family. Otherwise
+    /// a failed part takes precedence over an absent one, because it might have had addresses.
     fn sum(parts: impl IntoIterator<Item = Part>, absent: (String, DnsRecord)) -> Self {
         let mut known = BTreeSet::new();
         let (mut addrs, mut ttl, mut absent_ttl, mut problem) =
@@ -597,7 +602,7 @@ impl Found {
         let answer = match (addrs.is_empty(), &problem) {
             (false, _) => Answer::Found { addrs, ttl },
             (true, Some(_)) => Answer::Failed,
-            // Without a stated time, the longest: a name that is not there comes back late anyway.
+            // Without a negative TTL, use the longest interval: absent names rarely return soon.
             (true, None) => Answer::Absent { ttl: absent_ttl.unwrap_or(Duration::MAX) },
         };
         Self { answer, problem, absent, known }

@@ -1,24 +1,25 @@
-//! When to look again, and what to believe meanwhile: the pure half of a source that asks others.
+//! The lookup schedule of a discovery source, and the list to use between lookups. No I/O.
 //!
-//! A name server that does not answer says nothing about the nodes, so their addresses stay. One
-//! that answers "no such name" may be right, or may have just lost a zone: the addresses stay for a
-//! stated time. Answers say how long they are good for, within bounds; failures back off.
+//! If a name server does not answer, the known addresses are kept. An answer of "no such name" may
+//! be correct, or the server may have temporarily lost a zone, so the addresses are kept for a
+//! configured time. Answers are refreshed after their TTL, within bounds. Failed lookups are
+//! retried with backoff.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use purlin_core::{Instant, Rng};
 
-/// How often a source looks, and how long it believes what it found.
+/// How often a source repeats its lookup, and how long it keeps the results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     /// The shortest time between two lookups, however short an answer's time to live; also the
-    /// first pause after a failure. Default 1 s; sane from 0.1 s.
+    /// first pause after a failure. Default 1 s; use at least 0.1 s.
     pub refresh_min: Duration,
     /// The longest time between two lookups, however long an answer's time to live, and the
     /// longest pause after failures. Default 30 s, which bounds how late a new node is noticed.
     pub refresh_max: Duration,
-    /// How long the last list stays in force once the source says there is nothing. Default
-    /// 5 minutes (guess): longer than replacing a zone takes.
+    /// How long the last list stays in use after the source answers that no records exist. Default
+    /// 5 minutes, estimated to be longer than replacing a zone takes.
     pub keep_absent: Duration,
 }
 
@@ -38,53 +39,53 @@ impl Schedule {
     }
 }
 
-/// What a lookup came back with.
+/// The result of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// Addresses, good for `ttl`.
+    /// Addresses, valid for `ttl`.
     Found { addrs: BTreeSet<SocketAddr>, ttl: Duration },
-    /// The source answered that there is nothing, which is good for `ttl`.
+    /// No records exist. This answer is valid for `ttl`.
     Absent { ttl: Duration },
-    /// The source did not answer, or not usefully.
+    /// The source did not answer, or returned an error.
     Failed,
 }
 
-/// What to tell, if anything.
+/// A change or error to report to the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The list changed.
     List(BTreeSet<SocketAddr>),
-    /// The source says there is nothing; the last list is kept so much longer.
+    /// No records exist; the last list is kept for `kept_for`.
     Absent { kept_for: Duration },
-    /// The lookup failed; the next is after this time.
+    /// The lookup failed and is retried after `retry_in`.
     Failed { retry_in: Duration },
 }
 
-/// See the module.
+/// Tracks a source's current list and when its next lookup is due.
 #[derive(Debug)]
 pub(crate) struct Refresh {
     schedule: Schedule,
     rng: Rng,
-    /// The list in force; `None` before the first.
+    /// The current list; `None` before the first.
     list: Option<BTreeSet<SocketAddr>>,
-    /// When the source first said that there is nothing, after it had said otherwise.
+    /// When the source first answered that no records exist, since it last returned addresses.
     absent_since: Option<Instant>,
     failures: u32,
     due: Instant,
 }
 
 impl Refresh {
-    /// Due at once.
+    /// Creates the state with the first lookup due immediately.
     pub(crate) fn new(schedule: Schedule, rng: Rng) -> Self {
         Self { schedule, rng, list: None, absent_since: None, failures: 0, due: Instant::ZERO }
     }
 
-    /// When to look next.
+    /// When the next lookup is due.
     pub(crate) fn due(&self) -> Instant {
         self.due
     }
 
-    /// Applies what a lookup that ended at `now` came back with.
+    /// Applies the result of a lookup that ended at `now`.
     pub(crate) fn on_answer(&mut self, now: Instant, answer: Answer) -> Option<Report> {
         match answer {
             Answer::Found { addrs, ttl } => {
@@ -114,7 +115,7 @@ impl Refresh {
         if has_list && kept_for.is_zero() {
             return self.replace(BTreeSet::new());
         }
-        // Said once; after that only a change is news.
+        // Report the absence only once.
         first.then_some(Report::Absent { kept_for })
     }
 
@@ -126,8 +127,8 @@ impl Refresh {
         Some(Report::List(addrs))
     }
 
-    /// Doubles from the shortest to the longest pause; half of it is drawn, so that nodes that
-    /// failed together do not ask together.
+    /// Returns the retry delay, which doubles from `refresh_min` to `refresh_max`. Half of it is
+    /// random, so that nodes that failed together do not retry together.
     fn backoff(&mut self) -> Duration {
         let doubled = self.schedule.refresh_min.saturating_mul(1 << (self.failures - 1).min(16));
         let full = self.schedule.clamp(doubled);

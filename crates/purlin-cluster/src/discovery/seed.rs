@@ -1,4 +1,4 @@
-//! One address as people write it: `10.0.0.2:7400`, `[fd00::2]:7400`, `n2.example.org:7400`.
+//! Parses seed addresses such as `10.0.0.2:7400`, `[fd00::2]:7400`, `n2.example.org:7400`.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
 
 use super::DiscoveryError;
 
-/// The most bytes of a host name (RFC 1035 §2.3.4, without the final dot).
+/// The maximum length in bytes of a host name (RFC 1035 §2.3.4, without the final dot).
 const HOST_BYTES_MAX: usize = 253;
 
 /// A host and a port; the host is an IP address or a name to resolve.
@@ -23,7 +23,7 @@ const HOST_BYTES_MAX: usize = 253;
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SeedAddr {
-    /// Without the brackets of an IPv6 address.
+    /// The host, without the brackets of an IPv6 address.
     host: String,
     port: u16,
 }
@@ -41,7 +41,7 @@ impl SeedAddr {
         self.port
     }
 
-    /// The address, if the host is one and not a name.
+    /// The socket address if the host is an IP address; `None` if it is a name.
     #[must_use]
     pub fn literal(&self) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.host.parse::<IpAddr>().ok()?, self.port))
@@ -61,7 +61,7 @@ impl SeedAddr {
         (literals, names)
     }
 
-    /// What is wrong with `text`, without the text itself: callers know where it stands.
+    /// Parses `host:port`. The error does not quote `text`; callers add the text and its location.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (host, port) = text.rsplit_once(':').ok_or("there is no port")?;
         let port = port.parse().map_err(|_not_a_port| "the port is no number from 1 to 65535")?;
@@ -79,7 +79,7 @@ impl SeedAddr {
     }
 }
 
-/// Whether `host` may be an IP address or a host name.
+/// Checks that `host` has the length and characters of an IP address or a host name.
 pub(crate) fn check_host(host: &str) -> Result<(), &'static str> {
     if host.is_empty() {
         return Err("there is no host");

@@ -1,4 +1,4 @@
-//! Seeds in a file that somebody else writes and rewrites.
+//! Seeds from a file that an operator or another program maintains.
 
 use std::{
     collections::BTreeSet,
@@ -18,16 +18,16 @@ use tokio::io::AsyncReadExt;
 
 use super::{Discovery, DiscoveryError, SeedAddr, refresh::Schedule, static_seeds::Resolving};
 
-/// The largest seed file that is read: some 40,000 addresses.
+/// The largest seed file that is read: about 40,000 addresses.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A watched file with one `host:port` per line.
 ///
-/// `#` begins a comment, blank lines do not count. A change is noticed within
+/// `#` begins a comment, and blank lines are ignored. A change is noticed within
 /// [`SeedFile::LOOK_EVERY`], however it is made: written in place, renamed over, or through a
 /// switched symbolic link, as Kubernetes does. The content is compared, not the time stamp. A file
-/// that is missing, unreadable or has a bad line leaves the last good list in force; a bad line
-/// is named with its number.
+/// that is missing, unreadable or has a bad line leaves the last valid list in use. The error for a
+/// bad line includes its number.
 #[derive(Debug)]
 pub struct SeedFile {
     path: PathBuf,
@@ -35,13 +35,13 @@ pub struct SeedFile {
     look_at: Instant,
     seen: Option<Vec<u8>>,
     told: Option<DiscoveryError>,
-    /// False until there was a good list.
+    /// Whether a valid list has been read yet.
     has_list: bool,
     resolving: Resolving,
 }
 
 impl SeedFile {
-    /// How often the file is looked at. It is small, and reading it costs some 20 µs.
+    /// How often the file is polled. It is small, and reading it takes about 20 µs.
     pub const LOOK_EVERY: Duration = Duration::from_secs(1);
 
     /// Watches `path`, which need not exist yet. `schedule` is for host names in it.
@@ -79,7 +79,7 @@ impl SeedFile {
         }
     }
 
-    /// Takes a content that differs from the last one; says each trouble once.
+    /// Applies the file's content if it has changed. A repeated error is reported only once.
     fn on_content(&mut self, content: io::Result<Vec<u8>>) -> Result<(), DiscoveryError> {
         let trouble = match content {
             Ok(content) if self.seen.as_ref() == Some(&content) => return Ok(()),
@@ -96,7 +96,7 @@ impl SeedFile {
                 }
             }
             Err(error) => {
-                // The same content is news again once the file is back.
+                // Parse the file again when it becomes readable, even if its content is unchanged.
                 self.seen = None;
                 DiscoveryError::File { path: self.path.clone(), reason: error.to_string() }
             }
@@ -133,7 +133,7 @@ async fn read(path: &Path) -> io::Result<Vec<u8>> {
 fn parse(path: &Path, content: &[u8]) -> Result<Vec<SeedAddr>, DiscoveryError> {
     let text = match text::decode(content) {
         Ok(text) => text,
-        // A comment may be in another encoding. In an address, the bad byte makes a bad line.
+        // Comments may use another encoding. An invalid byte in an address still fails that line.
         Err(TextError::NotUtf8 { .. }) => {
             String::from_utf8_lossy(content).trim_start_matches('\u{feff}').to_owned()
         }

@@ -1,4 +1,4 @@
-//! Seeds that are written down, and the resolving of the names among them.
+//! A fixed list of seeds, and the resolution of its host names.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,9 +21,9 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// A fixed list of `host:port`.
 ///
-/// Addresses are reported at once. Names are resolved by the operating system (hosts file
-/// included), again and again: a name that cannot be resolved is retried with backoff, and one
-/// that moves is noticed within [`Schedule::refresh_max`].
+/// IP addresses are reported immediately. Names are resolved periodically by the operating system,
+/// including its hosts file. A failed resolution is retried with backoff, and a changed address is
+/// detected within [`Schedule::refresh_max`].
 #[derive(Debug)]
 pub struct StaticSeeds {
     written: String,
@@ -31,10 +31,10 @@ pub struct StaticSeeds {
 }
 
 impl StaticSeeds {
-    /// The seeds in `texts`, each `host:port`.
+    /// Parses each of `texts` as a `host:port` seed.
     ///
     /// # Errors
-    /// [`DiscoveryError::Seed`] for the first text that is none.
+    /// [`DiscoveryError::Seed`] for the first invalid text.
     pub fn parse<T: AsRef<str>>(
         texts: impl IntoIterator<Item = T>,
         schedule: Schedule,
@@ -46,7 +46,7 @@ impl StaticSeeds {
         Ok(Self::new(seeds, schedule, clock, rng))
     }
 
-    /// The given seeds.
+    /// Creates a source that reports `seeds`.
     #[must_use]
     pub fn new(seeds: Vec<SeedAddr>, schedule: Schedule, clock: Arc<dyn Clock>, rng: Rng) -> Self {
         let written = seeds.iter().map(SeedAddr::to_string).collect::<Vec<_>>().join(", ");
@@ -103,7 +103,7 @@ impl Resolving {
         resolving
     }
 
-    /// Takes another list; names in both keep what is known of them.
+    /// Replaces the seed list. Names in both lists keep their addresses and schedule.
     pub(crate) fn replace(&mut self, seeds: Vec<SeedAddr>) {
         let (literals, names) = SeedAddr::split(seeds);
         self.literals = literals;
@@ -135,8 +135,8 @@ impl Resolving {
         }
     }
 
-    /// The whole list if it has changed. Before the first list, an empty one is news only when
-    /// every name was tried: the others may still have something to say.
+    /// Returns the whole list if it has changed. An empty list is withheld until every name has
+    /// been tried, because the remaining names may still resolve.
     fn news(&mut self) -> Option<BTreeSet<SocketAddr>> {
         let resolved = self.names.values().flat_map(|name| name.addrs.iter().copied());
         let list: BTreeSet<_> = self.literals.iter().copied().chain(resolved).collect();
@@ -148,7 +148,7 @@ impl Resolving {
         Some(list)
     }
 
-    /// Resolves, at the same time, every name whose time has come.
+    /// Resolves all names that are due, concurrently.
     async fn resolve_due(&mut self) {
         let now = self.clock.now();
         let due = self
@@ -157,7 +157,7 @@ impl Resolving {
             .filter(|(_, name)| name.refresh.due() <= now)
             .map(|(seed, _)| seed.clone());
         let answers = join_all(due.map(|seed| async { (resolve(&seed).await, seed) })).await;
-        // Nothing above changed this list, so a dropped future only looks again.
+        // No state has changed up to here, so dropping the future only causes a repeated lookup.
         let now = self.clock.now();
         for (answer, seed) in answers {
             self.apply(now, seed, answer);

@@ -232,10 +232,10 @@ async fn a_combination_is_the_union_and_one_failing_source_harms_no_other() {
     assert_eq!(next(&mut all).await.unwrap(), addrs(&["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3"]));
 }
 
-/// Implementations that break a promise, to see that the check notices.
+/// Implementations that violate the contract, to test that the check detects them.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Broken {
-    /// Loses what a dropped future had begun.
+    /// Is not cancel safe: hangs after a future is dropped.
     Forgets,
     /// Reports the same list over and over.
     Chatters,

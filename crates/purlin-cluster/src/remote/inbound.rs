@@ -1,4 +1,4 @@
-//! Receiving: from a connection's reader into mailboxes, and answers back.
+//! The receive path: delivers messages from a connection's reader to mailboxes and sends replies.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use super::{
     wire::{Failure, Message, RETURN_EVERY},
 };
 
-/// What is remembered about one connection: the way back, and whom it sends casts to.
+/// The state of one incoming connection: its return path and the processes it sends to.
 pub(crate) struct Route {
     path: ReturnPath,
     remote: std::sync::Weak<Inner>,
@@ -30,11 +30,11 @@ pub(crate) struct Route {
     unanswered: Arc<AtomicUsize>,
 }
 
-/// Processes that a connection sent to lately, so that each message does not look them up anew.
+/// A cache of the processes that a connection recently sent to, which saves a lookup per message.
 #[derive(Default)]
 struct Inlets {
     by_process: BTreeMap<ProcessId, Inlet>,
-    /// When so many are remembered, those that have ended are forgotten.
+    /// The cache size at which exited processes are evicted.
     tidy_at: usize,
 }
 
@@ -43,7 +43,7 @@ struct Inlet {
     window: Arc<WindowReturn>,
 }
 
-/// Tells a sender how far its casts to one process got.
+/// Reports to a sender how many of its casts one process has consumed.
 struct WindowReturn {
     path: ReturnPath,
     process: ProcessId,
@@ -65,17 +65,17 @@ impl ConsumeRoute for WindowReturn {
         let sent =
             self.path.send(SERVICE, Urgency::Batch, |payload| told.write(|part| payload.put(part)));
         if matches!(sent, Err(SendError::Full { .. })) {
-            // The backlog has no room: tell it with the next ones.
+            // The backlog is full; include this count in the next report.
             self.untold.fetch_add(count, Ordering::AcqRel);
         }
-        // Otherwise the connection has ended, and the sender's window with it.
+        // After any other error the connection has closed, which resets the sender's window.
     }
 }
 
 impl ReplyRoute for Route {
     fn answer(&self, request: u64, answer: Answer<'_>) {
         self.send_answer(request, answer);
-        // In this order: a drain goes on to look for unwritten answers when this is zero.
+        // Decrement after queuing the reply: at zero, a drain next checks for unwritten replies.
         self.unanswered.fetch_sub(1, Ordering::SeqCst);
     }
 }
@@ -94,7 +94,7 @@ impl Route {
             count(&remote.counts.answers_unsent);
         }
         if matches!(error, SendError::TooLarge { .. } | SendError::Encode(_)) {
-            // If this does not leave either, the caller's deadline ends the call.
+            // If this send also fails, the caller's deadline ends the call.
             drop(self.fail(request, &Failure::ReplyUnsendable(error.to_string())));
         }
     }
@@ -108,14 +108,14 @@ impl Route {
 
     fn tell_gone(&self, process: ProcessId) {
         let gone = Message::Gone { process };
-        // If it does not leave, the next cast is another occasion.
+        // If the send fails, the next cast triggers another attempt.
         drop(
             self.path.send(SERVICE, Urgency::Batch, |payload| gone.write(|part| payload.put(part))),
         );
     }
 
-    /// Hands `deliver` what is known about a process that this connection sends to; `None` if there
-    /// is no such process. Under the lock of this connection, which only its own reader takes.
+    /// Calls `deliver` with the cache entry for `process`; returns `None` if there is no such
+    /// process. Holds this connection's cache lock, which only its own reader task takes.
     fn with_inlet<T>(
         &self,
         remote: &Inner,
@@ -153,7 +153,8 @@ impl Inner {
                 let reply = ReplyTo::new(Arc::clone(&route) as Arc<dyn ReplyRoute>, request);
                 let deadline = Some(self.transport.clock().now() + remaining);
                 let inbound = Inbound { reply: Some(reply), consumed: None, deadline, trace };
-                // The caller is told by the route, and the refusal counted by the processes.
+                // Ignore the error: the route notifies the caller, and `Processes` counts the
+                // refusal.
                 drop(self.deliver(&route, process, kind, body, inbound));
             }
             Message::Cast { process, kind, trace, body } => {
@@ -219,7 +220,7 @@ impl Inner {
             self.processes.deliver_to(&inlet.process, kind, body, inbound)
         });
         delivered.unwrap_or_else(|| {
-            // Refused and counted in the usual way.
+            // No such process: let `Processes::deliver` refuse and count the message.
             let incarnation = self.processes.node().incarnation;
             self.processes.deliver(incarnation, Target::Id(process), kind, body, take())
         })
@@ -230,7 +231,7 @@ impl Inner {
         let ended = self.pending.end(request, |within| {
             Err(match failure {
                 Ok(failure) => failure.into_error(within),
-                // A later release may fail in ways this one does not know.
+                // A later release may send failure variants that this release cannot decode.
                 Err(error) => CallError::ReplyUndecodable(error.to_string()),
             })
         });
@@ -258,7 +259,7 @@ impl Inner {
             inlets: Mutex::new(Inlets { tidy_at: 64, ..Inlets::default() }),
             unanswered: Arc::clone(&self.unanswered),
         });
-        // A connection that closed meanwhile is never told again.
+        // Remove the routes of closed connections; `on_close` is not called for them again.
         routes.retain(|(_, route)| !route.path.is_closed());
         routes.push((connection, Arc::clone(&route)));
         route
@@ -277,7 +278,7 @@ impl Inner {
         }
     }
 
-    /// Asks another node for a name.
+    /// Looks up a process name on another node.
     pub(crate) async fn ask_whereis(
         &self,
         peer: &Peer,
@@ -289,7 +290,7 @@ impl Inner {
         impl ReplySlot for Asked {
             fn complete(&self, answer: Result<&[u8], CallError>) {
                 if let Some(asker) = self.0.lock().take() {
-                    // The asker may have gone.
+                    // The caller may have stopped waiting.
                     drop(asker.send(answer.map(<[u8]>::to_vec)));
                 }
             }

@@ -1,7 +1,7 @@
-//! Calls of this node that wait for answers from others.
+//! The table of outgoing calls that await replies.
 //!
-//! A slot per call, reused under another generation, so that a late answer never reaches the next
-//! call in its place. The only allocation of a call is the slot its caller waits at.
+//! Each call has a table entry with a generation that changes on reuse, so a late reply never
+//! reaches the entry's next call. A call's only allocation is the caller's reply slot.
 
 use std::{
     sync::{
@@ -41,13 +41,13 @@ pub(crate) struct Pending {
     next: AtomicUsize,
     len: AtomicUsize,
     len_max: usize,
-    /// No call has an earlier deadline, in nanoseconds.
+    /// A lower bound on the deadlines of all calls, in nanoseconds.
     earliest: AtomicU64,
-    /// Whether the deadline sweeper comes by.
+    /// Whether this table is registered with the deadline sweeper.
     watched: AtomicBool,
 }
 
-/// What the sweeper has yet to be told.
+/// A new call's request number, and whether the caller must register the table with the sweeper.
 #[must_use]
 pub(crate) struct Begun {
     pub(crate) request: u64,
@@ -70,7 +70,7 @@ impl Pending {
         self.len.load(Ordering::Relaxed)
     }
 
-    /// Takes a place for a call; `None` if there are too many.
+    /// Allocates an entry for a call; `None` if the table is full.
     pub(crate) fn begin(
         &self,
         slot: Arc<dyn ReplySlot>,
@@ -106,8 +106,8 @@ impl Pending {
         Some(Begun { request: u64::from(generation) << 32 | place, watch })
     }
 
-    /// Ends a call with its answer; false if it had ended before. `answer` learns how long the
-    /// call would have waited.
+    /// Completes a call with the result of `answer`, which receives the call's timeout. Returns
+    /// `false` if the call had already ended.
     pub(crate) fn end<'a>(
         &self,
         request: u64,
@@ -122,7 +122,7 @@ impl Pending {
         }
     }
 
-    /// Frees the place of a call that nobody waits for any more; false if it had ended before.
+    /// Frees the entry of an abandoned call. Returns `false` if the call had already ended.
     pub(crate) fn forget(&self, request: u64) -> bool {
         self.take(request).is_some()
     }
@@ -132,11 +132,12 @@ impl Pending {
         self.end_where(|waiting| waiting.connection == connection, |_| error());
     }
 
-    /// Ends all calls that are due; whether there may be more later.
+    /// Fails all calls whose deadline has passed. Returns whether the sweeper must call again.
     pub(crate) fn sweep(&self, now: Instant) -> bool {
         if self.len() == 0 {
             self.watched.store(false, Ordering::Release);
-            // A call begun in between found itself watched; then stay.
+            // A call begun meanwhile may have seen `watched` still set. Stay registered in that
+            // case.
             if self.len() == 0 || self.watched.swap(true, Ordering::AcqRel) {
                 return false;
             }
@@ -145,7 +146,7 @@ impl Pending {
         if nanos(now) < self.earliest.load(Ordering::Acquire) {
             return true;
         }
-        // Whoever begins a call from here on lowers it again.
+        // Reset first; calls begun from now on lower the value again.
         self.earliest.store(u64::MAX, Ordering::Release);
         let mut earliest = u64::MAX;
         self.end_where(
@@ -196,7 +197,7 @@ impl Pending {
             }
         }
         self.len.fetch_sub(ended.len(), Ordering::AcqRel);
-        // Completing wakes callers, who must not find our locks taken.
+        // Completing a call wakes its caller, so do it after releasing the locks.
         for waiting in ended {
             waiting.slot.complete(Err(error(waiting.within)));
         }

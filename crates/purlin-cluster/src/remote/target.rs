@@ -1,4 +1,4 @@
-//! Sending to one process elsewhere.
+//! The send path to one remote process.
 
 use std::{
     fmt,
@@ -22,19 +22,19 @@ use tokio::sync::Notify;
 
 use super::{Inner, SERVICE, count, wire::Message};
 
-/// One process elsewhere, shared by all references to it.
+/// The send state for one remote process, shared by all references to it.
 pub(crate) struct Target {
     remote: Weak<Inner>,
     pid: Pid,
     window: Mutex<Window>,
     room: Notify,
-    /// The process is not there and never will be again: numbers are not reused.
+    /// Set once the process is known not to exist. This is permanent: process IDs are not reused.
     gone: AtomicBool,
 }
 
-/// Casts that were sent and not taken out of the mailbox yet, as far as we were told.
+/// Tracks the casts that were sent and not yet reported as taken from the mailbox.
 struct Window {
-    /// The connection they went out on; what another one carried is lost and counts no more.
+    /// The connection that the casts were sent on. Casts on earlier connections no longer count.
     way: Option<(Peer, ReturnPath)>,
     outstanding: u32,
     /// Which bound was full at the last refusal; `None` for the window itself.
@@ -88,7 +88,7 @@ impl Target {
         self.room.notify_waiters();
     }
 
-    /// The other node says that the process is not there.
+    /// Records the remote node's report that the process does not exist.
     pub(crate) fn gone(&self) {
         self.gone.store(true, Ordering::Relaxed);
         self.room.notify_waiters();
@@ -109,8 +109,7 @@ impl Target {
         remote.transport.peer(&self.pid.node).ok_or_else(|| remote.absent(&self.pid))
     }
 
-    /// The connection to send on. Kept from one message to the next: finding the way anew costs
-    /// more than the message.
+    /// Returns the connection to send on. It is cached, because a lookup costs more than the send.
     fn path(&self, remote: &Inner) -> Result<ReturnPath, CallError> {
         let mut window = self.window.lock();
         self.path_of(&mut window, remote)
@@ -128,15 +127,15 @@ impl Target {
                 (&*peer, path.clone())
             }
         };
-        // Its connections stay open for what is under way. A call begun now would be refused at
-        // best, and at worst be cut off without anybody knowing whether it ran.
+        // A released peer's connections stay open only for messages in flight. A new call would be
+        // refused, or interrupted with an unknown outcome.
         if peer.is_released() {
             return Err(CallError::Unreachable(self.pid.node.clone()));
         }
         Ok(path)
     }
 
-    /// The connection to send one more cast on, which is counted.
+    /// Counts one cast against the window and returns the connection to send it on.
     fn admit(&self, remote: &Inner) -> Result<ReturnPath, CallError> {
         let mut window = self.window.lock();
         if window.outstanding >= remote.limits.window {
@@ -149,7 +148,7 @@ impl Target {
         Ok(path)
     }
 
-    /// A cast that was counted did not leave.
+    /// Reverts `admit` for a cast that could not be sent.
     fn unadmit(&self, path: &ReturnPath, error: &SendError) {
         let mut window = self.window.lock();
         if window.is_on(path.connection()) {
@@ -191,8 +190,8 @@ impl Target {
         });
         if let Err(error) = sent {
             if !remote.pending.forget(begun.request) {
-                // The end of the connection was faster and has answered the caller; a second try
-                // would run behind its back.
+                // The connection's close handler has already failed this call. A retry could run
+                // the request after the caller has seen the error.
                 return Ok(begun.request);
             }
             return Err(self.unsent(remote, &path, error));
@@ -209,8 +208,8 @@ impl Target {
             trace: message.trace.copied(),
             body: &[],
         };
-        // Without the window's lock: a send can find the connection broken, and then everybody on
-        // it is told, this target too.
+        // Send without holding the window lock. A send can close a broken connection, which
+        // notifies all its targets, including this one.
         let sent = path.send(SERVICE, Urgency::Batch, |payload| {
             head.write(|part| payload.put(part));
             payload.append(|buffer| message.message.encode(buffer));
@@ -234,7 +233,7 @@ impl Target {
 
 /// Why nothing was sent.
 enum Unsent {
-    /// The connection kept from last time has ended; another may be had.
+    /// The cached connection has closed; a new connection may work.
     Ended(CallError),
     Refused(CallError),
 }
@@ -245,7 +244,7 @@ impl From<CallError> for Unsent {
     }
 }
 
-/// Tries once more if only the kept connection was at fault.
+/// Runs `once`, and retries one time if it failed because the cached connection had closed.
 fn twice<T>(mut once: impl FnMut() -> Result<T, Unsent>) -> Result<T, CallError> {
     let first = match once() {
         Err(Unsent::Ended(_)) => once(),
@@ -289,7 +288,7 @@ impl RemoteTarget for Target {
     }
 
     fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-        /// How long to wait at most before the caller looks again by itself.
+        /// The maximum wait before the caller retries without a notification.
         const LOOK_AGAIN: Duration = Duration::from_millis(100);
         Box::pin(async move {
             let notified = self.room.notified();
@@ -304,7 +303,7 @@ impl RemoteTarget for Target {
             match full {
                 Some(bound) => {
                     if let Ok(peer) = self.peer(&remote) {
-                        // Whatever became of it: the next send tells.
+                        // Ignore the result; the next send reports any error.
                         drop(peer.wait_for_room(ChannelId::RPC, self.key(), bound, deadline).await);
                     }
                 }
@@ -329,7 +328,7 @@ impl RemoteTarget for Target {
     }
 }
 
-/// The errors of a call that can keep a cast from being sent.
+/// Converts a call error that prevented sending into the matching cast error.
 fn as_cast(error: CallError) -> CastError {
     match error {
         CallError::NoProcess(callee) => CastError::NoProcess(callee),

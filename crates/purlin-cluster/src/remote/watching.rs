@@ -1,8 +1,8 @@
 //! Monitors across nodes.
 //!
-//! The watcher's node keeps the list of what it watches and is the one that makes it true: it asks
-//! again whenever the connection comes back, and lets everything fire when the node is down. The
-//! watched node only answers. So a lost message on either side delays an end, it does not hide it.
+//! The monitoring node owns the list of its monitors. It resends them after every reconnect and
+//! fires them all when the monitored node goes down. The monitored node only responds. A lost
+//! message in either direction can therefore delay an exit notification, but cannot suppress it.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use super::{
     wire::{Message, Reason},
 };
 
-/// What this node watches elsewhere, and what others watch here.
+/// This node's monitors on remote processes, and other nodes' monitors on local processes.
 pub(crate) struct Watching {
     per_node_max: usize,
     watches: Mutex<BTreeMap<(NodeId, MonitorId), Watch>>,
@@ -50,11 +50,11 @@ fn of_node(node: &NodeId) -> std::ops::RangeInclusive<(NodeId, MonitorId)> {
     (node.clone(), MonitorId(0))..=(node.clone(), MonitorId(u64::MAX))
 }
 
-/// How long a message about monitors may wait for room on the control channel.
+/// How long a monitor message may wait while the control channel is full.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 impl Inner {
-    /// Watches a process elsewhere.
+    /// Monitors a remote process.
     pub(crate) fn watch(&self, pid: &Pid, monitor: MonitorId, sink: Arc<dyn DownSink>) -> Unwatch {
         let Some(peer) = self.transport.peer(&pid.node) else {
             sink.down(monitor, pid, &ExitReason::NodeDown(pid.node.clone()));
@@ -64,7 +64,7 @@ impl Inner {
         let watch = Watch { process: pid.process, sink };
         self.watching.watches.lock().insert(key.clone(), watch);
         let said = self.say(&peer, Said::Monitor(monitor, pid.process));
-        // The node may also have gone down between the look and the note.
+        // The node may also have gone down between the peer lookup and the insertion.
         if !said || self.transport.peer(&pid.node).is_none() {
             let watch = self.watching.watches.lock().remove(&key);
             if let Some(watch) = watch {
@@ -82,7 +82,7 @@ impl Inner {
         })
     }
 
-    /// A process we watch elsewhere has ended.
+    /// Handles the exit of a monitored remote process.
     pub(crate) fn ended(&self, monitor: MonitorId, pid: &Pid, reason: &[u8]) {
         let watch = self.watching.watches.lock().remove(&(pid.node.clone(), monitor));
         let Some(watch) = watch else { return };
@@ -95,7 +95,7 @@ impl Inner {
         watch.sink.down(monitor, pid, &reason);
     }
 
-    /// Everything watched on `node` counts as ended, and it watches nothing here any more.
+    /// Fires all monitors on the processes of `node`, and removes its monitors on local processes.
     pub(crate) fn node_down(&self, node: &NodeId) {
         let fired = take_range(&mut self.watching.watches.lock(), node);
         let unwatched = take_range(&mut self.watching.watched.lock(), node);
@@ -104,12 +104,12 @@ impl Inner {
             let pid = Pid { node, process: watch.process };
             watch.sink.down(monitor, &pid, &reason);
         }
-        // Dropped without our locks: ending a watch takes the process's.
+        // Drop these outside our locks, because removing a monitor takes the process's lock.
         drop(unwatched);
     }
 
-    /// Asks again for everything watched on a node whose connection is new: what was said on the
-    /// old one may be lost. Asking twice does no harm.
+    /// Resends all monitor requests to a reconnected peer, because messages on the old connection
+    /// may be lost. Duplicate requests are harmless.
     pub(crate) fn watch_again(&self, peer: &Peer) {
         let watches: Vec<_> = self
             .watching
@@ -123,7 +123,7 @@ impl Inner {
         }
     }
 
-    /// Events were missed: finds out by looking.
+    /// Reconciles the monitors with the current peer states after peer events were missed.
     pub(crate) fn look_around(&self) {
         let nodes: Vec<NodeId> = {
             let watches = self.watching.watches.lock();
@@ -139,7 +139,7 @@ impl Inner {
         }
     }
 
-    /// Another node wants to hear of an end here.
+    /// Handles a peer's request to monitor a local process.
     pub(crate) fn watched_by(&self, peer: &Peer, monitor: MonitorId, process: ProcessId) {
         let key = (peer.node().clone(), monitor);
         {
@@ -171,14 +171,14 @@ impl Inner {
         let local = self.processes.next_monitor();
         let unwatch = target.watch(local, Arc::clone(&sink) as Arc<dyn DownSink>);
         self.watching.watched.lock().insert(key.clone(), unwatch);
-        // If it ended just now, it fired before the note was made.
+        // If the process just exited, the monitor fired before the entry was inserted.
         if sink.fired.load(Ordering::SeqCst) {
             let unwatch = self.watching.watched.lock().remove(&key);
             drop(unwatch);
         }
     }
 
-    /// Another node no longer wants to hear of an end here.
+    /// Handles a peer's request to remove a monitor.
     pub(crate) fn unwatched_by(&self, peer: &Peer, monitor: MonitorId) {
         let unwatch = self.watching.watched.lock().remove(&(peer.node().clone(), monitor));
         drop(unwatch);
@@ -189,12 +189,12 @@ impl Inner {
         if let Err(error) = purlin_net::encode_to_vec(&Reason::from(reason), &mut encoded) {
             tracing::error!(%error, "an exit reason cannot be encoded");
         }
-        // Unheard, it is asked for again with the next connection.
+        // If this message is lost, the peer resends its monitor request on the next connection.
         self.say(peer, Said::Down(monitor, process, encoded));
     }
 
-    /// Says something about monitors on the control channel, in a task of its own if there is no
-    /// room now; false if there is no connection and none can be opened.
+    /// Sends a monitor message on the control channel, from a spawned task if the channel is full.
+    /// Returns `false` if there is no connection and none can be opened.
     fn say(&self, peer: &Peer, said: Said) -> bool {
         let (channel, key) = (ChannelId::CONTROL, PartitionKey::ZERO);
         let sent = peer.send(channel, SERVICE, key, Urgency::Now, |payload| {
@@ -220,7 +220,7 @@ impl Inner {
     }
 }
 
-/// Something said about monitors, kept until it can be said.
+/// An owned monitor message, kept until it can be sent.
 enum Said {
     Monitor(MonitorId, ProcessId),
     Demonitor(MonitorId),
@@ -249,7 +249,7 @@ fn take_range<V>(
     taken
 }
 
-/// Tells a watcher on another node.
+/// Forwards a local process's exit to a monitor on another node.
 struct DownElsewhere {
     remote: Weak<Inner>,
     peer: Peer,

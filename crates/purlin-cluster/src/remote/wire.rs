@@ -1,4 +1,4 @@
-//! What nodes say about processes. Pure.
+//! The wire format of messages between processes on different nodes. No I/O.
 //!
 //! ```text
 //! call      | 1 | flags | request (8) | process (8) | kind (8) | remaining ms (4) | [trace (25)] | body
@@ -13,9 +13,9 @@
 //! gone      | 10 | process (8)                             for casts to a process that is not there
 //! ```
 //!
-//! Numbers are little-endian; failures and reasons are postcard. The receiver's incarnation is not
-//! repeated here: the connection's handshake has agreed on it, and a sender takes the connection
-//! to the very life of the node that a `Pid` names.
+//! Numbers are little-endian; failures and reasons are encoded with postcard. Messages omit the
+//! receiver's incarnation: the handshake has verified it, and a sender uses the connection to the
+//! exact incarnation in the `Pid`.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ use purlin_core::{NodeId, TraceContext};
 use purlin_process::{CallError, Callee, ExitReason, MessageKind, MonitorId, ProcessId};
 use serde::{Deserialize, Serialize};
 
-/// After how many casts taken out of a mailbox their sender is told.
+/// The number of consumed casts after which the receiver notifies their sender.
 ///
-/// At three million casts a second these are 47,000 messages of 13 bytes back; a window must be
-/// larger than this, since up to so many stay untold.
+/// At three million casts a second, that is 47,000 notifications of 13 bytes a second. A window
+/// must be larger than this value, because up to this many consumed casts stay unreported.
 pub const RETURN_EVERY: u32 = 64;
 
 const CALL: u8 = 1;
@@ -45,90 +45,90 @@ const FLAG_TRACE: u8 = 1;
 /// One message, borrowed from the bytes it came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// A call.
+    /// A request that expects a reply.
     Call {
-        /// The caller's number for it.
+        /// The request number, assigned by the caller.
         request: u64,
-        /// To whom.
+        /// The target process.
         process: ProcessId,
-        /// What.
+        /// The message type.
         kind: MessageKind,
-        /// How long the caller still waits.
+        /// The time remaining until the caller's deadline.
         remaining: Duration,
-        /// The trace it belongs to.
+        /// The sender's trace context.
         trace: Option<TraceContext>,
         /// The encoded message.
         body: &'a [u8],
     },
-    /// A cast.
+    /// A one-way message without a reply.
     Cast {
-        /// To whom.
+        /// The target process.
         process: ProcessId,
-        /// What.
+        /// The message type.
         kind: MessageKind,
-        /// The trace it belongs to.
+        /// The sender's trace context.
         trace: Option<TraceContext>,
         /// The encoded message.
         body: &'a [u8],
     },
     /// The reply to a call.
     Reply {
-        /// To which.
+        /// The request number of the call.
         request: u64,
         /// The encoded reply.
         body: &'a [u8],
     },
-    /// That there will be no reply.
+    /// Reports that a call failed.
     Failure {
-        /// To which call.
+        /// The request number of the call.
         request: u64,
-        /// Why, encoded.
+        /// The encoded `Failure`.
         failure: &'a [u8],
     },
-    /// That casts were taken out of a mailbox.
+    /// Reports that casts were taken from a mailbox.
     Consumed {
-        /// Whose.
+        /// The process that consumed the casts.
         process: ProcessId,
-        /// How many more.
+        /// The number of casts consumed since the last report.
         count: u32,
     },
-    /// A question for a name.
+    /// Looks up a process by name.
     Whereis {
-        /// The asker's number for it.
+        /// The request number, assigned by the caller.
         request: u64,
-        /// The name.
+        /// The registered name to look up.
         name: &'a str,
     },
-    /// The wish to hear of a process's end.
+    /// Requests a notification when a process exits.
     Monitor {
-        /// The wisher's number for it.
+        /// The monitor's ID, assigned by the monitoring node.
         monitor: MonitorId,
-        /// Whose end.
+        /// The process to monitor.
         process: ProcessId,
     },
-    /// That the wish is withdrawn.
+    /// Cancels a monitor.
     Demonitor {
-        /// Which.
+        /// The monitor to cancel.
         monitor: MonitorId,
     },
-    /// That a process ended.
+    /// Reports that a monitored process exited.
     Down {
-        /// Which wish this fulfils.
+        /// The monitor that fired.
         monitor: MonitorId,
-        /// Whose end.
+        /// The process that exited.
         process: ProcessId,
-        /// Why, encoded.
+        /// The encoded exit reason.
         reason: &'a [u8],
     },
-    /// That casts reach a process no more: it is not there, and never will be again.
+    /// Reports that the target of a cast does not exist and never will again.
     Gone {
-        /// Which.
+        /// The process that does not exist.
         process: ProcessId,
     },
 }
 
 impl<'a> Message<'a> {
-    /// Reads one message; `None` if it makes no sense.
+    /// Decodes one message; `None` if it is malformed.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (&tag, bytes) = bytes.split_first()?;
@@ -322,7 +322,7 @@ impl From<&ExitReason> for Reason {
             ExitReason::Failed(error) => Self::Failed(error.as_ref().to_owned()),
             ExitReason::NoProcess => Self::NoProcess,
             ExitReason::NodeDown(node) => Self::NodeDown(node.clone()),
-            // A reason this release does not send; its text says all there is.
+            // This release has no wire variant for the reason, so send its text.
             other => Self::Failed(other.to_string()),
         }
     }
@@ -367,7 +367,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// What to tell the caller elsewhere.
+    /// Converts a local call error into the failure to send to the remote caller.
     #[must_use]
     pub fn of(error: &CallError) -> Self {
         match error {
@@ -387,12 +387,12 @@ impl Failure {
             }
             CallError::Undecodable { kind, reason } => Self::Undecodable(kind.0, reason.clone()),
             CallError::Draining => Self::Draining,
-            // Not errors of a callee; that the callee may have acted is the safe reading.
+            // A callee does not produce these errors. To be safe, report that it may have run.
             other => Self::ReplyUnsendable(other.to_string()),
         }
     }
 
-    /// What the caller here is told about its call that would have waited `within`.
+    /// Converts the failure into the local caller's error. `within` is the call's timeout.
     #[must_use]
     pub fn into_error(self, within: Duration) -> CallError {
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);

@@ -1,4 +1,4 @@
-//! What changes when news arrives: one function per question.
+//! Applies received membership updates to the local member table.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,15 +13,15 @@ use super::{
     wire::Rumour,
 };
 
-/// The most accusers passed on with a rumour.
+/// The maximum number of accusers (members whose probes failed) included in one update.
 const ACCUSERS_TOLD_MAX: usize = 4;
 
-/// What the handling of one packet gathers besides its effects.
+/// Follow-up work collected while one packet is handled.
 #[derive(Debug, Default)]
 pub(super) struct Hearing {
-    /// About whom the sender is out of date; the answer tells it.
+    /// The members for which the sender has stale state. The reply carries corrections.
     pub(super) correct: BTreeSet<NodeName>,
-    /// Whether the sender knows something whose beginning we missed.
+    /// Whether to sync with the sender, because it refers to a member or metadata that we lack.
     pub(super) pull: bool,
 }
 
@@ -79,7 +79,8 @@ impl Swim {
             self.confirm(now, &name, &by);
         } else if standing < known {
             self.counters.stale += 1;
-            // Bad news that was refuted may have a verdict running behind it: say so at once.
+            // The sender may be about to declare the member down on a refuted suspicion. Correct it
+            // immediately.
             if matches!(standing.state, State::Suspect | State::Down)
                 || standing.incarnation < known.incarnation
             {
@@ -111,7 +112,7 @@ impl Swim {
             {
                 self.me.refutation = standing.refutation.next();
                 self.counters.refutations += 1;
-                // Who is suspected for nothing was perhaps slow to answer (Lifeguard §IV-A).
+                // A false suspicion suggests that this node was slow to reply (Lifeguard §IV-A).
                 self.health.worsen();
                 self.spread_standing(now, &self.me.id.name.clone());
                 hearing.correct.insert(self.me.id.name.clone());
@@ -123,7 +124,7 @@ impl Swim {
         }
     }
 
-    /// Adds a member, or a later life of one.
+    /// Adds a new member, or a later incarnation of a known member.
     #[expect(clippy::too_many_arguments, reason = "the fields of one rumour")]
     fn admit(
         &mut self,
@@ -174,7 +175,7 @@ impl Swim {
             },
         );
         if standing.state == State::Down {
-            // Never seen alive by us, so there is no event; but it will be knocked at.
+            // We never saw this member alive, so emit no event, but schedule contacts to it.
             if let Some(member) = self.members.get_mut(name) {
                 member.state = State::Down;
                 self.unsettled.insert(name.clone());
@@ -191,8 +192,8 @@ impl Swim {
             if draining {
                 out.push(Output::Event(Event::Draining { node: id }));
             }
-            // A place at random in the round, as SWIM §4.3 asks: appended, all would probe the
-            // newcomer at the same time.
+            // Insert at a random position in the round (SWIM §4.3). If every node appended the new
+            // member, all would probe it at the same time.
             let at = self.rng.below(self.due.round.len() + 1);
             self.due.round.insert(at, name.clone());
         }
@@ -247,7 +248,8 @@ impl Swim {
         }
     }
 
-    /// Believes what another node says, unless we know better.
+    /// Applies an update from another node. `Down` is downgraded to `Suspect` if we recently
+    /// received a packet from the member.
     fn take_over(
         &mut self,
         now: Instant,
@@ -272,8 +274,8 @@ impl Swim {
         self.start_probe(now, name, Purpose::Confirm, out);
     }
 
-    /// Takes over `standing`, which must override what is believed of `name`, and does what
-    /// follows from it.
+    /// Sets the standing of `name` and emits the resulting outputs. `standing` must override the
+    /// current one.
     pub(super) fn believe(
         &mut self,
         now: Instant,
@@ -307,7 +309,7 @@ impl Swim {
         }
         if was == State::Down && member.is_contactable() {
             out.push(Output::Keep { node: node.clone(), addr });
-            // It missed our news while it was away, and we missed its.
+            // Both sides missed updates while the member was down, so sync with it.
             self.due.pull_from = Some(name.clone());
         }
         match standing.state {
@@ -353,7 +355,7 @@ impl Swim {
                 member.accusers.clear();
                 self.probes.remove(name);
                 out.push(Output::Event(Event::Left { node: node.clone() }));
-                // Not `Forget`: its last answers may still be on their way.
+                // Not `Forget`: the member's last replies may still be in flight.
                 out.push(Output::Release { node });
             }
         }
@@ -362,21 +364,21 @@ impl Swim {
         }
     }
 
-    /// Whether we know better than somebody who says that `member` is down: it spoke to us so
-    /// recently that their silence must have been theirs alone.
+    /// Whether to reject a report that `member` is down. A packet from it arrived so recently that
+    /// it can only have been unreachable for the reporter.
     fn objects(&self, now: Instant, member: &Member) -> bool {
         member.is_contactable()
             && member.heard_at.is_some_and(|at| now - at < self.config.settings().suspicion_min)
     }
 
-    /// More accusers for a suspicion that is already known.
+    /// Adds confirmations from the members `by` to an existing suspicion.
     fn confirm(&mut self, now: Instant, name: &NodeName, by: &[NodeName]) {
         let wanted = self.config.settings().confirmations + 1;
         let Some(member) = self.members.get_mut(name) else { return };
         let Some(suspicion) = member.suspicion.as_mut() else { return };
         let had = suspicion.accusers.len();
         for accuser in by {
-            // Our own word comes only from our own probes, never from an echo.
+            // Count this node only for its own failed probes, never for gossip that names it.
             if *accuser != self.me.id.name {
                 suspicion.accuse(accuser.clone());
             }
@@ -393,7 +395,7 @@ impl Swim {
     }
 
     pub(super) fn hurry_gossip(&mut self, now: Instant) {
-        // A moment to gather what arrives together.
+        // Wait briefly, to batch updates that arrive together.
         let soon = now + self.config.settings().gossip_interval / 5;
         self.due.gossip = Some(self.due.gossip.map_or(soon, |at| at.min(soon)));
     }
@@ -426,7 +428,7 @@ impl Swim {
         Some(match kind {
             Kind::Standing => {
                 let by = member.suspicion.as_ref().map_or(&member.accusers, |s| &s.accusers);
-                // Our own finding first: the reader may be waiting for exactly that.
+                // List this node first: the receiver may be waiting for its confirmation.
                 let me = by.get(&self.me.id.name);
                 let others = by.iter().filter(|by| **by != self.me.id.name);
                 let by = me.into_iter().chain(others).take(ACCUSERS_TOLD_MAX).cloned().collect();

@@ -1,35 +1,36 @@
-//! What the failure detector trades: speed against traffic against false alarms.
+//! Failure detector settings, which trade off detection speed, traffic and false positives.
 
 use std::time::Duration;
 
-/// Settings of the failure detector before they are checked; start from [`Config::lan`] or
-/// [`Config::wan`] and change what you must.
+/// Unvalidated failure detector settings. Start from [`Config::lan`] or [`Config::wan`] and change
+/// fields as needed.
 ///
-/// Every node of a cluster should use the same values: the detector works with mixed ones, but
-/// the slowest node then sets how soon a silent member is seen.
+/// Every node of a cluster should use the same values: the detector works with mixed ones, but the
+/// slowest node then sets how soon an unresponsive member is detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigBuilder {
     /// How often this node probes one other member. Halving it doubles idle traffic and nearly
-    /// halves detection. Sane: 100 ms to 5 s. Small clusters (up to [`SMALL_CLUSTER`] members)
-    /// probe twice as often, because traffic is no concern there. Default `lan`: measured, the
-    /// longest that keeps 128 nodes under 3 s.
+    /// halves detection time. Recommended: 100 ms to 5 s. Small clusters (up to [`SMALL_CLUSTER`]
+    /// members) probe twice as often, because traffic is no concern there. The `lan` default is the
+    /// longest interval measured to keep detection under 3 s with 128 nodes.
     pub probe_interval: Duration,
     /// How long the first ping of a probe waits before it is repeated; a whole probe takes five
-    /// times this. Stretched by the member's measured round trip and by local health. Must be at
-    /// most `probe_interval`. Default: guess, 100 times a LAN round trip.
+    /// times this. Scaled up by the member's measured round trip and by local health. Must be at
+    /// most `probe_interval`. The default is an estimate: 100 times a LAN round trip.
     pub ack_timeout: Duration,
-    /// How many other members are asked, twice per probe, to ping a silent one on our behalf.
-    /// Sane: 1 to 8. Default: SWIM §4.1 uses small k; measured at 25 % loss.
+    /// How many members are asked to ping an unresponsive member indirectly, twice per probe.
+    /// Range: 1 to 8. The default follows the small k of SWIM §4.1 and was measured at 25 % loss.
     pub helpers: usize,
-    /// The least time a suspect has to refute when enough others confirm its silence. Below
-    /// three times `ack_timeout` a loaded node cannot answer in time, so that is refused.
+    /// The minimum suspicion timeout, which applies once enough members have confirmed the
+    /// suspicion. Must be at least three times `ack_timeout`, so that a loaded node can refute in
+    /// time.
     pub suspicion_min: Duration,
-    /// How many independent confirmations shrink the suspicion to `suspicion_min`
-    /// (Lifeguard §IV-B). More make false verdicts rarer and detection slower.
+    /// How many independent confirmations shrink the suspicion timeout to `suspicion_min`
+    /// (Lifeguard §IV-B). More make false positives rarer and detection slower.
     pub confirmations: usize,
-    /// How often news travels on its own when there is any. Idle clusters send none.
+    /// How often pending updates are sent in dedicated gossip packets. Idle clusters send none.
     pub gossip_interval: Duration,
-    /// To how many random members news is sent per `gossip_interval`.
+    /// How many random members receive a gossip packet per `gossip_interval`.
     pub gossip_fanout: usize,
     /// How often the whole state is compared with one random member over the control channel.
     /// Equal states cost one small frame.
@@ -41,25 +42,24 @@ pub struct ConfigBuilder {
     pub recontact_max: Duration,
     /// How long a down member stays in the view and is contacted again.
     pub forget_down_after: Duration,
-    /// How long a member that left stays in the view. Its name stays barred for that incarnation
-    /// much longer, see [`TOMBSTONES_MAX`].
+    /// How long a member that left stays in the view. A tombstone blocks that incarnation for much
+    /// longer; see [`TOMBSTONES_MAX`].
     pub forget_left_after: Duration,
-    /// The most members a node keeps; newcomers beyond it are refused and counted.
+    /// The maximum number of members that a node tracks. Further members are refused and counted.
     pub members_max: usize,
     /// The largest datagram payload the core produces, before sealing. 400 to
     /// [`purlin_net::DATAGRAM_PAYLOAD_BYTES_MAX`], the default.
     pub datagram_bytes_max: usize,
-    /// A wake-up this much later than asked for means this process stood still: the lost time
-    /// is not held against other members.
+    /// A wake-up that is late by more than this counts as a stall of this process. The stalled time
+    /// does not count towards other members' timeouts.
     pub stall_tolerance: Duration,
 }
 
 /// Clusters up to this many members probe at half the [`ConfigBuilder::probe_interval`].
 pub const SMALL_CLUSTER: usize = 8;
-/// How many barred incarnations are remembered after their members were forgotten. At the bound
-/// the oldest is dropped.
+/// The maximum number of tombstones for removed members. At the limit, the oldest is dropped.
 pub const TOMBSTONES_MAX: usize = 4_096;
-/// The most a local health score can stretch timeouts: by this plus one.
+/// The maximum local health score. Timeouts are multiplied by the score plus one.
 pub const LOCAL_HEALTH_MAX: u32 = 4;
 
 /// Checked settings of the failure detector.
@@ -76,16 +76,16 @@ pub const LOCAL_HEALTH_MAX: u32 = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config(ConfigBuilder);
 
-/// Which setting is out of bounds. Nothing was started; the text names the field and the bound.
+/// A setting is out of bounds. Nothing was started; the text names the field and the bound.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// A number or duration lies outside its range.
     #[error("membership setting {field} = {value} is outside {min} to {max}")]
     OutOfRange {
-        /// The setting.
+        /// The setting's name.
         field: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: String,
         /// The smallest allowed value.
         min: String,
@@ -112,7 +112,8 @@ fn within<T: PartialOrd + std::fmt::Debug>(
 }
 
 impl Config {
-    /// One data centre: a silent node is down in 1 to 2 s, at about 400 B/s per node.
+    /// The preset for one data centre: an unresponsive node is down in 1 to 2 s, at about 400 B/s
+    /// of traffic per node.
     #[must_use]
     pub fn lan() -> ConfigBuilder {
         ConfigBuilder {
@@ -134,7 +135,8 @@ impl Config {
         }
     }
 
-    /// Regions far apart: a silent node is down in 4 to 8 s; bears round trips of 400 ms.
+    /// The preset for distant regions: an unresponsive node is down in 4 to 8 s. Tolerates round
+    /// trips of 400 ms.
     #[must_use]
     pub fn wan() -> ConfigBuilder {
         ConfigBuilder {
@@ -147,7 +149,7 @@ impl Config {
         }
     }
 
-    /// The values in force.
+    /// The validated settings.
     #[must_use]
     pub fn settings(&self) -> &ConfigBuilder {
         &self.0
@@ -155,7 +157,7 @@ impl Config {
 }
 
 impl ConfigBuilder {
-    /// Checks every value and freezes them.
+    /// Validates the settings and returns an immutable configuration.
     ///
     /// # Errors
     /// [`ConfigError::OutOfRange`] names the first field outside its bounds, with the bounds.

@@ -1,49 +1,49 @@
-//! Which news to pass on, and how often.
+//! The gossip queue: which membership updates to send, and how often.
 //!
-//! The queue holds *about whom* there is news, never the news itself: what is sent is always the
-//! present belief, so a rumour that was overtaken while it waited costs nothing.
+//! The queue stores member names, not the updates themselves. Each packet is built from the current
+//! state, so an update that becomes stale while queued is never sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use purlin_core::NodeName;
 
-/// The most entries waiting; at the bound the one passed on most often is dropped. Full sync
-/// carries what was dropped.
+/// The capacity of the queue. At the limit, the most often sent entry is dropped. Full sync
+/// delivers dropped updates.
 pub(crate) const RUMOURS_MAX: usize = 2_048;
 
-/// What kind of news; the order is the order of sending among equals.
+/// The kind of an update. Updates with equal send counts are sent in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// A state changed: a few bytes, and somebody's timer may be running.
+    /// A state change. Sent first, because it is small and a suspicion timer may depend on it.
     Standing,
-    /// A member is new or changed what it says of itself.
+    /// A member is new or changed its metadata.
     Whole,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Spread {
     sent: u32,
-    /// Worth packets of its own, not only a ride on others.
+    /// Whether the update triggers dedicated gossip packets, in addition to being piggybacked.
     is_urgent: bool,
 }
 
-/// About whom, and what kind.
+/// Identifies a queued update by member and kind.
 pub(crate) type Key = (NodeName, Kind);
 
-/// News waiting to be passed on, each a bounded number of times.
+/// The queue of updates to gossip. Each is sent a bounded number of times.
 #[derive(Debug, Default)]
 pub(crate) struct Rumours {
     waiting: BTreeMap<Key, Spread>,
-    /// The same, the least often sent first.
+    /// The entries of `waiting`, least often sent first.
     order: BTreeSet<(u32, Kind, NodeName)>,
     urgent: usize,
 }
 
 impl Rumours {
-    /// Starts passing on the present belief about `name` afresh.
+    /// Queues the current state of `name` for gossip and resets its send count.
     pub(crate) fn spread(&mut self, name: NodeName, kind: Kind, is_urgent: bool) {
         if kind == Kind::Whole {
-            // Everything about a member includes its standing.
+            // A `Whole` update includes the member's standing.
             self.remove(&(name.clone(), Kind::Standing));
             self.insert((name, kind), is_urgent);
         } else {
@@ -65,12 +65,12 @@ impl Rumours {
         self.remove(&(name.clone(), Kind::Whole));
     }
 
-    /// Up to `count` of what is waiting, the least often sent first.
+    /// Up to `count` queued updates, least often sent first.
     pub(crate) fn first(&self, count: usize) -> Vec<Key> {
         self.order.iter().take(count).map(|(_, kind, name)| (name.clone(), *kind)).collect()
     }
 
-    /// Notes that the news was put into one packet; after `limit` times it is old.
+    /// Counts one transmission of an update, and removes the update after `limit` transmissions.
     pub(crate) fn sent(&mut self, key: &Key, limit: u32) {
         let Some(spread) = self.remove(key) else { return };
         let sent = spread.sent + 1;
@@ -112,8 +112,8 @@ impl Rumours {
     }
 }
 
-/// How often each node passes on one piece of news: a rumour sent `c·log n` times by everybody
-/// who hears it reaches all but a vanishing part (SWIM §4.3); what it misses full sync carries.
+/// How many times each node sends one update. If every receiver sends it `c·log n` times, it
+/// reaches almost all members (SWIM §4.3). Full sync covers the rest.
 pub(crate) fn transmissions(members: usize) -> u32 {
     3 + usize::BITS - members.leading_zeros()
 }

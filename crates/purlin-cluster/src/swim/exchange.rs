@@ -12,14 +12,14 @@ use super::{
     wire::{self, CONTROL_BYTES_MAX, Fnv, Header, Message, Packet, Rumour, WIRE_VERSION, Writer},
 };
 
-/// After this many pieces of news that did not fit, a packet is full.
+/// A packet counts as full after this many updates did not fit.
 const MISFITS_MAX: usize = 3;
-/// No more news is looked at for one packet; a datagram holds about as many.
+/// The maximum number of updates considered for one packet; about as many as a datagram holds.
 const NEWS_PER_PACKET_MAX: usize = 64;
-/// The least pause between two pulls of somebody's state out of turn.
+/// The minimum interval between two unscheduled full syncs.
 const PULL_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// News of ourselves that everybody must have read.
+/// An update about this node that every reachable member must acknowledge.
 #[derive(Debug)]
 pub(crate) struct Announcement {
     seq: u32,
@@ -28,7 +28,7 @@ pub(crate) struct Announcement {
     tries: u32,
 }
 
-/// How a packet came.
+/// The sender, source address and path of a received packet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Road<'a> {
     pub(crate) from: &'a NodeId,
@@ -45,9 +45,11 @@ impl Swim {
         }
     }
 
-    /// Sends `message` to the member `to`, with news about `first` in front of other news.
+    /// Sends `message` to the member `to`. Updates about the members in `first` precede other
+    /// gossip.
     ///
-    /// Whoever we think badly of hears so first and can answer (Lifeguard's buddy system).
+    /// A recipient that is not marked alive receives its own state first, so that it can refute
+    /// (Lifeguard's buddy system).
     pub(super) fn send(
         &mut self,
         to: &NodeName,
@@ -141,8 +143,8 @@ impl Swim {
             return;
         }
         let is_state = matches!(packet.message, Message::SyncState { .. });
-        // What a newcomer, who knows its seed at most, learns from its first sync, all others
-        // know already.
+        // A new node, which knows at most its seed, does not gossip its first full sync. All other
+        // members already have that state.
         self.pass_on = !(is_state && self.members.len() <= 1);
         let mut hearing = Hearing::default();
         self.hear_sender(now, from, &packet, &mut hearing, out);
@@ -163,7 +165,7 @@ impl Swim {
         self.answer(now, from, path, header, message, &correct, out);
     }
 
-    /// Whether `from` is a life that can never be a member again, and that we no longer even list.
+    /// Whether `from` is an incarnation that is no longer listed and can never rejoin.
     fn is_over(&self, from: &NodeId) -> bool {
         match self.members.get(&from.name) {
             Some(member) => member.id.supersedes(from),
@@ -180,7 +182,7 @@ impl Swim {
         self.dispatch(road.from.clone(), road.addr, road.path, bytes, out);
     }
 
-    /// Everything a packet proves about its sender.
+    /// Updates the sender's record from the packet's header and arrival time.
     fn hear_sender(
         &mut self,
         now: Instant,
@@ -190,8 +192,8 @@ impl Swim {
         out: &mut Vec<Output>,
     ) {
         let Some(member) = self.members.get_mut(&from.name).filter(|m| m.id == *from) else {
-            // A stranger or a later life; earlier ones do not get this far. Perhaps it says more
-            // about itself in the same packet.
+            // The sender is unknown or a later incarnation; earlier incarnations were filtered out.
+            // Its full record may follow in the same packet.
             return;
         };
         member.heard_at = Some(now);
@@ -207,7 +209,7 @@ impl Swim {
         if standing > known {
             self.believe(now, &from.name, standing, None, &[], out);
         } else if matches!(known.state, State::Suspect | State::Down) {
-            // It talks, but does not know yet what is said about it.
+            // The sender is running but does not know yet that it is marked suspect or down.
             hearing.correct.insert(from.name.clone());
         }
     }
@@ -262,8 +264,8 @@ impl Swim {
         }
     }
 
-    /// A hash of everything about members that should agree in the long run. Suspicions are left
-    /// out, and so are the departed, which nodes forget at different times.
+    /// A hash of the member state that should converge on all nodes. It excludes suspicions, and
+    /// also down and left members, which nodes remove at different times.
     pub(super) fn digest(&self) -> u64 {
         let entry = |name: &NodeName, standing: Standing, meta_version: u32| {
             Fnv::new()
@@ -279,8 +281,9 @@ impl Swim {
             .fold(entry(&self.me.id.name, self.my_standing(), self.me.meta_version), |a, b| a ^ b)
     }
 
-    /// Says who we are to `to`, which need not be a member yet, and what we think of it if that is
-    /// nothing good. With `compare`, asks for its state if that differs from ours.
+    /// Sends this node's record to `to`, which need not be a member yet. Includes the state of `to`
+    /// if that is not alive. With `compare`, also requests its full state if that differs from
+    /// ours.
     pub(super) fn greet(&mut self, to: &NodeId, compare: bool, out: &mut Vec<Output>) {
         let me = self.me.id.name.clone();
         let mut leading: Vec<_> = self.rumour_about(&me, Kind::Whole).into_iter().collect();
@@ -298,7 +301,7 @@ impl Swim {
         self.dispatch(to.clone(), None, Path::Control, bytes, out);
     }
 
-    /// Sends everything we believe to `to`, which need not be a member yet.
+    /// Sends the full member table to `to`, which need not be a member yet.
     pub(super) fn send_state(&mut self, to: &NodeId, answer: bool, out: &mut Vec<Output>) {
         let names = [&self.me.id.name].into_iter().chain(self.members.keys());
         let state: Vec<_> = names.filter_map(|name| self.rumour_about(name, Kind::Whole)).collect();
@@ -323,7 +326,7 @@ impl Swim {
         }
     }
 
-    /// Full sync when its time has come, and pulls out of turn.
+    /// Starts the periodic full sync and any requested unscheduled sync, if they are due.
     pub(super) fn sync_due(&mut self, now: Instant, out: &mut Vec<Output>) {
         if let Some(from) = self.due.pull_from.clone()
             && self.due.pull_free <= now
@@ -354,7 +357,8 @@ impl Swim {
         self.dispatch(to.clone(), None, Path::Control, bytes, out);
     }
 
-    /// Sends urgent news on its own, until it has been told often enough.
+    /// Sends dedicated gossip packets until all urgent updates have reached their transmission
+    /// limit.
     pub(super) fn gossip_due(&mut self, now: Instant, out: &mut Vec<Output>) {
         if self.due.gossip.is_none_or(|at| at > now) {
             return;
@@ -368,7 +372,7 @@ impl Swim {
         self.due.gossip = self.rumours.has_urgent().then_some(again);
     }
 
-    /// Up to `count` different members at random that news goes to.
+    /// Picks up to `count` distinct alive or suspect members at random.
     fn some_members(&mut self, count: usize) -> Vec<NodeName> {
         let mut names: Vec<_> =
             self.members.values().filter(|m| m.is_contactable()).map(|m| &m.id.name).collect();
@@ -379,7 +383,7 @@ impl Swim {
         some
     }
 
-    /// Starts telling everybody what we now say of ourselves.
+    /// Starts announcing this node's current state and metadata to all reachable members.
     pub(super) fn announce(&mut self, now: Instant, out: &mut Vec<Output>) {
         let waiting = self
             .members
@@ -402,7 +406,7 @@ impl Swim {
             return;
         }
         if announcement.resend_at <= now {
-            // Both roads in turn: either may be blocked.
+            // Alternate between the control channel and datagrams, because either may be blocked.
             let path =
                 if announcement.tries.is_multiple_of(2) { Path::Control } else { Path::Datagram };
             announcement.tries += 1;

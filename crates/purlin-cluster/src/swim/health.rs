@@ -1,9 +1,9 @@
-//! Doubting oneself first: local health and stalls.
+//! Local health and stall detection.
 //!
-//! A node that is short of CPU sees everybody else as slow. Lifeguard's answer is a score that
-//! grows with signs of own trouble and stretches this node's timeouts. A node that did not run at
-//! all (stopped, paused, swapped out) needs more: on waking up every deadline it ever set has
-//! passed, and none of that is anybody's fault.
+//! A node that is short of CPU sees all other nodes as slow. Lifeguard handles this with a score
+//! that grows with signs of local problems and lengthens this node's timeouts. That is not enough
+//! for a node that did not run at all (stopped, paused, swapped out). When it resumes, all its
+//! deadlines have passed, although no other member has failed.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl LocalHealth {
     }
 }
 
-/// The node's clock with the time taken out in which it did not run.
+/// A clock that excludes the time during which this node was stalled.
 #[derive(Debug)]
 pub(crate) struct RunningTime {
     stalled: Duration,
@@ -47,18 +47,18 @@ impl RunningTime {
         Self { stalled: Duration::ZERO, planned: None, latest: now }
     }
 
-    /// The running time at `now`, and how long the node stood still since the last call.
+    /// The running time at `now`, and how long the node was stalled since the last call.
     pub(crate) fn advance(&mut self, now: Instant, tolerance: Duration) -> (Instant, Duration) {
         let late = self.planned.map_or(Duration::ZERO, |planned| now - planned);
         let stall = if late > tolerance { late } else { Duration::ZERO };
         self.stalled += stall;
-        // A shell may hand in readings taken slightly out of order.
+        // The caller may pass timestamps that are slightly out of order.
         self.latest = self.latest.max(self.running(now));
         (self.latest, stall)
     }
 
     pub(crate) fn plan(&mut self, wake: Instant) -> Instant {
-        // What is overdue comes now; it must not look as if we had slept since then.
+        // Schedule overdue timers for now, so that their lateness is not mistaken for a stall.
         let real = wake.max(self.latest) + self.stalled;
         self.planned = Some(real);
         real

@@ -1,4 +1,4 @@
-//! Members, what is believed of them, and the order in which beliefs override each other.
+//! Members, their states, and the order in which states override each other.
 
 use std::{
     cmp::Ordering,
@@ -14,16 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{config::TOMBSTONES_MAX, suspicion::Suspicion};
 
-/// The most bytes a [`Meta`] may take on the wire, so that it always fits one datagram.
+/// The maximum encoded size of a [`Meta`], chosen to fit into one datagram of the default size.
 pub const META_BYTES_MAX: usize = 700;
-/// The most bytes of a zone, region, version, role, label key or label value.
+/// The maximum length in bytes of a zone, region, version, role, label key or label value.
 pub const META_TEXT_BYTES_MAX: usize = 128;
 /// The most roles a member may have.
 pub const ROLES_MAX: usize = 16;
 /// The most labels a member may have.
 pub const LABELS_MAX: usize = 32;
 
-/// How often a member has contradicted bad news about itself in this life.
+/// A counter that a member increments to refute a suspect or down state. It restarts with each
+/// incarnation.
 ///
 /// SWIM calls this the incarnation number; in Purlin an [`Incarnation`] is a process start.
 #[derive(
@@ -38,18 +39,18 @@ impl Refutation {
     }
 }
 
-/// What this node believes of a member.
+/// A member's state in this node's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It answers, or nobody has complained.
+    /// The member answers probes, or no failed probe has been reported.
     Alive,
-    /// Somebody got no answer; it has a short time to refute.
+    /// A probe of the member failed. It has a short time to refute.
     Suspect,
-    /// It could not be reached. A verdict about reachability, not about death: the same
-    /// incarnation may refute it, for example after a partition heals.
+    /// The member is unreachable, but may still be running. The same incarnation can refute this
+    /// state, for example after a partition heals.
     Down,
-    /// It said goodbye. Final for this incarnation.
+    /// The member left the cluster. Final for this incarnation.
     Left,
 }
 
@@ -76,9 +77,9 @@ impl fmt::Display for State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Why {
-    /// Nobody got an answer from it for as long as a suspicion lasts.
+    /// The member did not respond before the suspicion timeout expired.
     Silent,
-    /// Its connections were reset and its address refuses new ones: the process is gone.
+    /// Its connections were reset and its address refuses new ones: the process has exited.
     Refused,
     /// A newer incarnation of the same name has joined.
     Superseded,
@@ -102,8 +103,8 @@ impl fmt::Display for Why {
     }
 }
 
-/// One belief about the node of one name. Beliefs are totally ordered and the greater one wins,
-/// so that nodes that heard the same news in any order agree.
+/// The versioned state of one member. Standings are totally ordered and the greater one wins, so
+/// nodes that receive the same updates in any order agree.
 ///
 /// The order: a later incarnation beats everything about an earlier one; within an incarnation
 /// `Left` is final; then the higher refutation wins; at the same refutation
@@ -118,7 +119,7 @@ pub(crate) struct Standing {
 impl Standing {
     fn rank(&self) -> (Incarnation, bool, Refutation, State) {
         if self.state == State::Left {
-            // The refutation of a farewell means nothing: two farewells are the same news.
+            // Ignore the refutation counter: all `Left` standings of one incarnation rank equally.
             return (self.incarnation, true, Refutation(0), State::Left);
         }
         (self.incarnation, false, self.refutation, self.state)
@@ -137,27 +138,27 @@ impl Ord for Standing {
     }
 }
 
-/// What a member says about itself; everybody holds a copy.
+/// The metadata that a member publishes. Every member holds a copy.
 ///
 /// At most [`META_BYTES_MAX`] bytes on the wire. Changing it is one update that reaches every
 /// member within seconds; do not use it for values that change all the time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Where its TCP listener and its UDP socket are, as others reach them.
+    /// The address at which other nodes reach the member's TCP listener and UDP socket.
     pub cluster_addr: SocketAddr,
-    /// Where its HTTP API is, if it has one.
+    /// The address of the member's HTTP API, if it has one.
     pub http_addr: Option<SocketAddr>,
     /// The failure domain within a region: a rack or an availability zone.
     pub zone: Option<String>,
     /// The region.
     pub region: Option<String>,
-    /// What it is for: `web`, `voter`, ... At most [`ROLES_MAX`].
+    /// The member's roles, such as `web` or `voter`. At most [`ROLES_MAX`].
     pub roles: BTreeSet<String>,
-    /// Free text for selectors. At most [`LABELS_MAX`].
+    /// Arbitrary key-value pairs for selectors. At most [`LABELS_MAX`].
     pub labels: BTreeMap<String, String>,
-    /// Whether it is being drained: place nothing new there.
+    /// Whether the member is being drained and must not receive new placements.
     pub draining: bool,
-    /// The release it runs.
+    /// The release that the member runs.
     pub version: String,
 }
 
@@ -165,25 +166,25 @@ pub struct Meta {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaError {
-    /// One of its texts is too long.
+    /// A text field is too long.
     #[error("member {field} of {len} bytes exceeds limit {META_TEXT_BYTES_MAX}")]
     TextTooLong {
-        /// Which text.
+        /// The field's name.
         field: &'static str,
-        /// How long it is.
+        /// The field's length in bytes.
         len: usize,
     },
-    /// It has too many roles or labels.
+    /// The metadata has too many roles or labels.
     #[error("member has {len} {field}, limit {max}")]
     TooMany {
         /// `roles` or `labels`.
         field: &'static str,
-        /// How many there are.
+        /// The actual number of entries.
         len: usize,
-        /// How many there may be.
+        /// The maximum number of entries.
         max: usize,
     },
-    /// All together it would not fit one datagram.
+    /// The encoded metadata would not fit into one datagram.
     #[error("member metadata of {len} bytes exceeds limit {META_BYTES_MAX}")]
     TooLarge {
         /// Its encoded size.
@@ -192,7 +193,7 @@ pub enum MetaError {
 }
 
 impl Meta {
-    /// A member reached at `cluster_addr` that says nothing else about itself.
+    /// Creates metadata with `cluster_addr` set and all other fields empty.
     #[must_use]
     pub fn new(cluster_addr: SocketAddr) -> Self {
         Self {
@@ -207,10 +208,10 @@ impl Meta {
         }
     }
 
-    /// Whether it keeps within the limits.
+    /// Checks that the metadata is within all limits.
     ///
     /// # Errors
-    /// [`MetaError`] names the first limit it breaks.
+    /// [`MetaError`] names the first limit that is exceeded.
     pub fn check(&self) -> Result<(), MetaError> {
         let too_many = |field, len, max| {
             if len > max { Err(MetaError::TooMany { field, len, max }) } else { Ok(()) }
@@ -249,15 +250,15 @@ pub(crate) struct Member {
     pub(crate) meta_version: u32,
     /// Smoothed round trip of direct datagram probes.
     pub(crate) rtt: Option<Duration>,
-    /// When it last gave a sign of life that reached us, by any road.
+    /// When we last received a packet or an indirect ack from the member, on any path.
     pub(crate) heard_at: Option<Instant>,
-    /// Whether its control channel has stood since it was last down.
+    /// Whether its control channel has connected since it was last down.
     pub(crate) was_met: bool,
     /// Present exactly while `state` is `Suspect`.
     pub(crate) suspicion: Option<Suspicion>,
     /// Present exactly while `state` is `Down`.
     pub(crate) recontact: Option<Recontact>,
-    /// Who accused it, kept for the `Down` rumour.
+    /// The members whose probes of this member failed, kept for the `Down` update.
     pub(crate) accusers: BTreeSet<NodeName>,
 }
 
@@ -270,7 +271,7 @@ impl Member {
         }
     }
 
-    /// Whether probes and news still go there.
+    /// Whether the member still receives probes and gossip.
     pub(crate) fn is_contactable(&self) -> bool {
         matches!(self.state, State::Alive | State::Suspect)
     }
@@ -288,7 +289,7 @@ pub(crate) struct Recontact {
     pub(crate) pause: Duration,
 }
 
-/// Incarnations that were forgotten but must not be raised by an old rumour.
+/// The last standings of removed members, kept so that stale gossip cannot add them again.
 #[derive(Debug, Default)]
 pub(crate) struct Tombstones {
     barred: BTreeMap<NodeName, Standing>,
@@ -312,7 +313,7 @@ impl Tombstones {
         }
     }
 
-    /// The standing that forbids `claim`, if one does.
+    /// The tombstone that overrides `claim`, if any.
     pub(crate) fn forbids(&self, name: &NodeName, claim: Standing) -> Option<Standing> {
         self.barred.get(name).copied().filter(|barred| *barred >= claim)
     }

@@ -1,8 +1,8 @@
-//! Asking members whether they are there: rounds, helpers, confirmation.
+//! Probing: regular rounds, indirect pings through helpers, and confirmation of suspicions.
 //!
-//! A probe is a short series of attempts, not one question: at 25 % loss one ping and its answer
-//! fail together in 44 of 100 cases, the whole series in about one of 200. Helpers come in after
-//! two pings of our own, so that a healthy but lossy network costs little extra.
+//! A probe is a short series of attempts. At 25 % packet loss, a single ping or its ack is lost in
+//! 44 of 100 cases, but the whole series fails in about one of 200. Helpers are used only after two
+//! direct pings, so that a healthy but lossy network causes little extra traffic.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,24 +16,25 @@ use super::{
     wire::{Fnv, Message},
 };
 
-/// How many members look for themselves when they hear of a suspicion. Twice the default number
-/// of confirmations wanted: a few of them may be dead, cut off or of another opinion.
+/// How many members probe a suspect to confirm the suspicion. Twice the default number of
+/// confirmations, because some may be down, partitioned, or able to reach the suspect.
 const CONFIRMERS: usize = 6;
-/// Requests to ping somebody for others that are in work at once; further ones get a `Nack`.
+/// The maximum number of concurrent indirect pings for other members. Further requests get a
+/// `Nack`.
 const RELAYS_MAX: usize = 256;
 /// How many of a probe's latest pings may still be answered.
 const PINGS_MAX: usize = 8;
-/// The least pause between two contacts to down members, whoever they are: after a large
-/// partition the first success teaches the rest.
+/// The minimum interval between contacts to any two down members. After a large partition, the
+/// first successful contact supplies the state of the rest.
 const RECONTACT_SPACING: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// The regular question.
+    /// A regular probe.
     Round,
-    /// Somebody is suspected: look for ourselves, quickly.
+    /// A shortened probe that checks another member's suspicion.
     Confirm,
-    /// We got no answer: keep asking until the suspicion ends one way or the other.
+    /// Continued probing after a failed probe, until the suspicion is resolved.
     Hold,
 }
 
@@ -43,7 +44,7 @@ pub(crate) struct Probe {
     purpose: Purpose,
     stage: u32,
     pub(crate) next_at: Instant,
-    /// One step of the series; fixed at the start.
+    /// The time unit for the probe's attempts; fixed when the probe starts.
     step: Duration,
     pings: Vec<(u32, Instant, Path)>,
     asks: Vec<u32>,
@@ -70,7 +71,7 @@ impl Probe {
     }
 }
 
-/// A ping made for somebody else.
+/// An indirect ping sent on behalf of another member.
 #[derive(Debug)]
 pub(crate) struct Relay {
     requester: NodeId,
@@ -90,7 +91,7 @@ impl Relay {
 struct Attempt {
     helpers: usize,
     over_control: bool,
-    /// In halves of a step.
+    /// The attempt's timeout, in halves of `Probe::step`.
     half_steps: u32,
 }
 
@@ -125,8 +126,9 @@ impl Swim {
         if self.members.len() < SMALL_CLUSTER { interval / 2 } else { interval }
     }
 
-    /// In turn: the standing ward, which bounds how long a silent member goes unnoticed, and the
-    /// next of a shuffled round through all, which leaves no pair blind to each other (SWIM §4.3).
+    /// Picks the next member to probe. Except in small clusters, it alternates between the ring
+    /// successor, which bounds the detection time, and the next member of a shuffled round, which
+    /// ensures that every member probes every other (SWIM §4.3).
     fn next_target(&mut self) -> Option<NodeName> {
         self.due.turn = self.due.turn.wrapping_add(1);
         if self.members.len() >= SMALL_CLUSTER
@@ -154,7 +156,8 @@ impl Swim {
         None
     }
 
-    /// The member after us on a ring in the order of hashed names: everybody has one watcher.
+    /// This node's successor on a ring ordered by name hash, so every member has one regular
+    /// prober.
     fn ward(&self) -> Option<NodeName> {
         let place = |name: &NodeName| Fnv::new().write(name.as_str().as_bytes()).finish();
         let mine = place(&self.me.id.name);
@@ -179,7 +182,7 @@ impl Swim {
             return;
         }
         let base = self.config.settings().ack_timeout;
-        // Three round trips, but a wild estimate must not stop detection.
+        // Three round trips, capped so that an extreme estimate cannot stall detection.
         let by_rtt = member.rtt.unwrap_or_default().min(base * 4) * 3;
         let step = self.health.stretch(base.max(by_rtt));
         let earlier = self.probes.remove(target);
@@ -277,8 +280,8 @@ impl Swim {
     ) {
         self.counters.probes_failed += 1;
         let silent: Vec<_> = probe.asked.difference(&probe.heard).cloned().collect();
-        // A helper owes us a word even when the target is dead; none at all, or nobody to ask,
-        // means that we may be the one in trouble (Lifeguard §IV-A).
+        // A helper must reply even if the target is down. A missing reply, or having no helper,
+        // suggests a problem on this node (Lifeguard §IV-A).
         if probe.asked.is_empty() || !silent.is_empty() {
             self.health.worsen();
         }
@@ -288,7 +291,7 @@ impl Swim {
             }
         }
         self.accuse(now, target, out);
-        // The suspect must hear of it as soon as possible, and we keep looking.
+        // Keep probing. The pings also notify the suspect as early as possible.
         let mut hold = Probe::new(Purpose::Hold, now, probe.step);
         hold.pings = probe.pings;
         hold.asks = probe.asks;
@@ -296,8 +299,7 @@ impl Swim {
         self.advance_probe(now, target, out);
     }
 
-    /// Says that `target` gave us no answer, to those who can confirm it and to whom it may
-    /// concern.
+    /// Marks `target` suspect after a failed probe, and notifies its confirmers and other accusers.
     fn accuse(&mut self, now: Instant, target: &NodeName, out: &mut Vec<Output>) {
         let me = self.me.id.name.clone();
         let Some(member) = self.members.get(target) else { return };
@@ -318,8 +320,8 @@ impl Swim {
         }
     }
 
-    /// Who should look for themselves when `suspect` is suspected: the same few on every node
-    /// with the same view, so that nobody has to arrange it.
+    /// The members that should probe `suspect` to confirm a suspicion. Nodes with the same view
+    /// compute the same set, so no coordination is needed.
     pub(super) fn confirmers(&self, suspect: &NodeName) -> BTreeSet<NodeName> {
         let draw = |name: &NodeName| {
             let hash = Fnv::new().write(suspect.as_str().as_bytes()).write(&[0]);
@@ -341,7 +343,8 @@ impl Swim {
         suspicion.map(|s| s.accusers.clone()).unwrap_or_default()
     }
 
-    /// Passes verdicts whose time has come, and sends those who only heard to look.
+    /// Handles expired suspicions. Marks a suspect down if our own probe of it failed, and
+    /// otherwise starts a probe.
     pub(super) fn judge(&mut self, now: Instant, out: &mut Vec<Output>) {
         let suspects: Vec<_> = self
             .members
@@ -370,7 +373,7 @@ impl Swim {
         }
     }
 
-    /// When something is due for the suspect `name`: a verdict, or a look of our own.
+    /// When the suspect `name` is due to be marked down or probed by this node.
     pub(super) fn judgement_at(&self, name: &NodeName) -> Option<Instant> {
         let member = self.members.get(name)?;
         let suspicion = member.suspicion.as_ref()?;
@@ -382,7 +385,7 @@ impl Swim {
             settings.confirmations,
             self.members.values().filter(|m| m.state == State::Alive).count(),
         );
-        // Whoever was heard just now, over whatever road, is not down.
+        // Do not mark a member down if a packet from it arrived recently, on any path.
         let heard = member.heard_at.map(|at| at + settings.suspicion_min);
         match verdict {
             Some(at) => Some(heard.map_or(at, |heard| at.max(heard))),
@@ -429,8 +432,8 @@ impl Swim {
         let look_at = now + self.longest_suspicion();
         let Some(member) = self.members.get_mut(target) else { return };
         member.heard_at = Some(now);
-        // It answered us but has not refuted yet: we are no witness any more. Clearing the
-        // suspicion takes its own word, which is on its way.
+        // The suspect answered but has not refuted yet, so withdraw our own accusation. Only its
+        // refutation, which should follow, clears the suspicion.
         if let Some(suspicion) = member.suspicion.as_mut() {
             suspicion.observed_since = None;
             suspicion.look_at = look_at;
@@ -460,7 +463,7 @@ impl Swim {
             return;
         }
         let seq = self.next_seq();
-        // Before the requester's own attempt ends (Lifeguard uses 80 % of it as well).
+        // Send the `Nack` before the requester's attempt times out. Lifeguard also uses 80 %.
         let nack_at = now + self.config.settings().ack_timeout.mul_f64(0.8);
         self.relays.insert(
             seq,
@@ -475,8 +478,8 @@ impl Swim {
         self.send(&target.name, Path::Datagram, &Message::Ping { seq }, &[], out);
     }
 
-    /// Passes the target's answer on to whom we pinged it for.
-    /// False if the answer is to a question of our own.
+    /// Forwards the target's ack to the member that requested the indirect ping. Returns `false` if
+    /// the ack does not belong to an indirect ping.
     pub(super) fn relay_ack(
         &mut self,
         from: &NodeName,
@@ -504,7 +507,7 @@ impl Swim {
                 self.relays.remove(&seq);
                 continue;
             }
-            // A late answer is still worth passing on, for a while.
+            // Keep the relay for a grace period, so that a late ack is still forwarded.
             relay.nacked = true;
             relay.nack_at = now + grace;
             let (to, seq) = (relay.requester.name.clone(), relay.requester_seq);
@@ -549,7 +552,8 @@ impl Swim {
         asked.map(|(name, _)| name.clone())
     }
 
-    /// Knocks at the door of down members, so that partitions heal by themselves.
+    /// Contacts the next down member that is due, so that the cluster merges again after a
+    /// partition.
     pub(super) fn recontact_due(&mut self, now: Instant, out: &mut Vec<Output>) {
         if now < self.due.recontact_free {
             return;
@@ -577,7 +581,7 @@ impl Swim {
         self.send(&name, Path::Datagram, &Message::Ping { seq }, &[], out);
     }
 
-    /// After a stall: whatever was being timed starts over, and we doubt ourselves for a while.
+    /// Restarts all probes and suspicion timers after a stall, and worsens local health.
     pub(super) fn start_over(&mut self, now: Instant) {
         self.counters.stalls += 1;
         self.health.worsen();

@@ -1,33 +1,35 @@
-//! How long a suspect has, and who accuses it.
+//! Suspicion timeouts and their confirmations.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use purlin_core::{Instant, NodeName};
 
-/// The most accusers remembered per suspect; more would change nothing.
+/// The maximum number of accusers stored per suspect. More would not shorten the timeout.
 pub(crate) const ACCUSERS_MAX: usize = 8;
 
-/// A member's time to refute.
+/// An active suspicion of a member, which the member can refute until it times out.
 ///
-/// A node that only heard of the suspicion never passes the verdict: it first looks for itself.
-/// So a false `Down` takes several nodes that each got no answer on their own.
+/// A node that only received the suspicion by gossip does not declare the member down; it probes
+/// the member first. Every node that declares a false `Down` must therefore have had its own probe
+/// fail.
 #[derive(Debug, Clone)]
 pub(crate) struct Suspicion {
     pub(crate) started_at: Instant,
-    /// Since when our own probes get no answer; `None` while we only repeat others.
+    /// Since when our own probes have failed; `None` if we know the suspicion only from gossip.
     pub(crate) observed_since: Option<Instant>,
-    /// When a node that only heard of it goes and looks.
+    /// When to probe the suspect if we know the suspicion only from gossip.
     pub(crate) look_at: Instant,
     pub(crate) accusers: BTreeSet<NodeName>,
 }
 
 impl Suspicion {
-    /// Adds `by`; true if that is news and there was room.
+    /// Adds the accuser `by`. Returns `false` if it is already listed or the list is full.
     pub(crate) fn accuse(&mut self, by: NodeName) -> bool {
         self.accusers.len() < ACCUSERS_MAX && self.accusers.insert(by)
     }
 
-    /// When the verdict falls, if nothing clears it: never for a node that has not looked.
+    /// When the suspect will be marked down unless it refutes. `None` until our own probe has
+    /// failed.
     ///
     /// `possible` is how many other members could confirm.
     pub(crate) fn verdict_at(
@@ -42,13 +44,13 @@ impl Suspicion {
         let wanted = wanted.min(possible);
         let have = self.accusers.iter().filter(|by| *by != me).count().min(wanted);
         let given = timeout(min, max, have, wanted);
-        // Our own evidence must cover the least time too: a late observer starts late.
+        // Wait at least half of `min` after our own probe failed, even if the suspicion is older.
         Some((self.started_at + given).max(observed + min / 2))
     }
 }
 
-/// Lifeguard §IV-B: from `max` without confirmations down to `min` with all, by logarithm, so
-/// that the first confirmation counts most.
+/// The suspicion timeout (Lifeguard §IV-B). It falls logarithmically from `max` without
+/// confirmations to `min` with all of them, so the first confirmation counts most.
 pub(crate) fn timeout(min: Duration, max: Duration, have: usize, wanted: usize) -> Duration {
     if wanted == 0 || have >= wanted {
         return min;
@@ -57,7 +59,8 @@ pub(crate) fn timeout(min: Duration, max: Duration, have: usize, wanted: usize) 
     max.saturating_sub(max.saturating_sub(min).mul_f64(ratio))
 }
 
-/// The longest suspicion among `members`: grows with the logarithm, as dissemination does.
+/// The maximum suspicion timeout for a cluster of size `members`. It grows logarithmically, like
+/// the dissemination time.
 pub(crate) fn longest(min: Duration, members: usize) -> Duration {
     min.mul_f64(1.0 + log2(members.max(1)) / 2.0)
 }

@@ -1,4 +1,4 @@
-//! Does this transition do exactly this? One core, packets made by hand, one file per entry point.
+//! Scenario tests of single transitions: one core, constructed packets, one file per entry point.
 
 mod leave;
 mod met;
@@ -37,7 +37,7 @@ fn standing(state: State, refutation: u32) -> Standing {
     Standing { incarnation: Incarnation(5), refutation: Refutation(refutation), state }
 }
 
-/// That `of` is `state`, says `by`.
+/// Builds an update that reports `of` as `state`, with the accusers `by`.
 fn rumour(of: &str, state: State, refutation: u32, by: &[&str]) -> Rumour {
     Rumour::Standing {
         name: name(of),
@@ -52,7 +52,7 @@ fn whole(of: &str, incarnation: u64, meta_version: u32, meta: Meta) -> Rumour {
     Rumour::Whole { name: name(of), standing, why: None, meta_version, meta: Arc::new(meta) }
 }
 
-/// The core of the node `me`, and what it did with what it was told.
+/// A fixture with the core of the node `me` and its recorded outputs.
 struct Desk {
     swim: Swim,
     now: Instant,
@@ -60,7 +60,7 @@ struct Desk {
 }
 
 impl Desk {
-    /// `me` knows `others`, all alive, met, and silent so far.
+    /// Creates a node `me` for which all of `others` are alive and connected.
     fn knowing(others: &[&str]) -> Self {
         let now = Instant::from_start(Duration::from_secs(100));
         let config = Config::lan().build().unwrap();
@@ -71,7 +71,7 @@ impl Desk {
             desk.hear_from(id(other), Path::Control, Message::Gossip, &hello);
             desk.tell(Input::Met { node: id(other) });
         }
-        // Past the news of their joining, and past "it spoke to us just now".
+        // Run until the initial joins have been gossiped and their packets are no longer recent.
         desk.run_answered(Duration::from_secs(5), others);
         desk.out.clear();
         desk
@@ -106,7 +106,7 @@ impl Desk {
         self.hear_from(id(from), Path::Datagram, message, news)
     }
 
-    /// Lets time pass; `answering` answer every ping at once.
+    /// Advances time. The members in `answering` acknowledge every ping immediately.
     fn run_answered(&mut self, time: Duration, answering: &[&str]) {
         let end = self.now + time;
         loop {
@@ -132,7 +132,7 @@ impl Desk {
         self.swim.state_of(&name(of)).map(|(_, state)| state)
     }
 
-    /// Everything that happened since the last call, in order.
+    /// The events emitted since the last call, in order.
     fn events(&mut self) -> Vec<Event> {
         let out = std::mem::take(&mut self.out);
         out.into_iter()
@@ -144,7 +144,7 @@ impl Desk {
     }
 }
 
-/// What `output` sends, if anything, and to whom.
+/// The recipient and the packet, if `output` is a send.
 fn sent(output: &Output) -> Option<(NodeName, Packet)> {
     match output {
         Output::Send { to, bytes, .. } => Some((to.name.clone(), wire::read(bytes).unwrap())),
@@ -164,7 +164,7 @@ fn packet_to(out: &[Output], to: &str) -> Packet {
     packets.remove(0).1
 }
 
-/// What `packet` says about `of`, if it does.
+/// The standing that `packet` reports for `of`, if any.
 fn said_about(packet: &Packet, of: &str) -> Option<Standing> {
     packet.news.iter().find_map(|rumour| match rumour {
         Rumour::Standing { name: about, standing, .. }

@@ -1,6 +1,6 @@
-//! What travels: one packet is a message, followed by as much news as fits.
+//! The wire format: a packet is one message, followed by as many membership updates as fit.
 //!
-//! Who sent it and to whom is not in the packet: the datagram seal and the TLS channel both
+//! A packet does not name its sender or recipient: the datagram seal and the TLS channel both
 //! authenticate the two identities, incarnations included.
 
 use std::sync::Arc;
@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use super::member::{Meta, Refutation, Standing, Why};
 
-/// The packet layout below. A node that reads another number drops the packet and counts it.
+/// The version of the packet layout. Packets of another version are dropped and counted.
 pub(crate) const WIRE_VERSION: u8 = 1;
 /// The largest packet on the control channel; a longer state is sent in several.
 pub(crate) const CONTROL_BYTES_MAX: usize = 64 * 1024;
-/// The most accusers or pieces of news read from one packet; the rest is ignored.
+/// The maximum number of updates read from one packet; the rest are ignored.
 pub(crate) const NEWS_MAX: usize = 4_096;
 
-/// In front of every packet: what the sender says of itself, at two bytes.
+/// The header of every packet. The sender's refutation counter and metadata version typically take
+/// two bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) version: u8,
@@ -27,14 +28,14 @@ pub(crate) struct Header {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Answer with `Ack` of the same number.
+    /// Requests an `Ack` with the same `seq`.
     Ping {
         seq: u32,
     },
     Ack {
         seq: u32,
     },
-    /// Ping `target` for me; answer `IndirectAck`, or `Nack` if it does not answer in time.
+    /// Asks the receiver to ping `target` and reply with `IndirectAck`, or with `Nack` on timeout.
     PingReq {
         seq: u32,
         target: NodeId,
@@ -43,21 +44,22 @@ pub(crate) enum Message {
         seq: u32,
         refutation: Refutation,
     },
-    /// "I am alive, but I got no answer either."
+    /// Reports that the helper is alive but has no ack from the target either.
     Nack {
         seq: u32,
     },
-    /// Only the news matters.
+    /// Carries only the piggybacked updates.
     Gossip,
-    /// "My state hashes to this; if yours does not, send it."
+    /// The hash of the sender's state. The receiver sends its full state if its own hash differs.
     SyncDigest {
         digest: u64,
     },
-    /// The news is a part of the sender's whole state; answer with yours if asked to.
+    /// The updates are part of the sender's full state. `answer` requests the receiver's full
+    /// state.
     SyncState {
         answer: bool,
     },
-    /// "Confirm that you have read the news in this packet."
+    /// Asks the receiver to acknowledge this packet's updates with `Seen`.
     Announce {
         seq: u32,
     },
@@ -68,9 +70,9 @@ pub(crate) enum Message {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Rumour {
-    /// A changed belief about a member that the reader should know already.
+    /// A state change of a member that the receiver should already know.
     Standing { name: NodeName, standing: Standing, why: Option<Why>, by: Vec<NodeName> },
-    /// Everything about a member.
+    /// A member's full record, including its metadata.
     Whole {
         name: NodeName,
         standing: Standing,
@@ -118,7 +120,7 @@ pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
     encode(value, Vec::new()).len()
 }
 
-/// A packet as read; malformed ones never get this far.
+/// A successfully decoded packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Packet {
     pub(crate) header: Header,
@@ -175,7 +177,8 @@ impl Fnv {
         self
     }
 
-    /// The hash, its bits spread: FNV alone leaves names that differ in the last letter close.
+    /// Returns the hash after mixing its bits. Plain FNV gives similar hashes to names that differ
+    /// only in the last letter.
     pub(crate) fn finish(self) -> u64 {
         let mut hash = self.0;
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);

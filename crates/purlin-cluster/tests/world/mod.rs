@@ -1,6 +1,6 @@
 //! A simulated network of membership cores: one thread, one seed, virtual time.
 //!
-//! The second loop around the core, beside the driver. Same seed, same trace.
+//! It runs the core in place of the production driver. The same seed gives the same trace.
 #![expect(clippy::unwrap_used, reason = "a broken simulation is a failed test")]
 #![expect(clippy::print_stderr, reason = "a failing seed says how to replay it")]
 
@@ -70,7 +70,7 @@ pub(crate) struct World {
     pub(crate) delay_max: Duration,
     /// Extra delay of everything one node receives: a slow node.
     pub(crate) slow: BTreeMap<usize, Duration>,
-    /// Directions in which nothing passes.
+    /// The (from, to) pairs for which all traffic is dropped.
     pub(crate) cuts: BTreeSet<(usize, usize)>,
     /// Whether the control channel carries anything at all.
     pub(crate) control: bool,
@@ -147,7 +147,7 @@ impl World {
         self.plan_wake(n);
     }
 
-    /// `a` contacts `b`: both learn who the other is.
+    /// Makes `a` contact `b`, so that each learns the other's identity.
     pub(crate) fn meet(&mut self, a: usize, b: usize) {
         if !self.linked(a, b) || !self.is_up(a) || !self.is_up(b) {
             return;
@@ -156,7 +156,7 @@ impl World {
         self.push(delay, Action::Contacted { at: a, who: b });
     }
 
-    /// The transport of `a` has a control channel to `b`, if there is a way.
+    /// Connects the control channel between `a` and `b` if both are running and not partitioned.
     fn connect(&mut self, a: usize, b: usize) {
         if self.linked(a, b) && self.is_up(a) && self.is_up(b) {
             for (at, who) in [(a, b), (b, a)] {
@@ -194,7 +194,8 @@ impl World {
     pub(crate) fn resume(&mut self, n: usize) {
         let node = self.nodes.get_mut(&n).unwrap();
         node.paused = false;
-        // What waited in the socket's buffer comes in the order it arrived, the timer anywhere.
+        // Buffered packets are delivered in arrival order. The timer's position among them is
+        // arbitrary.
         let missed = std::mem::take(&mut node.missed);
         for action in missed {
             self.push(Duration::from_micros(10), action);
@@ -207,7 +208,7 @@ impl World {
         self.cuts.insert((from, to));
     }
 
-    /// Cuts both ways between every node of `a` and every node of `b`.
+    /// Drops all traffic in both directions between the nodes of `a` and the nodes of `b`.
     pub(crate) fn partition(&mut self, a: &[usize], b: &[usize]) {
         for &x in a {
             for &y in b {
@@ -247,7 +248,7 @@ impl World {
         self.now = end;
     }
 
-    /// Runs until `done`, and says how long that took.
+    /// Runs until `done` is true and returns the elapsed simulated time.
     pub(crate) fn until(
         &mut self,
         what: &str,
@@ -414,12 +415,12 @@ impl World {
         self.nodes.keys().copied().filter(|n| self.is_up(*n)).collect()
     }
 
-    /// What `n` believes of `of`.
+    /// The state of `of` in the view of `n`.
     pub(crate) fn belief(&self, n: usize, of: usize) -> Option<State> {
         self.nodes[&n].swim.state_of(&name(of)).map(|(_, state)| state)
     }
 
-    /// Whether every running node has every running node alive in its present life.
+    /// Whether every running node sees the current incarnation of every running node as alive.
     pub(crate) fn agrees(&self) -> bool {
         let up: Vec<_> = self.up().iter().map(|n| &self.nodes[n].swim).collect();
         up.iter().all(|a| {
@@ -441,7 +442,7 @@ impl World {
         }
     }
 
-    /// Every verdict, as (observer, event), except that an old life made way for a new one.
+    /// All `Down` events as (observer, time, member), except those for superseded incarnations.
     pub(crate) fn verdicts(&self) -> Vec<(usize, Instant, NodeId)> {
         let mut verdicts = Vec::new();
         for (n, node) in &self.nodes {
@@ -466,7 +467,7 @@ impl World {
         self.nodes[&n].swim.sightings()
     }
 
-    /// What every node believes, for the failure report.
+    /// Describes every node's view, for the failure report.
     pub(crate) fn describe(&self) -> String {
         use std::fmt::Write as _;
         let mut text = format!("at {:?}\n", self.now);

@@ -51,7 +51,7 @@ impl NameServer {
         server
     }
 
-    /// Answers again.
+    /// Resumes answering queries.
     pub(crate) async fn resume(&mut self) {
         self.serve(&["example.test."]).await;
     }
@@ -282,8 +282,8 @@ async fn a_failure_is_no_answer_although_a_search_domain_has_no_such_name() {
     let mut seeds = system_seeds("n.example.test:7400", &server, &resolv_conf);
     assert_eq!(next(&mut seeds).await.unwrap(), ["127.0.0.1:7400"]);
 
-    // The name's own zone fails, while "n.example.test.other.test" decidedly does not exist, and
-    // even if it did it would be another name.
+    // The name's own zone fails, while "n.example.test.other.test" does not exist. Even if it
+    // existed, it must not be used instead.
     server.serve(&["other.test."]).await;
     for _ in 0..3 {
         let error = next(&mut seeds).await.unwrap_err();
@@ -364,7 +364,7 @@ struct DnsHarness {
 }
 
 impl DnsHarness {
-    /// SRV records can carry ports, so a service stands for any list.
+    /// Publishes `addrs` as SRV records, which can carry a different port for each address.
     async fn set(&self, addrs: &BTreeSet<SocketAddr>) {
         let mut records = vec![("n.example.test.", 0, a(1))];
         for addr in addrs {

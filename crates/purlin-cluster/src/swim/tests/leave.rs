@@ -1,4 +1,4 @@
-//! `Input::Leave`: the farewell.
+//! `Input::Leave`: leaving the cluster.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn a_leaver_probes_nobody_and_still_says_that_it_left() {
     assert!(!all_sent(&desk.out).iter().any(|(_, p)| matches!(p.message, Message::Ping { .. })));
     let out = desk.hear("a", Message::Ping { seq: 1 }, &[]);
     assert_eq!(said_about(&packet_to(&out, "a"), "me").map(|s| s.state), Some(State::Left));
-    // Nothing it hears can bring it back or make it argue.
+    // After leaving, no update makes the node rejoin or refute.
     let out = desk.hear("a", Message::Gossip, &[rumour("me", State::Down, 3, &["a"])]);
     assert_eq!(all_sent(&out), []);
 }

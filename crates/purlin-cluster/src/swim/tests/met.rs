@@ -1,4 +1,4 @@
-//! `Input::Contacted` and `Input::Met`: strangers become members, the lost come back.
+//! `Input::Contacted` and `Input::Met`: new nodes join and down members return.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! `Input::Meta` and `Input::Announce`: what a member says of itself.
+//! `Input::Meta` and `Input::Announce`: metadata changes and announcements.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! `Input::Packet`: questions are answered, news is believed, contradicted or passed on.
+//! `Input::Packet`: pings are answered, and updates are applied, refuted or gossiped.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn news_that_i_am_suspected_is_refuted_in_the_answer() {
         let ack = packet_to(&out, "a");
         assert_eq!(said_about(&ack, "me"), Some(standing(State::Alive, 1)));
         assert_eq!(ack.header.refutation, Refutation(1));
-        // The same accusation again is old news, and is told so again.
+        // The repeated accusation is stale, and the sender is corrected again.
         let out = desk.hear("a", Message::Gossip, &[rumour("me", state, 0, &["b"])]);
         assert_eq!(said_about(&packet_to(&out, "a"), "me"), Some(standing(State::Alive, 1)));
         assert_eq!(desk.swim.counters().refutations, 1);
@@ -103,7 +103,7 @@ fn a_farewell_is_final_and_the_connection_may_still_bring_the_last_answers() {
     desk.hear("b", Message::Gossip, &[rumour("a", State::Down, 9, &["b"])]);
     assert_eq!(desk.state("a"), Some(State::Left));
     assert_eq!(desk.events(), [Event::Left { node: id("a") }]);
-    // The leaver may not have heard that we know: it asks again and is answered again.
+    // The leaving node may have missed the acknowledgement, so a repeat is acknowledged again.
     let out = desk.hear("a", Message::Announce { seq: 4 }, &[]);
     assert_eq!(packet_to(&out, "a").message, Message::Seen { seq: 4 });
 }
@@ -120,7 +120,7 @@ fn a_later_life_takes_the_place_of_an_earlier_one_which_never_comes_back() {
     let out = desk.hear("b", Message::Gossip, &[whole("a", 5, 9, meta("a"))]);
     assert_eq!(desk.swim.state_of(&name("a")), Some((Incarnation(6), State::Alive)));
     assert!(said_about(&packet_to(&out, "b"), "a").is_some(), "b is corrected");
-    // The old life itself hears that it is over, where it is.
+    // The old incarnation is notified at its source address that it is superseded.
     let out = desk.hear("a", Message::Ping { seq: 1 }, &[]);
     let [Output::Send { to, addr: at, .. }] = &out[..] else { panic!("{out:?}") };
     assert_eq!((to, *at), (&id("a"), Some(addr("a"))));

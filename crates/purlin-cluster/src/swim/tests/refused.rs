@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_member_whose_channel_stood_is_down_when_its_address_refuses() {
     let mut desk = Desk::knowing(&["a", "b"]);
-    // Even if it spoke a moment ago: the kernel says that nobody listens.
+    // A recent packet does not matter: a refused connection proves that nothing listens.
     desk.hear("a", Message::Gossip, &[]);
     let out = desk.tell(Input::Refused { node: id("a") });
     assert!(out.contains(&Output::Forget { node: id("a") }));

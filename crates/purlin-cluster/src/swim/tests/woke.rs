@@ -1,8 +1,8 @@
-//! `Input::Woke`: probes, suspicions and verdicts take their course; early and late is harmless.
+//! `Input::Woke`: the timers of probes and suspicions. Early and late wake-ups are harmless.
 
 use super::*;
 
-/// Packets to `to` since the last look.
+/// Counts the pings sent to `to` and clears the recorded outputs.
 fn pings(desk: &mut Desk, to: &str) -> usize {
     let out = std::mem::take(&mut desk.out);
     let to = name(to);
@@ -95,7 +95,7 @@ fn the_knock_tells_a_down_member_what_is_believed_of_it() {
 fn after_a_stall_nobody_is_accused_for_the_time_we_did_not_run() {
     let mut desk = Desk::knowing(&["a", "b"]);
     desk.tell(Input::Woke);
-    // In the middle of probing both, stopped for ten seconds.
+    // The node stalls for ten seconds while it is probing both members.
     desk.run_answered(Duration::from_millis(300), &[]);
     desk.out.clear();
     desk.now = desk.now + Duration::from_secs(10);
