@@ -1,4 +1,4 @@
-//! What one key holds: a value of one kind, and the rules for when two sides chose differently.
+//! The value of one key: the supported CRDT kinds and how concurrent writes merge.
 
 use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
@@ -10,31 +10,31 @@ use purlin_crdt::{
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A value with the time of its write and, for ephemeral ones, of its end.
+/// A value with its write timestamp and, if it is ephemeral, its expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Written {
-    /// When it was written, and by whom.
+    /// The timestamp of the write, which also identifies the writer.
     pub at: HlcTimestamp,
-    /// From when on it no longer counts.
+    /// When the value expires.
     pub expires: Option<WallTime>,
     /// The value.
     pub value: Bytes,
 }
 
-/// The dots and values under one key. Cheap to clone: clones share what they hold.
+/// The dots and values under one key. Cheap to clone: clones share their contents.
 ///
-/// All kinds stand side by side, mostly empty: when two sides of a partition give one new key two
-/// kinds, both survive the heal and can be seen, instead of one being lost. A writer never mixes
-/// kinds knowingly.
+/// A cell has one part per kind, most of them empty. If two sides of a partition create the same
+/// key with different kinds, both values are readable after the heal. A writer never adds a second
+/// kind to a key that it has observed.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Cell(Option<Arc<Shape>>);
 
-/// What nearly every key holds takes no more than it needs; all the rest is boxed. Equal cells have
-/// one form: see [`Parts::shaped`].
+/// The representation of a cell: compact for the common case, boxed otherwise. Equal cells have the
+/// same canonical form: see [`Parts::shaped`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Shape {
-    /// One write of a register and nothing else: the counter of its dot, whose life is the one that
-    /// its time names.
+    /// A single register write and the counter of its dot. The dot's incarnation is taken from the
+    /// write's timestamp.
     One(u64, Written),
     /// Anything else.
     Parts(Box<Parts>),
@@ -44,8 +44,8 @@ fn dot_of(counter: u64, written: &Written) -> Dot<NodeTag> {
     Dot { node: written.at.node(), counter }
 }
 
-/// The table of kinds. A row is a word, and the part of a cell that keeps the kind; everything that
-/// treats all kinds alike is made from it.
+/// Generates the code that treats all kinds alike. Each row gives a kind's name and the part of a
+/// cell that stores it.
 macro_rules! kinds {
     ($(
         $(#[doc = $doc:literal])*
@@ -59,10 +59,10 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// Every kind there is.
+            /// All kinds.
             pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
 
-            /// The word for it.
+            /// Returns the name of the kind, such as `multi_value`.
             #[must_use]
             pub fn word(self) -> &'static str {
                 match self {
@@ -71,26 +71,26 @@ macro_rules! kinds {
             }
         }
 
-        /// Every kind that one cell can hold, side by side.
+        /// One dot store for each kind that a cell can hold.
         #[derive(Debug, Clone, PartialEq, Eq, Default)]
         pub(crate) struct Parts {
             $($(pub(crate) $part: $store,)?)*
         }
 
-        /// A part on its way: only those that hold something travel.
+        /// A part to serialize. Empty parts are omitted.
         #[derive(Serialize)]
         enum PartOut<'a> {
             $($($kind(&'a $store),)?)*
         }
 
-        /// A part that arrived.
+        /// A deserialized part.
         #[derive(Deserialize)]
         enum PartIn {
             $($($kind($store),)?)*
         }
 
         impl Parts {
-            /// What it holds of one kind.
+            /// Returns a copy that contains only the part for `kind`.
             fn only(&self, kind: Kind) -> Self {
                 let mut only = Self::default();
                 match kind {
@@ -123,8 +123,8 @@ macro_rules! kinds {
         }
 
         impl<'de> Deserialize<'de> for Parts {
-            /// Refuses parts that repeat, stand out of order or are empty: equal cells must have
-            /// one form.
+            /// Rejects duplicate, unordered or empty parts, so that equal cells have the same
+            /// encoding.
             fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
                 let mut parts = Self::default();
                 let mut held: Vec<Kind> = Vec::new();
@@ -191,31 +191,32 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// One value; the later write by hybrid time wins.
+    /// A last-writer-wins register, ordered by hybrid logical time.
     Register = "register", register: DotFun<NodeTag, Written>;
-    /// Every concurrent value.
+    /// A register that keeps all concurrent values.
     MultiValue = "multi_value", multi_value: DotFun<NodeTag, Bytes>;
-    /// A number that is added to and taken from.
+    /// A counter that can be incremented and decremented.
     Counter = "counter", counter: DotFun<NodeTag, i64>;
     /// A set in which an add wins over a concurrent remove.
     Set = "set", set: DotMap<Bytes, DotSet<NodeTag>>;
     /// Fields with values, each like a register; an update wins over a concurrent remove.
     Map = "map", map: DotMap<Bytes, DotFun<NodeTag, Written>>;
-    /// A number that only grows.
+    /// A grow-only counter.
     GrowCounter = "grow_counter", grow_counter: DotFun<NodeTag, u64>;
-    /// A counter that can be set back to zero; what others add meanwhile counts.
+    /// A counter that can be reset to zero. Concurrent increments survive the reset.
     ResettableCounter = "resettable_counter", resettable_counter: DotMap<Account, Tallies>;
-    /// A set that only grows. Its elements are keys of their own.
+    /// A grow-only set. Each element is stored under its own key.
     GrowSet = "grow_set";
-    /// A set in which a remove wins over a concurrent add. Its elements are keys of their own.
+    /// A set in which a remove wins over a concurrent add. Each element is stored under its own
+    /// key.
     RemoveWinsSet = "remove_wins_set";
     /// A switch in which enabling wins over concurrent disabling.
     EnableWins = "enable_wins", enable_wins: DotSet<NodeTag>;
     /// A switch in which disabling wins over concurrent enabling.
     DisableWins = "disable_wins", disable_wins: (DotSet<NodeTag>, DotSet<NodeTag>);
-    /// Maps in maps; an update wins over a concurrent remove of any map it is in.
+    /// Nested maps. An update wins over a concurrent remove of any enclosing map.
     NestedMap = "nested_map", nested_map: DotMap<Path, DotFun<NodeTag, Written>>;
-    /// Text that several people write at once.
+    /// Text that can be edited concurrently.
     Text = "text", text: TextStore<NodeTag>;
 }
 
@@ -239,17 +240,17 @@ impl FromStr for Kind {
     }
 }
 
-/// Which change of a switch wins when both happen on two sides of a cut.
+/// Which operation wins when a switch is enabled and disabled concurrently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wins {
-    /// Enabling: for what must not be missed, such as an alarm.
+    /// Enabling wins. Use it for a signal that must not be missed, such as an alarm.
     Enabling,
-    /// Disabling: for what must stop when anybody says so.
+    /// Disabling wins. Use it for an activity that any writer must be able to stop.
     Disabling,
 }
 
 impl Wins {
-    /// The kind of such a switch.
+    /// Returns the kind of switch that has this bias.
     #[must_use]
     pub fn kind(self) -> Kind {
         match self {
@@ -259,21 +260,22 @@ impl Wins {
     }
 }
 
-/// Where a value stands in a nested map: the key in the outermost map first.
+/// The location of a value in a nested map, starting with the key in the outermost map.
 pub type Path = Vec<Bytes>;
 
-/// What one life added to a resettable counter since it first did, named by its first dot. A life
-/// whose numbers were removed begins another account, so that no reset of the old one touches it.
+/// Identifies one incarnation's contribution to a resettable counter by its first dot. After its
+/// contribution is removed, an incarnation starts a new account, which resets of the old account
+/// cannot affect.
 pub(crate) type Account = (NodeTag, u64);
 
-/// What was added and taken, and how much of each a reset has seen. Both only grow.
+/// An account's totals, and the totals that a reset has observed. Both only grow.
 pub(crate) type Tallies = (DotFun<NodeTag, Tally>, DotFun<NodeTag, Tally>);
 
-/// Added, and taken.
+/// The sum of increments and the sum of decrements.
 pub(crate) type Tally = (u64, u64);
 
 impl Parts {
-    /// The cell that holds this, in its one form.
+    /// Converts the parts to a cell in canonical form.
     fn shaped(self) -> Cell {
         if DotStore::is_empty(&self) {
             return Cell(None);
@@ -316,7 +318,7 @@ impl DotStore<NodeTag> for Cell {
         self.join_noting(ours, other, theirs, scope, &mut |_, _| {});
     }
 
-    /// Notes each dot once, also where it is kept in several places.
+    /// Reports each dot once, even if the cell stores it in several places.
     fn join_noting(
         &mut self,
         ours: &impl Knows<NodeTag>,
@@ -330,8 +332,9 @@ impl DotStore<NodeTag> for Cell {
         }
         let other = other.clone().into_parts();
         self.edit(|parts| {
-            // A reset writes one dot into each account that it saw: only the whole shows whether such
-            // a dot is gone. Such a counter has a few accounts for each life.
+            // A reset writes the same dot into every account that it observed, so only a comparison
+            // of the whole cell shows whether that dot is gone. A resettable counter has only a few
+            // accounts per incarnation.
             if parts.resettable_counter.is_empty() && other.resettable_counter.is_empty() {
                 parts.join_noting(ours, &other, theirs, scope, note);
                 return;
@@ -379,7 +382,7 @@ impl<'de> Deserialize<'de> for Cell {
     }
 }
 
-/// What is kept and what is changed.
+/// Construction and mutation.
 impl Cell {
     /// A register with one write.
     pub(crate) fn one(dot: Dot<NodeTag>, written: Written) -> Self {
@@ -389,12 +392,11 @@ impl Cell {
         Parts { register: DotFun::one(dot, written), ..Parts::default() }.shaped()
     }
 
-    /// A cell of these parts.
     pub(crate) fn of(parts: Parts) -> Self {
         parts.shaped()
     }
 
-    /// Whether both are clones of one cell: equal without looking.
+    /// Whether both are clones of the same cell. Compares pointers, not contents.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
             (None, None) => true,
@@ -403,7 +405,7 @@ impl Cell {
         }
     }
 
-    /// Changes its parts.
+    /// Applies `change` to the parts and restores the canonical form.
     pub(crate) fn edit<T>(&mut self, change: impl FnOnce(&mut Parts) -> T) -> T {
         let mut parts = std::mem::take(self).into_parts();
         let done = change(&mut parts);
@@ -411,7 +413,7 @@ impl Cell {
         done
     }
 
-    /// The one write of a register, if it is all there is.
+    /// Returns the write if the cell holds only a single register write.
     pub(crate) fn as_one(&self) -> Option<(Dot<NodeTag>, &Written)> {
         match self.0.as_deref() {
             Some(Shape::One(counter, written)) => Some((dot_of(*counter, written), written)),
@@ -419,7 +421,7 @@ impl Cell {
         }
     }
 
-    /// Its parts, unless it is empty or one write of a register.
+    /// Returns the parts, unless the cell is empty or a single register write.
     pub(crate) fn parts(&self) -> Option<&Parts> {
         match self.0.as_deref() {
             Some(Shape::Parts(parts)) => Some(parts),
@@ -438,8 +440,8 @@ impl Cell {
         }
     }
 
-    /// Joins two cells of which each is empty or one write of a register, which nearly all are:
-    /// without a copy. `false` when one of them is anything else; nothing was done.
+    /// Joins without copying in the common case, where each cell is empty or a single register
+    /// write. Returns `false` and changes nothing if the general join is needed.
     fn join_ones(
         &mut self,
         ours: &impl Knows<NodeTag>,
@@ -469,13 +471,13 @@ impl Cell {
 }
 
 impl Cell {
-    /// Which kinds it holds: one, unless a partition gave the key two.
+    /// Returns the kinds in the cell: one, unless concurrent writes used different kinds.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> {
         let one = self.as_one().map(|_| Kind::Register);
         one.into_iter().chain(self.parts().into_iter().flat_map(Parts::kinds))
     }
 
-    /// The register's value: of concurrent writes the latest.
+    /// Returns the register's value, which is the latest of its concurrent writes.
     #[must_use]
     pub fn register(&self) -> Option<&Written> {
         self.concurrent().max()
@@ -487,7 +489,7 @@ impl Cell {
         one.into_iter().chain(self.parts().into_iter().flat_map(|parts| parts.register.values()))
     }
 
-    /// Every concurrent value.
+    /// Returns all concurrent values of the multi-value register.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         self.parts().into_iter().flat_map(|parts| parts.multi_value.values())
     }
@@ -526,7 +528,7 @@ impl Cell {
         self.parts().is_some_and(|parts| parts.set.get(element).is_some())
     }
 
-    /// The value of the counter that only grows.
+    /// Returns the value of the grow-only counter.
     #[must_use]
     pub fn grown(&self) -> u128 {
         let counts = self.parts().into_iter().flat_map(|parts| latest_of_each(&parts.grow_counter));
@@ -545,7 +547,7 @@ impl Cell {
             .sum()
     }
 
-    /// Whether the switch of that kind is on. A switch nobody touched is off.
+    /// Whether the switch of that kind is on. A switch that was never written is off.
     #[must_use]
     pub fn is_on(&self, wins: Wins) -> bool {
         let Some(parts) = self.parts() else { return false };
@@ -568,8 +570,8 @@ impl Cell {
         self.parts()?.nested_map.get(path)?.values().max()
     }
 
-    /// The fields of the map whose latest value is not what it was in `before`, in order, with that
-    /// value. Costs what was changed in between, not what both hold.
+    /// Returns the map fields whose latest value differs from `before`, in order, with the new
+    /// value. The cost depends on the number of changes, not on the size of the maps.
     #[must_use]
     pub fn changed_fields(&self, before: &Self) -> Vec<(Bytes, Option<Written>)> {
         let (nothing, now) = (Parts::default(), self.parts());
@@ -577,7 +579,7 @@ impl Cell {
         changed_in(&before.parts().unwrap_or(&nothing).map, &now.map)
     }
 
-    /// As [`Cell::changed_fields`], of the nested map, by path.
+    /// Like [`Cell::changed_fields`], for the paths of the nested map.
     #[must_use]
     pub fn changed_leaves(&self, before: &Self) -> Vec<(Path, Option<Written>)> {
         let (nothing, now) = (Parts::default(), self.parts());
@@ -591,7 +593,7 @@ impl Cell {
         self.parts().map(|parts| &parts.text).filter(|text| !DotStore::is_empty(*text))
     }
 
-    /// Every write in it that has a time.
+    /// Returns all writes that have a timestamp.
     pub(crate) fn writes(&self) -> impl Iterator<Item = &Written> {
         let fields = self.parts().into_iter().flat_map(|parts| parts.map.iter());
         let leaves = self.parts().into_iter().flat_map(|parts| parts.nested_map.iter());
@@ -599,7 +601,7 @@ impl Cell {
         self.concurrent().chain(inner.flat_map(DotFun::values))
     }
 
-    /// About how many bytes its values have, field names and elements included.
+    /// Returns the approximate size of the values in bytes, including field names and elements.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values: usize = self.values().map(Bytes::len).sum();
@@ -613,21 +615,21 @@ impl Cell {
         values + written + elements + fields.bytes + paths.bytes + parts.text.bytes() + 8 * numbers
     }
 
-    /// How many bytes the longest of its values, elements and field names has.
+    /// Returns the size in bytes of the longest value, element or field name.
     pub(crate) fn longest(&self) -> usize {
         let names = self.elements().map(Bytes::len).chain(self.fields().map(|(it, _)| it.len()));
         let values = self.values().map(Bytes::len).chain(self.writes().map(|it| it.value.len()));
         names.chain(values).max().unwrap_or(0)
     }
 
-    /// When the latest write in it was made; `None` for kinds that keep no time.
+    /// Returns the timestamp of the latest write, or `None` for kinds without timestamps.
     #[must_use]
     pub fn last_written(&self) -> Option<HlcTimestamp> {
         let inner = self.parts().map(sums).into_iter().flatten().filter_map(|sum| sum.latest);
         self.concurrent().map(|written| written.at).chain(inner).max()
     }
 
-    /// Whose writes it holds.
+    /// Returns the incarnations whose writes the cell holds.
     #[must_use]
     pub fn writers(&self) -> BTreeSet<NodeTag> {
         let mut writers = BTreeSet::new();
@@ -645,7 +647,7 @@ impl Cell {
         writers
     }
 
-    /// What it holds of one kind.
+    /// Returns a cell that contains only the part for `kind`.
     pub(crate) fn only(&self, kind: Kind) -> Self {
         let Some(parts) = self.parts() else {
             return if kind == Kind::Register { self.clone() } else { Self::default() };
@@ -675,7 +677,7 @@ fn bytes(bytes: usize) -> Sum {
     Sum { bytes, ..Sum::default() }
 }
 
-/// What the fields of the map and the leaves of the nested map amount to.
+/// Returns the entry count, size and latest timestamp of the map and of the nested map.
 fn sums(parts: &Parts) -> [Sum; 2] {
     let sum = |name: usize, written: &DotFun<NodeTag, Written>| Sum {
         count: 1,
@@ -688,8 +690,8 @@ fn sums(parts: &Parts) -> [Sum; 2] {
     ]
 }
 
-/// The latest number of each life. It holds all before it, of which one may still stand beside it
-/// here: when it came by another way, and the writes between the two have not arrived.
+/// Returns each incarnation's latest count, which includes its earlier counts. An earlier count can
+/// still be present if the latest arrived by another route, ahead of the writes between the two.
 fn latest_of_each<V>(numbers: &DotFun<NodeTag, V>) -> impl Iterator<Item = &V> {
     let mut numbers = numbers.iter().peekable();
     std::iter::from_fn(move || {
@@ -702,8 +704,8 @@ fn latest_of_each<V>(numbers: &DotFun<NodeTag, V>) -> impl Iterator<Item = &V> {
     })
 }
 
-/// What an account holds: the total, and how much of it a reset has seen. A reset that arrives
-/// before what it saw proves that the total had come that far.
+/// Returns an account's total and the part of it that a reset has observed. If a reset arrives
+/// before the increments that it observed, the total is raised to match it.
 pub(crate) fn totals((total, seen): &Tallies) -> (Tally, Tally) {
     let most = |of: &DotFun<NodeTag, Tally>| {
         of.values().fold((0, 0), |most: Tally, &(up, down)| (most.0.max(up), most.1.max(down)))

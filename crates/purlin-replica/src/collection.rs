@@ -1,13 +1,14 @@
-//! Maps and sets of any size, by name.
+//! Named maps and sets of any size.
 //!
-//! A map inside one [`Cell`] is read and replaced as one piece: right for a dozen fields, wrong for a
-//! million, where every write would copy all of them. Here each entry of a map or set is a key of
-//! its own, `name`, a zero byte, a letter for the kind, the entry's key. A write costs the same
-//! however large the collection is, and entries travel, end and are compared one by one. They merge
-//! as registers do: a write wins over a concurrent removal, and of two writes the later by hybrid time.
+//! A map inside one [`Cell`] is read and replaced as a whole. That suits a dozen fields, but not a
+//! million, because every write would copy all of them. Here each entry of a map or set has its own
+//! key, made of `name`, a zero byte, a letter for the kind and the entry's key. The cost of a write
+//! is independent of the collection's size, and entries are replicated, expired and compared
+//! individually. They merge like registers: a write wins over a concurrent removal, and the later
+//! of two writes by hybrid logical time wins.
 //!
-//! What a writer put into one cell under the same name ([`ReplicaSet::insert`],
-//! [`ReplicaSet::put_field`]) is read and removed here too: to a reader both are one map or set.
+//! Reads and removals also cover entries stored in a single cell of the same name
+//! ([`ReplicaSet::insert`], [`ReplicaSet::put_field`]). Readers see one combined map or set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::{
     store::WriteError,
 };
 
-/// Divides a collection's name from the keys of its entries.
+/// Separates a collection's name from the keys of its entries.
 const DIVIDER: u8 = 0;
 
 /// The letter of each kind of collection.
@@ -39,27 +40,28 @@ fn kind_of(letter: u8) -> Option<Kind> {
 /// The most entries that are counted for one row of a catalogue.
 pub const COUNTED_MAX: usize = 1_000;
 
-/// What is kept under one name: a row of a catalogue.
+/// A catalogue row: a summary of the state stored under one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedState {
     /// The name.
     pub name: Bytes,
-    /// What it is; two kinds only if two sides of a partition chose differently.
+    /// The kinds stored under the name. There are several only if concurrent writes used different
+    /// kinds.
     pub kinds: Vec<Kind>,
     /// How many entries a map or set has, counted up to [`COUNTED_MAX`]; 1 for other kinds.
     pub entries: usize,
-    /// About how many bytes they have, entry keys included.
+    /// The approximate size of the counted entries in bytes, including their keys.
     pub bytes: usize,
-    /// The latest write; `None` for kinds that keep no time.
+    /// The timestamp of the latest write, or `None` for kinds without timestamps.
     pub last: Option<HlcTimestamp>,
-    /// Whose writes it holds.
+    /// The incarnations that wrote the counted entries.
     pub writers: BTreeSet<NodeTag>,
 }
 
 /// A map of any size. Cheap to clone.
 ///
 /// # Guarantees
-/// As [`ReplicaSet`]; each entry stands for itself, and nothing spans two of them.
+/// The same as [`ReplicaSet`], per entry. No guarantee spans two entries.
 ///
 /// # Source
 /// Almeida et al. 2018 (OR-Map), flattened into one causal map.
@@ -68,13 +70,13 @@ pub struct Map(Entries);
 
 /// A set of any size. Cheap to clone.
 ///
-/// One that [`ReplicaSet::set`] gives lets an add win over a concurrent removal, one that
-/// [`ReplicaSet::remove_wins_set`] gives the removal; from [`ReplicaSet::grow_set`] nothing is
-/// ever removed.
+/// In a [`ReplicaSet::set`], an add wins over a concurrent removal. In a
+/// [`ReplicaSet::remove_wins_set`], the removal wins. A [`ReplicaSet::grow_set`] does not support
+/// removal.
 ///
 /// # Guarantees
-/// As [`ReplicaSet`]; each element stands for itself. A remove-wins set remembers what was removed,
-/// one key each; the others forget it.
+/// The same as [`ReplicaSet`], per element. A remove-wins set keeps one tombstone key per removed
+/// element. The other sets keep none.
 #[derive(Debug, Clone)]
 pub struct Set(Entries);
 
@@ -112,8 +114,8 @@ impl ReplicaSet {
         Entries::new(self, name.as_ref(), Kind::RemoveWinsSet).map(Set)
     }
 
-    /// What is kept under `name`, collections included: nothing, one kind, or after the heal of a
-    /// partition more.
+    /// Returns the kinds stored under `name`, including collections. There can be more than one
+    /// after a partition heals.
     #[must_use]
     pub fn kinds_of(&self, name: &[u8]) -> Vec<Kind> {
         let mut kinds = self.kinds(name);
@@ -126,7 +128,7 @@ impl ReplicaSet {
         kinds
     }
 
-    /// Whether `name` may be used as a `wanted`: nothing else is kept under it here.
+    /// Checks that, on this replica, `name` is unused or already holds the kind `wanted`.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`] inside [`StateError`]; [`StateError::Name`], [`StateError::Key`].
@@ -144,12 +146,12 @@ impl ReplicaSet {
         }
     }
 
-    /// Up to `limit` names that begin with `prefix`, in order, after the name `after`. Costs a look
-    /// at up to [`COUNTED_MAX`] entries per collection.
+    /// Lists up to `limit` names that begin with `prefix`, in order, after the name `after`. Reads
+    /// up to [`COUNTED_MAX`] entries per collection.
     #[must_use]
     pub fn catalogue(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<NamedState> {
         let mut rows: Vec<NamedState> = Vec::new();
-        // Past the name and every entry of a collection of that name.
+        // Start after the name and after all entries of a collection of that name.
         let mut place = after.map(|name| [name, &[DIVIDER, u8::MAX]].concat());
         while let Some((key, cell)) = self.scan(prefix, place.as_deref(), 1).pop() {
             let row = match key.iter().position(|&byte| byte == DIVIDER) {
@@ -165,7 +167,7 @@ impl ReplicaSet {
             };
             let is_full = rows.len() == limit;
             match rows.last_mut().filter(|last| last.name == row.name) {
-                // The same name in two kinds: one row.
+                // A name that holds two kinds gets a single row.
                 Some(last) => last.take_in(row),
                 None if is_full => break,
                 None => rows.push(row),
@@ -194,8 +196,8 @@ impl ReplicaSet {
     }
 }
 
-/// Takes the key of an entry of a collection apart: the collection's name, its kind, the entry's
-/// key. `None` for a key that stands for itself.
+/// Splits the key of a collection entry into the collection's name, its kind and the entry's key.
+/// Returns `None` if the key does not belong to a collection.
 #[must_use]
 pub fn entry_of(key: &Bytes) -> Option<(Bytes, Kind, Bytes)> {
     let end = key.iter().position(|&byte| byte == DIVIDER)?;
@@ -262,7 +264,8 @@ impl Map {
         Ok(self.0.set.remove_field(self.0.name_bytes(), &key)? || removed)
     }
 
-    /// Up to `limit` entries in key order, after the key `after`. A moving picture, not a snapshot.
+    /// Returns up to `limit` entries in key order, after the key `after`. The result is not a
+    /// snapshot.
     #[must_use]
     pub fn entries(&self, after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, Written)> {
         let page = self.0.page(after, limit);
@@ -281,10 +284,11 @@ impl Map {
         all.into_iter().take(limit).collect()
     }
 
-    /// Removes every entry seen here, one by one; how many. Entries written elsewhere meanwhile stay.
+    /// Removes the entries on this replica one by one and returns their number. Concurrent writes
+    /// on other nodes survive.
     ///
     /// # Errors
-    /// [`StateError`]; entries before the one refused are gone.
+    /// [`StateError`]; entries removed before the error stay removed.
     pub fn clear(&self) -> Result<usize, StateError> {
         Ok(self.0.clear()? + self.0.clear_cell()?)
     }
@@ -310,11 +314,11 @@ impl Set {
             || self.0.kind == Kind::Set && self.0.cell().contains(element.as_ref())
     }
 
-    /// Removes an element; `false` when it is not in the set here. From a remove-wins set it is
-    /// removed also where it is on its way to be added.
+    /// Removes an element. Returns `false` if it was not in this replica's set. In a remove-wins
+    /// set, the removal also overrides adds that have not arrived yet.
     ///
     /// # Errors
-    /// [`StateError`]; nothing was changed. [`WriteError::OnlyGrows`] inside it.
+    /// [`StateError`]; nothing was changed. It wraps [`WriteError::OnlyGrows`] for a grow-only set.
     pub fn remove(&self, element: impl AsRef<[u8]>) -> Result<bool, StateError> {
         match self.0.kind {
             Kind::GrowSet => Err(self.0.only_grows()),
@@ -335,12 +339,13 @@ impl Set {
         }
     }
 
-    /// Up to `limit` elements in order, after the element `after`. A moving picture.
+    /// Returns up to `limit` elements in order, after the element `after`. The result is not a
+    /// snapshot.
     #[must_use]
     pub fn elements(&self, after: Option<&[u8]>, limit: usize) -> Vec<Bytes> {
         let mut elements = Vec::new();
         let mut place = after.map(|element| self.0.key(element));
-        // What was removed knowingly is passed over, so a page may take more than one look.
+        // Tombstones are skipped, so filling a page can take several scans.
         while elements.len() < limit {
             let page = self.0.set.scan(&self.0.prefix, place.as_deref(), limit);
             let Some((last, _)) = page.last() else { break };
@@ -362,11 +367,12 @@ impl Set {
         elements
     }
 
-    /// Removes every element seen here, one by one; how many. What others add meanwhile stays,
-    /// except in a remove-wins set the same elements.
+    /// Removes the elements on this replica one by one and returns their number. Concurrent adds
+    /// survive, except adds of the same elements to a remove-wins set.
     ///
     /// # Errors
-    /// [`StateError`]; elements before the one refused are gone. [`WriteError::OnlyGrows`] inside it.
+    /// [`StateError`]; elements removed before the error stay removed. It wraps
+    /// [`WriteError::OnlyGrows`] for a grow-only set.
     pub fn clear(&self) -> Result<usize, StateError> {
         match self.0.kind {
             Kind::GrowSet => Err(self.0.only_grows()),
@@ -387,12 +393,12 @@ impl Set {
     }
 }
 
-/// The entries of one collection, each a key of its own.
+/// The entries of one collection, each stored under its own key.
 #[derive(Debug, Clone)]
 struct Entries {
     set: ReplicaSet,
     kind: Kind,
-    /// The name, the divider, the letter.
+    /// The key prefix: the name, the divider and the kind's letter.
     prefix: Bytes,
 }
 
@@ -400,7 +406,7 @@ fn is_after(key: &[u8], after: Option<&[u8]>) -> bool {
     after.is_none_or(|after| key > after)
 }
 
-/// Whether the key of an element says that it is in its set.
+/// Whether an element's cell marks the element as present in its set.
 #[must_use]
 pub fn is_in(cell: &Cell) -> bool {
     cell.register().is_some() || cell.is_on(Wins::Disabling)
@@ -424,12 +430,12 @@ impl Entries {
         self.prefix.slice(..self.prefix.len() - 2)
     }
 
-    /// What is kept in one cell under the same name.
+    /// Returns the single cell stored under the collection's name.
     fn cell(&self) -> Cell {
         self.set.get(self.name()).unwrap_or_default()
     }
 
-    /// Empties that cell of this kind; how many entries it had.
+    /// Removes this kind from the cell under the collection's name and returns its entry count.
     fn clear_cell(&self) -> Result<usize, StateError> {
         let cell = self.cell();
         if !cell.kinds().any(|kind| kind == self.kind) {

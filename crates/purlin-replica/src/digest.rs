@@ -1,13 +1,13 @@
-//! Where two replicas differ, found by comparing a few hashes.
+//! Digest trees, which locate the differences between two replicas by comparing a few hashes.
 //!
-//! Every write has a dot of its own, so the dots under a key identify what it holds: the digest
-//! of an entry is made of its key's hash and its dots, never of its values. Entries are gathered
-//! into 65,536 leaves by the top bits of their keys' hashes, leaves into 256 branches. Combining
-//! is exclusive-or, so one change costs one update whatever the size.
+//! Every write has a unique dot, so the dots under a key identify its contents. An entry's digest
+//! is therefore computed from its key's hash and its dots, never from its values. The top bits of
+//! the key hash group entries into 65,536 leaves, and leaves into 256 branches. Digests are
+//! combined with XOR, so an update takes constant time.
 //!
 //! # Source
-//! Merkle 1987; DeCandia et al. 2007 (Dynamo, §4.7). A digest here only ever says where to look:
-//! what is deleted is decided by dots.
+//! Merkle 1987; DeCandia et al. 2007 (Dynamo, §4.7). Here digests only locate differences. Dots
+//! decide what is deleted.
 
 use purlin_core::Dot;
 use purlin_core::hlc::NodeTag;
@@ -15,7 +15,7 @@ use purlin_ring::hash::mix;
 
 use crate::slot::Slot;
 
-/// Leaves of a branch, and branches of the tree.
+/// The number of leaves per branch, and of branches in the tree.
 pub const FANOUT: usize = 256;
 
 /// A leaf: the top 16 bits of its keys' hashes.
@@ -50,7 +50,8 @@ impl Leaf {
         Self(u16::from_be_bytes([branch, within]))
     }
 
-    /// The slots that belong to it: from the first (included) to the second (excluded), if any.
+    /// Returns the leaf's slot range: the inclusive start and, except for the last leaf, the
+    /// exclusive end.
     pub(crate) fn range(self) -> (Slot, Option<Slot>) {
         let start = u64::from(self.0) << 48;
         let end = self.0.checked_add(1).map(|next| Slot::first_of(u64::from(next) << 48));
@@ -58,20 +59,20 @@ impl Leaf {
     }
 }
 
-/// Hashes of entries, to be compared with somebody else's.
+/// Digests of entries, for comparison with another replica.
 pub(crate) trait Digests {
     /// The hashes of the leaves of `branch`, unless it is empty.
     fn leaves(&self, branch: u8) -> Option<[u64; FANOUT]>;
 
-    /// One hash of everything.
+    /// Returns the hash of the whole tree.
     fn root(&self) -> u64 {
         (0..=u8::MAX)
             .fold(0, |root, branch| root ^ self.branch(branch).rotate_left(u32::from(branch) % 64))
     }
 
-    /// One hash of the branch `branch`.
+    /// Returns the hash of `branch`.
     fn branch(&self, branch: u8) -> u64 {
-        // Position enters the hash: two leaves that swapped contents must not cancel out.
+        // Mix in the position, so that swapping the contents of two leaves changes the hash.
         self.leaves(branch).map_or(0, |leaves| {
             (0_u64..)
                 .zip(leaves)
@@ -93,7 +94,7 @@ pub struct DigestTree {
 }
 
 impl DigestTree {
-    /// Notes that under `slot` dots came or went whose digests make up `delta`.
+    /// Records that dots were added or removed under `slot`. `delta` is the XOR of their digests.
     pub(crate) fn toggle(&mut self, slot: &Slot, delta: u64) {
         if delta == 0 {
             return;
@@ -114,7 +115,7 @@ impl Digests for DigestTree {
     }
 }
 
-/// The digest of one dot under `slot`: comes and goes by exclusive-or.
+/// Returns the digest of one dot under `slot`. XOR both adds it to a leaf and removes it.
 pub(crate) fn digest(slot: &Slot, dot: &Dot<NodeTag>) -> u64 {
     mix(slot.hash() ^ mix(dot.node.0 ^ mix(dot.counter)))
 }

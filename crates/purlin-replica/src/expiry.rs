@@ -1,4 +1,5 @@
-//! When ephemeral entries end: one place per key, so that rewriting a key costs no memory.
+//! Expiry times of ephemeral entries. Each key is queued once, so rewriting it uses no extra
+//! memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ pub(crate) struct Expiries {
 }
 
 impl Expiries {
-    /// Notes when the entry under `slot` ends now; `None` for never or no entry.
+    /// Sets the expiry time of `slot`. Pass `None` if the entry never expires or was removed.
     pub(crate) fn set(&mut self, slot: &Slot, expires: Option<WallTime>) {
         let old = match expires {
             Some(at) => self.of.insert(slot.clone(), at),
@@ -27,17 +28,16 @@ impl Expiries {
         }
     }
 
-    /// Whether no entry ends.
     pub(crate) fn is_empty(&self) -> bool {
         self.of.is_empty()
     }
 
-    /// When the first entry ends.
+    /// Returns the earliest expiry time.
     pub(crate) fn first(&self) -> Option<WallTime> {
         self.queue.first().map(|&(at, _)| at)
     }
 
-    /// Takes out one entry that has ended at `now`.
+    /// Removes and returns one slot that has expired at `now`.
     pub(crate) fn pop_due(&mut self, now: WallTime) -> Option<Slot> {
         self.first().filter(|&at| at <= now)?;
         let (_, slot) = self.queue.pop_first()?;

@@ -1,9 +1,9 @@
-//! Feature flags: who gets a feature, decided locally, the same on every node.
+//! Feature flag definitions, evaluated locally with the same result on every node.
 //!
-//! The usual percentage is drawn anew for each call, so one user sees the feature come and go.
-//! Here a percentage is a property of the actor: the hash of flag and actor decides, so an actor
-//! keeps its side while the percentage grows, and two flags at 10 % reach different tenths. Rules
-//! are read top-down, the first that matches decides, and the kill switch stands above all.
+//! A percentage rollout that draws a random number per call turns the feature on and off for the
+//! same user. Here the hash of the flag name and the actor decides. An actor keeps the feature as
+//! the percentage grows, and two flags at 10 % select different actors. Rules are evaluated in
+//! order and the first match decides. The kill switch overrides all rules.
 //!
 //! # Source
 //! rollout (Elixir) for the idea of flags on replicated registers; Google's "Overlapping
@@ -21,85 +21,85 @@ pub const RULES_MAX: usize = 64;
 pub const LIST_MAX: usize = 1_000;
 /// The most bytes of a flag's name, an actor, a group or an attribute.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// All actors: percentages are in hundredths of a percent.
+/// The number of basis points (hundredths of a percent) that includes all actors.
 pub const BASIS_POINTS: u16 = 10_000;
 
-/// What a flag says, before anybody asks.
+/// The definition of a feature flag.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Flag {
-    /// What it is for, in a sentence.
+    /// The flag's purpose, in one sentence.
     pub description: String,
-    /// The kill switch: while it is on, the flag is off for everybody, whatever the rules say.
+    /// The kill switch. While it is on, the flag is off for all actors, regardless of the rules.
     pub killed: bool,
-    /// What holds when no rule matches.
+    /// The rollout that applies when no rule matches.
     pub otherwise: Rollout,
-    /// Read top-down; the first that matches decides.
+    /// The rules, evaluated in order. The first match decides.
     pub rules: Vec<Rule>,
 }
 
-/// One rule: whom it is about, when, and what it says.
+/// A targeting rule: which actors it matches, when it is active, and the rollout that it applies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Rule {
-    /// Actors it is about by name. With every list empty it is about everybody.
+    /// The actors that the rule matches by name. If all lists are empty, it matches every actor.
     pub actors: BTreeSet<String>,
-    /// Groups it is about: one in common is enough.
+    /// The groups that the rule matches. Membership in any one of them is enough.
     pub groups: BTreeSet<String>,
     /// Attributes that must all have one of the listed values.
     pub attributes: BTreeMap<String, BTreeSet<String>>,
-    /// From when on it counts, in milliseconds since 1970.
+    /// When the rule becomes active, in milliseconds since 1970.
     pub from: Option<WallTime>,
-    /// Until when it counts, in milliseconds since 1970.
+    /// When the rule stops being active, in milliseconds since 1970.
     pub until: Option<WallTime>,
-    /// What it says.
+    /// The rollout that applies when the rule matches.
     pub then: Rollout,
 }
 
-/// For whom the feature is on.
+/// The actors for which a feature is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rollout {
-    /// For nobody.
+    /// Off for all actors.
     #[default]
     Off,
-    /// For everybody.
+    /// On for all actors.
     On,
-    /// For this share of the actors, in hundredths of a percent; always the same ones.
+    /// On for a stable subset of the actors, sized in hundredths of a percent.
     BasisPoints(u16),
 }
 
-/// Who asks.
+/// The subject for which a flag is evaluated.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Asker {
-    /// The actor, such as a user's id. Without one, percentages are off: there is nothing to
-    /// stick to.
+    /// The actor, such as a user's id. Without an actor to hash, percentage rollouts evaluate to
+    /// off.
     pub actor: Option<String>,
-    /// Its groups.
+    /// The groups that the actor belongs to.
     pub groups: BTreeSet<String>,
-    /// What else is known of it.
+    /// Other attributes of the actor that rules can match.
     pub attributes: BTreeMap<String, String>,
 }
 
-/// The answer, with the reason: for logs, and for whoever wonders.
+/// The result of evaluating a flag, with the reason for logging and debugging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evaluation {
     /// Whether the feature is on for the asker.
     pub on: bool,
-    /// Why.
+    /// The reason for the result.
     pub because: Because,
 }
 
-/// What decided.
+/// The reason for an evaluation result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Because {
     /// There is no flag of that name.
     Unknown,
-    /// The kill switch.
+    /// The kill switch is on.
     Killed,
-    /// The rule at this place, from 0.
+    /// The rule at this zero-based index matched.
     Rule(usize),
     /// No rule matched.
     Otherwise,
@@ -116,13 +116,14 @@ pub enum FlagError {
         field: &'static str,
         /// Its length.
         len: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// A percentage is above everybody.
+    /// A percentage exceeds 100 %.
     #[error("{0} basis points exceed limit {BASIS_POINTS}, which is everybody")]
     BasisPoints(u16),
-    /// The name is empty or holds more than letters, digits, `-`, `_`, `.` and `/`.
+    /// The name is empty, is too long, begins with `audit/`, or contains characters other than
+    /// letters, digits, `-`, `_`, `.` and `/`.
     #[error(
         "flag name {0:?} is not 1 to {TEXT_BYTES_MAX} letters, digits, `-`, `_`, `.` or `/`, and not under `audit/`"
     )]
@@ -171,7 +172,8 @@ impl Flag {
 
     /// Whether the feature `name` is on for `asker` at `now`.
     ///
-    /// Pure: the same everywhere for the same flag, asker and time. Costs a hash and the rules.
+    /// The result depends only on the flag, the asker and the time. Costs one hash and one pass
+    /// over the rules.
     #[must_use]
     pub fn evaluate(&self, name: &str, asker: &Asker, now: WallTime) -> Evaluation {
         if self.killed {
@@ -212,13 +214,13 @@ impl Rollout {
     }
 }
 
-/// The place of `actor` among all, from 0 up to [`BASIS_POINTS`], for `flag`.
+/// Returns the rollout bucket of `actor` for `flag`, from 0 up to [`BASIS_POINTS`].
 fn place(flag: &str, actor: &str) -> u16 {
     let mut text = Vec::with_capacity(flag.len() + actor.len() + 1);
     text.extend_from_slice(flag.as_bytes());
     text.push(0);
     text.extend_from_slice(actor.as_bytes());
-    // The upper half times the range: no modulo, so no place is likelier than another.
+    // Scale the upper 32 bits to the range instead of taking a modulo, to spread actors evenly.
     let upper = key_hash(&text).0 >> 32;
     u16::try_from((upper * u64::from(BASIS_POINTS)) >> 32).expect("below the number of points")
 }

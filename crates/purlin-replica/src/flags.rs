@@ -1,4 +1,4 @@
-//! The flags of a cluster: kept in a replica set, evaluated where they are asked for.
+//! A cluster's feature flags, stored in a replica set and evaluated locally.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,23 +13,24 @@ use crate::{
     replica::{ReplicaSet, StateError},
 };
 
-/// How many changes of a flag are remembered; the oldest go first.
+/// The maximum number of audit entries per flag. The oldest are dropped first.
 pub const AUDIT_MAX: usize = 100;
 
 const DEFINITION: &[u8] = b"definition";
 const KILLED: &[u8] = b"killed";
 const AUDIT: &[u8] = b"audit/";
 
-/// One change of a flag, for those who ask later.
+/// One change in a flag's audit history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
-    /// When, as milliseconds since 1970; never earlier than a change its author had seen.
+    /// The time of the change, in milliseconds since 1970. Never earlier than a change that its
+    /// author had observed.
     pub at: WallTime,
-    /// Who said so.
+    /// The author of the change.
     pub who: String,
-    /// Why, in their words.
+    /// The reason that the author gave.
     pub why: String,
-    /// On which node.
+    /// The node on which the change was made.
     pub node: NodeName,
     /// What was done.
     pub change: FlagChange,
@@ -39,20 +40,20 @@ pub struct AuditEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FlagChange {
-    /// It was given this definition.
+    /// The flag was given this definition.
     Set(Box<Flag>),
-    /// Its kill switch was put on (`true`) or taken off.
+    /// The kill switch was turned on (`true`) or off.
     Killed(bool),
-    /// It was removed.
+    /// The flag was removed.
     Removed,
 }
 
-/// Who changes a flag, and why: kept with the change.
+/// The author of a flag change and the reason for it, stored in the audit history.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reason {
-    /// Who.
+    /// The author of the change.
     pub who: String,
-    /// Why.
+    /// The reason for the change.
     pub why: String,
 }
 
@@ -60,7 +61,7 @@ pub struct Reason {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlagsError {
-    /// The flag breaks a bound.
+    /// The flag's name or definition is invalid.
     #[error(transparent)]
     Flag(#[from] FlagError),
     /// The set refused the write.
@@ -78,7 +79,7 @@ impl FlagsError {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns what the caller should do about the error.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -91,24 +92,23 @@ impl FlagsError {
 /// A flag with its name and the version of its definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NamedFlag {
-    /// Its name.
+    /// The flag's name.
     pub name: String,
-    /// When its definition was written last.
+    /// The timestamp of the last write of the definition.
     pub version: HlcTimestamp,
-    /// What it says.
+    /// The flag's definition.
     #[serde(flatten)]
     pub flag: Flag,
 }
 
 /// The flags of the cluster, as this node sees them. Cheap to clone.
 ///
-/// The kill switch and the definition are written apart, so that an edit made during a partition
-/// cannot take back a kill. Evaluation is local and takes no part in the network.
+/// The kill switch and the definition are stored separately, so an edit made during a partition
+/// cannot undo a kill. Evaluation is local and does not use the network.
 ///
 /// # Guarantees
-/// Healthy: a change counts on every node a round trip later. Partitioned: each side goes on with
-/// what it has seen; after the heal the later definition holds, and so does the later use of the
-/// kill switch.
+/// Healthy: a change takes effect on every node one round trip later. Partitioned: each side keeps
+/// using its own state. After the heal, the later definition and the later kill switch setting win.
 #[derive(Debug, Clone)]
 pub struct Flags {
     set: ReplicaSet,
@@ -124,19 +124,19 @@ struct Decoded {
 }
 
 impl Flags {
-    /// Flags kept in `set`, changed in the name of `node`.
+    /// Creates a handle for the flags in `set`. The audit history attributes its changes to `node`.
     #[must_use]
     pub fn new(set: ReplicaSet, clock: Arc<dyn Clock>, node: NodeName) -> Self {
         Self { set, clock, node, decoded: Arc::default() }
     }
 
-    /// The set they are kept in.
+    /// Returns the replica set that stores the flags.
     #[must_use]
     pub fn set(&self) -> &ReplicaSet {
         &self.set
     }
 
-    /// Gives the flag `name` this definition; its kill switch is set as the definition says.
+    /// Sets the definition of the flag `name`, including its kill switch.
     ///
     /// # Errors
     /// [`FlagsError`]; nothing was changed.
@@ -156,7 +156,7 @@ impl Flags {
         Ok(version)
     }
 
-    /// Puts the kill switch of `name` on or off.
+    /// Turns the kill switch of `name` on or off.
     ///
     /// # Errors
     /// [`FlagsError::Unknown`] when there is no such flag; nothing was changed.
@@ -201,7 +201,8 @@ impl Flags {
         flag
     }
 
-    /// Every flag whose name begins with `prefix`, by name, after the name `after`.
+    /// Lists up to `limit` flags whose names begin with `prefix`, in name order, after the name
+    /// `after`.
     #[must_use]
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<NamedFlag>> {
         let mut found = Vec::new();
@@ -246,7 +247,7 @@ impl Flags {
             node: self.node.clone(),
             change,
         };
-        // Its bytes sort by time, and no other change has the same.
+        // The timestamp's bytes sort by time and are unique to this change.
         self.set.put_field(key.clone(), at.to_bytes().to_vec(), json(&entry))?;
         if let Some(cell) = self.set.get(&key) {
             let fields: Vec<&Bytes> = cell.fields().map(|(field, _)| field).collect();
@@ -270,8 +271,8 @@ fn json<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("flags are maps with text keys, which JSON can hold")
 }
 
-/// The flag in `cell`; `None` when it is no flag, or one of a newer release that this one cannot
-/// read: off is what an unknown flag is.
+/// Decodes the flag in `cell`. Returns `None` if the cell holds no flag, or an unreadable flag from
+/// a newer release. The flag then counts as unknown and evaluates to off.
 fn decode(name: &str, cell: &Cell) -> Option<NamedFlag> {
     let field = |wanted: &[u8]| cell.fields().find(|(field, _)| *field == wanted).map(|(_, it)| it);
     let definition = field(DEFINITION)?;

@@ -1,12 +1,12 @@
-//! Values by key, read without a lock while a writer replaces them.
+//! A hash index that can be read without a lock while a writer replaces values.
 //!
-//! What nearly every read asks for is one key, and that should cost a hash and a look, not a walk down
-//! an ordered list. Order is kept beside it by whoever needs it. Memory is what a look waits for: a
-//! key that is short stands beside its value, so that comparing it fetches nothing more.
+//! Almost every read is for a single key, which should cost one hash lookup instead of a search of
+//! an ordered list. Callers that need key order maintain it separately. Memory latency dominates a
+//! lookup, so short keys are stored inline with their values and compared without another fetch.
 //!
 //! # Source
-//! The table is papaya's: open addressing, reclaimed by what seize calls hazard eras and grown a few
-//! entries at a time. The hash is foldhash, which takes a key sixteen bytes at a time.
+//! The table is papaya's: open addressing, incremental resizing, and memory reclamation by what
+//! seize calls hazard eras. The hash is foldhash, which processes sixteen bytes at a time.
 
 use std::{
     fmt,
@@ -17,18 +17,17 @@ use std::{
 use foldhash::fast::FixedState;
 use papaya::{Equivalent, HashMap};
 
-/// The longest key that stands beside its value: as long as a key is no larger for it than one that
-/// refers to its bytes.
+/// The maximum length of an inline key, chosen so that inlining does not make `Key` larger.
 const SHORT_BYTES_MAX: usize = 22;
 
-/// Values by key. Any number of readers, and writers too, though two writers of one key had better
-/// agree on who is last.
+/// A hash map for any number of concurrent readers and writers. Writers of the same key must order
+/// their writes themselves.
 ///
-/// What is replaced or removed is dropped a little later: when no reader can hold it any more and
-/// some dozens of others have gone the same way.
+/// Replaced and removed values are dropped later, in batches of a few dozen, once no reader can
+/// still hold them.
 pub struct Index<V> {
-    /// Hashed the same in every run: in a simulation the same seed has to do the same, down to when
-    /// what was replaced is dropped.
+    /// Uses a fixed hash seed so that simulations are deterministic, including when replaced values
+    /// are dropped.
     values: HashMap<Key, V, FixedState>,
 }
 
@@ -45,24 +44,24 @@ impl<V> fmt::Debug for Index<V> {
 }
 
 impl<V> Index<V> {
-    /// What `read` makes of the value under `key`. It should be quick: as long as it runs, nothing
-    /// that was replaced in any index is dropped.
+    /// Calls `read` on the value under `key`. Keep `read` short: while it runs, no replaced value
+    /// of any index is dropped.
     pub fn read<T>(&self, key: &[u8], read: impl FnOnce(&V) -> T) -> Option<T> {
         self.values.pin().get(&Sought(key)).map(read)
     }
 
-    /// Puts `value` under `key`; whether there was none.
+    /// Inserts `value` under `key`. Returns `true` if the key is new.
     pub fn insert(&self, key: Arc<[u8]>, value: V) -> bool {
         self.values.pin().insert(Key::of(key), value).is_none()
     }
 
-    /// Takes out what is under `key`; whether there was anything.
+    /// Removes `key`. Returns `true` if it was present.
     pub fn remove(&self, key: &[u8]) -> bool {
         self.values.pin().remove(&Sought(key)).is_some()
     }
 }
 
-/// A key as it is kept: its hash is cheaper to make again, when the table grows, than to keep.
+/// A stored key. Recomputing its hash when the table grows is cheaper than storing the hash.
 enum Key {
     Short { length: u8, bytes: [u8; SHORT_BYTES_MAX] },
     Long(Arc<[u8]>),
@@ -91,7 +90,7 @@ impl Key {
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
-            // Mostly the very same key: no need to fetch its bytes.
+            // Both usually point to the same allocation, so the bytes need not be loaded.
             (Self::Long(key), Self::Long(other)) if Arc::ptr_eq(key, other) => true,
             _ => self.bytes() == other.bytes(),
         }
@@ -106,12 +105,12 @@ impl Hash for Key {
     }
 }
 
-/// A key as it is looked for.
+/// A borrowed key for lookups.
 struct Sought<'a>(&'a [u8]);
 
 impl Hash for Sought<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // Without its length, which matters where several values make one hash.
+        // Omit the length prefix, which matters only when several values are hashed together.
         state.write(self.0);
     }
 }
@@ -170,7 +169,7 @@ mod tests {
         assert!((0..100).all(|n| index.insert(key(n), 0_u64)));
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // The table grows on the way, and what is read moves into the next one.
+                // The table grows during this loop, which moves the entries that are being read.
                 for n in 0..100_000 {
                     index.insert(key(n), n);
                     index.insert(key(n % 100), n);

@@ -1,8 +1,8 @@
 //! Which keys a replica keeps: all, or those that begin with certain prefixes.
 //!
 //! # Source
-//! Partial replication as in Preguiça et al. 2003 and lasp's topics; ours is by prefix, because a
-//! prefix is what names, collections and tenants already have.
+//! Partial replication as in Preguiça et al. 2003 and lasp's topics. Purlin selects keys by prefix,
+//! because names, collections and tenants already have prefixes.
 
 use std::fmt;
 
@@ -14,21 +14,21 @@ use crate::slot::KEY_BYTES_MAX;
 /// The most prefixes an interest may have.
 pub const PREFIXES_MAX: usize = 1_024;
 
-/// A set of keys, by their beginnings.
+/// A set of keys, defined by prefixes.
 ///
-/// Has one form per set it can name: sorted, and no prefix that another one begins with.
+/// The form is canonical: the prefixes are sorted, and none begins with another.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct Interest(Vec<Bytes>);
 
-/// The prefixes are no interest.
+/// Why a list of prefixes is not a valid interest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InterestError {
-    /// There are too many.
+    /// There are too many prefixes.
     #[error("{0} prefixes exceed limit {PREFIXES_MAX}")]
     TooMany(usize),
-    /// One is longer than a key.
+    /// A prefix exceeds the maximum key length.
     #[error("prefix of {0} bytes exceeds limit {KEY_BYTES_MAX}")]
     TooLong(usize),
 }
@@ -86,37 +86,37 @@ impl Interest {
         self.0.iter()
     }
 
-    /// Whether it is every key.
+    /// Whether the interest covers every key.
     #[must_use]
     pub fn is_all(&self) -> bool {
         self.0.first().is_some_and(Bytes::is_empty)
     }
 
-    /// Whether it is no key.
+    /// Whether the interest covers no key.
     #[must_use]
     pub fn is_none(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether `key` is one of its keys.
+    /// Whether the interest covers `key`.
     #[must_use]
     pub fn covers(&self, key: &[u8]) -> bool {
         if self.is_all() {
             return true;
         }
-        // What stands between a prefix and a key that begins with it begins with it too, so only
-        // the last prefix before the key can be the one.
+        // Any string that sorts between a key and its prefix also has that prefix. So only the last
+        // prefix that sorts at or before the key can match.
         let after = self.0.partition_point(|prefix| &prefix[..] <= key);
         after > 0 && key.starts_with(&self.0[after - 1])
     }
 
-    /// Whether every key of it is a key of `other`.
+    /// Whether this interest is a subset of `other`.
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
         self.0.iter().all(|prefix| other.covers(prefix))
     }
 
-    /// The keys of both.
+    /// Returns the keys that both interests cover.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let ours = self.0.iter().filter(|prefix| other.covers(prefix));
@@ -124,7 +124,7 @@ impl Interest {
         Self::formed(ours.chain(theirs).cloned().collect())
     }
 
-    /// The keys of either.
+    /// Returns the keys that either interest covers.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self::formed(self.0.iter().chain(&other.0).cloned().collect())
@@ -151,7 +151,7 @@ impl fmt::Display for Interest {
 }
 
 impl<'de> Deserialize<'de> for Interest {
-    /// Refuses what is out of form or bounds.
+    /// Rejects prefixes that are not in canonical form or exceed the limits.
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let given = Vec::<Bytes>::deserialize(input)?;
         match Self::prefixes(given.clone()) {

@@ -1,11 +1,11 @@
-//! What a durable replica writes down, and how it reads itself back.
+//! The journal records of a durable replica, and their replay.
 //!
-//! Every change is a record in the log, in the order in which it was made; reading them all in
-//! that order makes the same state again. So that the log does not grow with every write for ever,
-//! the whole state is now and then written behind the changes: first all that was seen, then what is
-//! kept, part by part while writers go on. What lies before is forgotten. A log from which the disk
-//! refused a record takes no further one until the whole state is written again: a later record may
-//! claim to have seen what the refused one brought.
+//! Every change is appended to the log as a record, and replaying the records in order rebuilds the
+//! state. To bound the log, compaction periodically appends a snapshot: first the causal context,
+//! then the entries, part by part while writes continue. Earlier records are then discarded.
+//!
+//! After a failed append, the log accepts no changes until a new snapshot is written. Otherwise the
+//! causal context of a later record could cover writes that were in the failed record.
 
 use purlin_core::hlc::NodeTag;
 use serde::{Deserialize, Serialize};
@@ -19,15 +19,16 @@ use crate::{
     wire::Piece,
 };
 
-/// The sizes of what a durable replica writes down.
+/// Size settings for the journal of a durable replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalConfig {
-    /// How large a file of the log is. Default 4 MiB: a set of a few flags takes no more than that.
+    /// The size of one log file. Default 4 MiB. A small set, such as a few flags, uses no more disk
+    /// space than this.
     pub segment_bytes: u64,
-    /// After how many bytes of changes the whole state is written again. A state that is larger than this is
-    /// written again after as many bytes as it takes itself, so that a change costs the same however much
-    /// there is. Default 8 MiB.
+    /// The number of bytes of changes that triggers a compaction. If the last snapshot was larger,
+    /// its size is the threshold instead, which keeps the amortised cost of a change constant.
+    /// Default 8 MiB.
     pub compact_after_bytes: usize,
 }
 
@@ -39,56 +40,56 @@ impl Default for JournalConfig {
 
 /// One record of a durable replica.
 ///
-/// Stored as postcard under a version byte. A record is never changed: a new kind goes to the end
-/// under a new version, and a release reads every version from [`OLDEST`] to [`VERSION`].
+/// Encoded as a version byte followed by postcard. Existing variants never change, and new ones are
+/// appended under a new version. A release reads every version from [`OLDEST`] to [`VERSION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A write, made here or heard.
+    /// A local or received delta.
     Update(#[serde(with = "crate::pack")] Update),
     /// A piece of another replica's state.
     Piece {
         /// The piece.
         piece: Piece,
-        /// The keys both keep: of no other does the piece say anything.
+        /// The keys that both replicas keep. The piece applies only to these keys.
         keys: Interest,
-        /// All that the other had seen.
+        /// The other replica's causal contexts.
         theirs: Claims,
     },
-    /// All of this has been seen: the pieces of another's state are in.
+    /// Another replica's causal contexts, merged after all pieces of its state have arrived.
     Absorb(Claims, Option<NodeTag>),
-    /// Exactly this has been seen, at this place of the log.
+    /// The exact causal context at this position in the log.
     Known(Knowledge),
-    /// Everything one keeps in some leaves, as it is at this place of the log.
+    /// A snapshot part: all entries in a range of leaves at this position in the log.
     Part(Part),
     /// More keys are kept from here on.
     Widened(Interest),
     /// Only these keys are kept from here on.
     Narrowed(Interest),
-    /// What is known of lives, at this place of the log.
+    /// The known incarnations at this position in the log.
     Lives(KnownLives),
-    /// A life that is over: everybody has seen all of it and nothing of it is left.
+    /// An ended incarnation was pruned: its writes are causally stable and none is still stored.
     Pruned(NodeTag),
-    /// Exactly this has been seen, at this place of the log, and the whole state follows. It counts
-    /// once all of that is there: what lies before may lack changes that the disk refused, and what
-    /// is seen and not kept passes for removed.
+    /// Starts a snapshot with the exact causal context at this position in the log. The context
+    /// applies only once the snapshot is complete. Earlier appends may have failed, and a dot that
+    /// is in the context but not in the store counts as removed.
     Rewriting(Knowledge),
 }
 
 /// How many kinds of records this release knows.
 const KINDS: u8 = 10;
 
-/// Everything a replica keeps from one leaf up to another.
+/// A snapshot part: all of a replica's entries in a range of leaves.
 ///
-/// Reading it back *sets* those leaves; it is not joined. A join asks what was seen, and the log may
-/// hold an [`Record::Absorb`] whose pieces have been forgotten: joined behind it, entries that were
-/// kept all along would pass for seen and deleted.
+/// Replay *overwrites* these leaves instead of joining them. A join consults the causal context,
+/// and the log may hold a [`Record::Absorb`] whose pieces were discarded. A join after that record
+/// would treat live entries as observed and deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     /// The first leaf.
     pub from: Leaf,
-    /// The first leaf behind it; `None` for the end.
+    /// The first leaf after the range, or `None` if the range extends to the end.
     pub to: Option<Leaf>,
-    /// All that is kept there.
+    /// All entries in the range.
     #[serde(with = "crate::pack::entries")]
     pub entries: Entries,
 }
@@ -98,21 +99,22 @@ pub const VERSION: u8 = 3;
 /// The oldest format this release reads.
 pub const OLDEST: u8 = 2;
 
-/// Why a record cannot be read. The replica does not start: what it would lose was acknowledged.
+/// Why a record cannot be read. The replica does not start, because it would lose acknowledged
+/// writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// It was written by another release.
+    /// The record has a format version that this release does not support.
     #[error("record of version {0}; this release reads versions {OLDEST} to {VERSION}")]
     Version(u8),
-    /// It is of a kind that this release does not know.
+    /// The record has a kind that this release does not know.
     #[error("record of unknown kind {kind} in version {VERSION}, which has kinds 0 to {last}")]
     Kind {
-        /// Which.
+        /// The record's kind.
         kind: u8,
         /// The last kind that this release knows.
         last: u8,
     },
-    /// It checks but cannot be decoded.
+    /// The record passed its checksum but cannot be decoded.
     #[error("undecodable record: {0}")]
     Undecodable(String),
 }
@@ -146,7 +148,7 @@ impl Record {
 }
 
 impl Store {
-    /// Does again what `record` says was done.
+    /// Replays `record`.
     pub(crate) fn redo(&mut self, record: &Record) {
         match record {
             Record::Update(update) => drop(self.join(update)),
@@ -164,13 +166,13 @@ impl Store {
             Record::Pruned(life) => {
                 self.known_mut().prune(*life);
             }
-            // No part of the state: for whoever deals with neighbours, and with what follows.
+            // These records do not change the store. `Sync::recover` handles them.
             Record::Lives(_) | Record::Rewriting(_) => {}
         }
     }
 
-    /// The leaves from `from` on, about `bytes` of them, for writing the whole state in parts; the
-    /// next part begins where this one ends.
+    /// Returns a snapshot part of about `bytes` bytes, starting at the leaf `from`. The next part
+    /// begins where this one ends.
     #[must_use]
     pub fn part(&self, from: Leaf, bytes: usize) -> Part {
         let (start, _) = from.range();
@@ -206,13 +208,13 @@ mod tests {
     enum Act {
         Put(u8),
         Remove(u8),
-        /// The other replica does something of its own.
+        /// The other replica writes a key.
         Theirs(u8),
-        /// Takes over the whole state of the other, in pieces.
+        /// Fetches the other replica's whole state, in pieces.
         Pull,
-        /// Goes on with writing the whole state, or begins to.
+        /// Starts a snapshot or writes its next part.
         Compact,
-        /// Forgets as many records as it may; each byte of it picks how many it does.
+        /// Discards a fraction of the obsolete records, given in 255ths.
         Forget(u8),
     }
 
@@ -234,7 +236,7 @@ mod tests {
         clock: Hlc,
         log: Vec<Record>,
         forgotten: usize,
-        /// Where the whole state may be read from, once it has been written from there on.
+        /// The log index at which the latest complete snapshot starts.
         complete: usize,
         writing: Option<(usize, Leaf)>,
     }
@@ -274,7 +276,7 @@ mod tests {
                 Act::Theirs(n) => {
                     let written = self.written();
                     let update = self.there.put(slot(*n), written).unwrap();
-                    // Every other write is heard at once; the rest waits for a pull.
+                    // Writes to even keys are delivered immediately. The rest wait for a pull.
                     if n % 2 == 0 {
                         self.here.join(&update);
                         self.log.push(Record::Update(update));
@@ -312,7 +314,7 @@ mod tests {
                         None => self.complete = from,
                     }
                 }
-                // Segments end anywhere: some records before the whole state may stay.
+                // Segment boundaries are arbitrary, so some records before the snapshot may remain.
                 Act::Forget(some) => {
                     let may = self.complete.saturating_sub(self.forgotten);
                     self.forgotten += may * usize::from(*some) / 255;

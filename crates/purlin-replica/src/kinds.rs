@@ -1,5 +1,4 @@
-//! What the kinds beyond registers, sets and maps do: counters that only grow or can be reset,
-//! switches, nested maps, text.
+//! Operations on grow-only counters, resettable counters, switches, nested maps and text.
 
 use std::ops::Range;
 
@@ -35,7 +34,8 @@ impl Store {
         let counts = self.get(&slot).and_then(Cell::parts).map(|parts| &parts.grow_counter);
         let own = counts.and_then(|counts| counts.iter().find(|(dot, _)| dot.node == me));
         let count = own.map_or(0, |(_, &count)| count);
-        // Each life counts as far as other counters do, so that sums stay within theirs.
+        // Limit each incarnation's count to `i64`, so that sums have the same range as other
+        // counters.
         let sum = count.checked_add(by).filter(|&sum| i64::try_from(sum).is_ok());
         let sum = sum.ok_or_else(|| overflow(count, i64::try_from(by).unwrap_or(i64::MAX)))?;
         Ok(self.write(slot, |present, dot| {
@@ -71,8 +71,8 @@ impl Store {
         }))
     }
 
-    /// Takes everything away that was added to a counter and seen here; what others add meanwhile
-    /// counts. `None` when there is nothing.
+    /// Resets a counter by cancelling the changes observed on this replica. Concurrent changes
+    /// survive. Returns `None` if the counter does not exist.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`].
@@ -101,7 +101,8 @@ impl Store {
         })))
     }
 
-    /// Turns a switch on or off. `None` when nothing needs to be said: nobody switched it on.
+    /// Turns a switch on or off. Returns `None` when disabling an enable-wins switch that is
+    /// already off.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`].
@@ -129,8 +130,8 @@ impl Store {
         }
     }
 
-    /// Writes the value at `path` of a nested map, in place of what was seen there: a value, or a
-    /// whole map; and of values on the way to it.
+    /// Writes the value at `path` of a nested map. Replaces the observed value or map at `path` and
+    /// any observed values at its ancestors.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Path`], [`WriteError::TooLarge`] also when the map
@@ -147,7 +148,7 @@ impl Store {
         if bytes > VALUE_BYTES_MAX
             && let Some(parts) = self.get(&slot).and_then(Cell::parts)
         {
-            // What it takes the place of does not count.
+            // Replaced values do not count towards the limit.
             let mut nested_map = seen_on(&parts.nested_map, &path, true);
             if let Some(present) = parts.nested_map.get(&path) {
                 nested_map.set(path.clone(), present.clone());
@@ -172,8 +173,8 @@ impl Store {
         }))
     }
 
-    /// Removes the value or map at `path` of a nested map, as far as it was seen here. `None` when
-    /// there is nothing.
+    /// Removes the observed value or map at `path` of a nested map. Returns `None` if there is
+    /// none.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Path`].
@@ -188,7 +189,7 @@ impl Store {
         Ok(Some(self.withdraw(slot, Cell::of(Parts { nested_map, ..Parts::default() }))))
     }
 
-    /// Puts `text` in place of the characters of `range` of a text. `None` when that changes nothing.
+    /// Replaces the characters in `range` with `text`. Returns `None` if nothing changes.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Text`]; nothing was changed.
@@ -202,7 +203,7 @@ impl Store {
         let me = self.me();
         let nothing = TextStore::default();
         let present = self.get(slot).and_then(Cell::text).unwrap_or(&nothing);
-        // Behind the characters that go: an insert may find its bunch's end there and go on.
+        // Insert after the deleted characters, where the insertion may extend an existing run.
         let insertion = present.replacement(&me, range.clone(), text)?;
         let mut done = None;
         if insertion.dots() > 0 {
@@ -223,8 +224,8 @@ impl Store {
         Ok(done)
     }
 
-    /// Makes a text read `text` by changing no more than what differs: what both begin and end with
-    /// stays, with whatever others write in it meanwhile. `None` when it reads so already.
+    /// Replaces a text with `text`, preserving their common prefix and suffix and any concurrent
+    /// edits to those. Returns `None` if the texts are equal.
     ///
     /// # Errors
     /// As [`Store::splice_text`].
@@ -235,19 +236,20 @@ impl Store {
     }
 }
 
-/// One change of a text: at a character, so many taken out, and these put in.
+/// A text edit that deletes and inserts characters at one position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Splice {
-    /// Before which character, counted from 0.
+    /// The zero-based index of the character at which the edit starts.
     pub at: usize,
-    /// How many characters go.
+    /// The number of characters to delete.
     pub delete: usize,
-    /// What comes in their place.
+    /// The text to insert.
     pub insert: String,
 }
 
 impl Splice {
-    /// The one splice that makes `after` of `before`: all between what both begin and end with.
+    /// Returns the splice that turns `before` into `after` by replacing everything between their
+    /// common prefix and suffix.
     #[must_use]
     pub fn between(before: &str, after: &str) -> Self {
         let same = before.chars().zip(after.chars()).take_while(|(a, b)| a == b);
@@ -276,8 +278,8 @@ fn check_path(path: &Path) -> Result<(), WriteError> {
 
 type Nested = DotMap<Path, DotFun<NodeTag, Written>>;
 
-/// What is kept at `path` and in the map there; with `on_the_way` also the values that stand where
-/// there has to be a map, and without what is at `path` itself, which the writer replaces.
+/// Returns the values at and below `path`. With `on_the_way`, also includes values at ancestors of
+/// `path`, but excludes the value at `path` itself, which the caller replaces.
 fn seen_on(map: &Nested, path: &Path, on_the_way: bool) -> Nested {
     let below = map.range(std::ops::Bound::Included(path), std::ops::Bound::Unbounded);
     let below = below.take_while(|(at, _)| at.starts_with(path));
@@ -291,7 +293,7 @@ fn seen_on(map: &Nested, path: &Path, on_the_way: bool) -> Nested {
 
 /// Kinds beyond registers, sets and maps.
 impl ReplicaSet {
-    /// Adds to a counter that only grows, and returns its value here.
+    /// Adds to a grow-only counter and returns its value on this replica.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -301,7 +303,7 @@ impl ReplicaSet {
         Ok(self.get(&key).map_or(0, |cell| cell.grown()))
     }
 
-    /// Adds to a counter that can be reset, and returns its value here.
+    /// Adds to a resettable counter and returns its value on this replica.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -311,8 +313,8 @@ impl ReplicaSet {
         Ok(self.get(&key).map_or(0, |cell| cell.since_reset()))
     }
 
-    /// Sets a counter that can be reset back to zero, as far as it was seen here: what others add
-    /// meanwhile counts. Returns its value here; `false` inside when nobody had added anything.
+    /// Resets a resettable counter to zero by cancelling the changes observed on this replica.
+    /// Concurrent changes survive. Returns `false` if the counter does not exist.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -320,8 +322,8 @@ impl ReplicaSet {
         self.write(key.into(), Store::reset)
     }
 
-    /// Turns a switch on or off; `wins` says which of the two holds when both happen on two sides
-    /// of a cut.
+    /// Turns a switch on or off. `wins` selects the result when it is enabled and disabled
+    /// concurrently.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -336,8 +338,8 @@ impl ReplicaSet {
         cell.is_some_and(|cell| cell.is_on(Wins::Enabling) || cell.is_on(Wins::Disabling))
     }
 
-    /// Writes the value at `path` of a nested map, in place of a value or map seen there. Returns
-    /// the version written. The whole map is one entry of the set, of at most a mebibyte.
+    /// Writes the value at `path` of a nested map, replacing the value or map observed there.
+    /// Returns the version written. The whole map is one entry of the set and is limited to 1 MiB.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -354,8 +356,8 @@ impl ReplicaSet {
         Ok(at)
     }
 
-    /// Removes the value or the whole map at `path` of a nested map, as far as it was seen here: a
-    /// value written in it meanwhile stays. `false` when there is nothing.
+    /// Removes the observed value or map at `path` of a nested map. Concurrent writes survive.
+    /// Returns `false` if there is nothing to remove.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -368,12 +370,12 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| store.remove_at(&slot, &path))
     }
 
-    /// Inserts `text` into the text `key` before the character `at`, counted from 0 in the text as
-    /// it stands here.
+    /// Inserts `text` into the text `key` before the character `at`, a zero-based index into this
+    /// replica's text.
     ///
     /// # Errors
-    /// [`StateError`]; nothing was changed. [`TextError`](crate::TextError) inside it for an index beyond the end,
-    /// and for a text that would become too long.
+    /// [`StateError`]; nothing was changed. It wraps a [`TextError`](crate::TextError) if the index
+    /// is past the end or the text would become too long.
     pub fn insert_text(
         &self,
         key: impl Into<Bytes>,
@@ -383,7 +385,7 @@ impl ReplicaSet {
         self.splice_text(key, at..at, text)
     }
 
-    /// Deletes the characters of `range` of the text `key`, counted in the text as it stands here.
+    /// Deletes the characters in `range` from the text `key`. Indexes refer to this replica's text.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -395,7 +397,7 @@ impl ReplicaSet {
         self.splice_text(key, range, "")
     }
 
-    /// Puts `text` in place of the characters of `range` of the text `key`, as one change.
+    /// Replaces the characters in `range` of the text `key` with `text`, as one change.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -420,8 +422,8 @@ impl ReplicaSet {
         self.write(key.into(), append).map(drop)
     }
 
-    /// Makes the text `key` read `text`. What both begin and end with stays as it is, so what
-    /// others write there meanwhile stays in its place.
+    /// Replaces the text `key` with `text`. Their common prefix and suffix are untouched, so
+    /// concurrent edits to those keep their position.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -429,7 +431,7 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| store.replace_text(&slot, text)).map(drop)
     }
 
-    /// The text `key` as it stands here; empty when there is none.
+    /// Returns this replica's text under `key`, or an empty string if there is none.
     #[must_use]
     pub fn text(&self, key: &[u8]) -> String {
         let cell = self.get(key);

@@ -1,14 +1,14 @@
-//! What a replica has seen of the keys it keeps, so that absence can be told from not having heard.
+//! A replica's causal contexts, which distinguish a removed write from a write not yet received.
 //!
-//! A causal context names dots, not keys. A replica that keeps a part of the keys takes over the
-//! contexts of others, and with them dots of keys that it does not keep; that costs nothing, as
-//! long as its context is held to speak of *its own keys only*. So a claim is a context together
-//! with the keys it speaks of. When a replica begins to keep more keys, what it has seen says
-//! nothing about those: they get a context of their own, which begins empty, until both say the same.
+//! A causal context lists dots, not keys. A partial replica merges the contexts of other replicas,
+//! including dots of keys that it does not keep. This is harmless as long as its context applies to
+//! *its own keys only*. A `Claim` therefore pairs a context with the keys that it applies to. When
+//! a replica adds keys to its interest, the new keys get a separate, initially empty context. The
+//! two contexts are merged once they are equal.
 //!
-//! Lives that have ended for good are *pruned* once every member of the cluster is known to have
-//! seen no more of them than this replica and nothing they wrote is left: 16 bytes instead of a
-//! context entry, and never again on the wire, unless somebody comes back who still knows them.
+//! An ended incarnation is *pruned* once none of its writes is still stored and every member is
+//! known to have observed no more of them than this replica. It then takes 16 bytes instead of a
+//! context entry, and is sent only to a replica whose context still contains it.
 //!
 //! # Source
 //! Almeida, Shoker, Baquero 2018 (causal contexts); Baquero et al. 2014 (causal stability).
@@ -19,35 +19,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::interest::Interest;
 
-/// How many contexts a replica keeps at once: one, and one more for each time it began to keep more
-/// keys and has not yet caught up.
+/// The maximum number of causal contexts per replica. A replica has one, plus one for each widening
+/// of its interest that has not caught up yet.
 pub const CLAIMS_MAX: usize = 8;
 
-/// How many pruned lives are remembered; further ones stay in the context.
+/// The maximum number of pruned incarnations. Any further ones stay in the causal context.
 pub const PRUNED_MAX: usize = 65_536;
 
-/// "Of these keys I have seen these dots."
+/// A causal context and the keys that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Of which keys it speaks: those of them that no claim before it covers.
+    /// The keys that the context applies to, except those covered by an earlier entry of the list.
     pub keys: Interest,
-    /// What was seen.
+    /// The observed dots.
     pub seen: CausalContext<NodeTag>,
 }
 
-/// What somebody says to have seen: the first claim that covers a key speaks for it.
+/// A replica's causal contexts. The first one that covers a key applies to that key.
 pub type Claims = Vec<Claim>;
 
-/// What a replica has seen.
+/// A replica's causal contexts and pruned incarnations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Knowledge {
     claims: Claims,
-    /// Lives of which nothing is left, each with its last dot: all up to there was seen, whatever
-    /// the key. In order.
+    /// The pruned incarnations, sorted, each with its last counter. All dots up to that counter
+    /// count as observed for every key.
     pruned: Vec<(NodeTag, u64)>,
 }
 
-/// What was seen as far as one key is concerned.
+/// The causal context that applies to one key.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OfKey<'a> {
     seen: Option<&'a CausalContext<NodeTag>>,
@@ -74,7 +74,7 @@ impl Knows<NodeTag> for OfKey<'_> {
     }
 }
 
-/// What `claims` say of `key`.
+/// Returns the causal context in `claims` that applies to `key`.
 pub(crate) fn of_key<'a>(claims: &'a [Claim], key: &[u8]) -> OfKey<'a> {
     let claim = match claims {
         [only] if only.keys.is_all() => Some(only),
@@ -90,7 +90,7 @@ impl Default for Knowledge {
 }
 
 impl Knowledge {
-    /// Nothing seen yet of these keys.
+    /// Creates an empty causal context for `keys`.
     pub(crate) fn nothing_of(keys: Interest) -> Self {
         Self { claims: vec![Claim { keys, seen: CausalContext::new() }], pruned: Vec::new() }
     }
@@ -99,29 +99,29 @@ impl Knowledge {
         OfKey { pruned: &self.pruned, ..of_key(&self.claims, key) }
     }
 
-    /// What can be told to others.
+    /// Returns the causal contexts to send to other replicas.
     pub(crate) fn claims(&self) -> &Claims {
         &self.claims
     }
 
-    /// What was seen of the keys kept for longest: everything, unless more keys were added and are
-    /// still being caught up with.
+    /// Returns the context of the longest-kept keys. It applies to all keys, unless the replica is
+    /// still catching up after widening its interest.
     pub(crate) fn first(&self) -> &CausalContext<NodeTag> {
         &self.claims.first().expect("there is always a claim").seen
     }
 
-    /// Up to which of its writes everything of `life` was seen.
+    /// Returns the counter up to which all writes of the incarnation `life` were observed.
     pub(crate) fn seen_of(&self, life: NodeTag) -> u64 {
         let upto = || self.first().iter().find(|(known, _)| **known == life).map(|(_, upto)| upto);
         self.pruned_to(life).or_else(upto).unwrap_or(0)
     }
 
-    /// Whether one context speaks for all keys.
+    /// Whether a single context applies to all keys.
     pub(crate) fn is_whole(&self) -> bool {
         self.claims.len() == 1
     }
 
-    /// Lives whose dots need no context any more.
+    /// Returns the pruned incarnations, each with its last counter.
     pub(crate) fn pruned(&self) -> &[(NodeTag, u64)] {
         &self.pruned
     }
@@ -134,7 +134,7 @@ impl Knowledge {
         self.pruned.binary_search_by_key(&life, |&(life, _)| life)
     }
 
-    /// Takes a life back into the contexts.
+    /// Moves a pruned incarnation back into the contexts.
     fn unprune(&mut self, life: NodeTag) {
         if let Ok(at) = self.find_pruned(life) {
             let (life, last) = self.pruned.remove(at);
@@ -142,13 +142,13 @@ impl Knowledge {
         }
     }
 
-    /// Notes a dot. A context may hold dots of keys it does not speak of, so all of them take it.
+    /// Adds a dot to all contexts. A context may contain dots of keys that it does not apply to.
     pub(crate) fn insert(&mut self, dot: &Dot<NodeTag>) {
         if let Some(last) = self.pruned_to(dot.node) {
             if dot.counter <= last {
                 return;
             }
-            // Somebody who had been given up brings more of it: nothing is lost on its account.
+            // A returning node has newer writes of this pruned incarnation, which must not be lost.
             self.unprune(dot.node);
         }
         self.claims.iter_mut().for_each(|claim| claim.seen.insert(dot));
@@ -161,7 +161,7 @@ impl Knowledge {
         self.find_pruned(life).ok().map(|at| self.pruned[at].1)
     }
 
-    /// Notes all of `dots`.
+    /// Adds `dots` to all contexts.
     pub(crate) fn insert_all(&mut self, dots: &Dots<NodeTag>) {
         let mut left = Dots::default();
         for (&life, first, last) in dots.spans() {
@@ -175,12 +175,12 @@ impl Knowledge {
         self.claims.iter_mut().for_each(|claim| claim.seen.insert_all(&left));
     }
 
-    /// Takes over what somebody has seen whose state has been taken in completely, as far as it
-    /// speaks of all keys of a claim here; of the life `author`, all of whose writes were
-    /// within the keys it keeps, in any case.
+    /// Merges the contexts of a replica whose state has been joined completely. A remote context is
+    /// merged into a local one only if it applies to all of the local one's keys. The dots of the
+    /// incarnation `author` are always merged, because it keeps every key that it wrote.
     pub(crate) fn absorb(&mut self, theirs: &[Claim], author: Option<NodeTag>) {
         for claim in &mut self.claims {
-            // Several of their claims may share the keys of one here; then none speaks for all.
+            // If several remote contexts divide this context's keys, none applies to all of them.
             let mut touching =
                 theirs.iter().filter(|one| !one.keys.intersection(&claim.keys).is_none());
             let first = touching.next();
@@ -193,7 +193,7 @@ impl Knowledge {
                 }
             }
         }
-        // Of a pruned life only more than was known of it counts.
+        // A pruned incarnation stays pruned unless the merge added later dots of it.
         let more = |&(life, last): &(NodeTag, u64)| {
             self.claims.iter().any(|claim| claim.seen.highest(&life) > last)
         };
@@ -205,13 +205,13 @@ impl Knowledge {
         self.claims.iter_mut().for_each(|claim| claim.seen.retain(|life| !is_pruned(life)));
     }
 
-    /// Begins to speak of more keys, of which nothing has been seen. `false` when [`CLAIMS_MAX`]
-    /// would be exceeded; nothing was changed.
+    /// Adds an empty context for additional keys. Returns `false` and changes nothing if that would
+    /// exceed [`CLAIMS_MAX`].
     pub(crate) fn widen(&mut self, keys: Interest) -> bool {
         if self.claims.len() >= CLAIMS_MAX {
             return false;
         }
-        // That nothing of a life is missing was known of the keys kept so far.
+        // Pruned incarnations are known to be complete only for the keys kept so far.
         for (life, _) in self.pruned.clone() {
             self.unprune(life);
         }
@@ -219,7 +219,7 @@ impl Knowledge {
         true
     }
 
-    /// Speaks of fewer keys from now on.
+    /// Restricts all contexts to `keys`.
     pub(crate) fn narrow(&mut self, keys: &Interest) {
         for claim in &mut self.claims {
             claim.keys = claim.keys.intersection(keys);
@@ -233,7 +233,7 @@ impl Knowledge {
         self.melt();
     }
 
-    /// Makes one claim of neighbouring ones that say the same.
+    /// Merges adjacent contexts that are equal.
     pub(crate) fn melt(&mut self) {
         let mut at = 0;
         while at + 1 < self.claims.len() {
@@ -246,8 +246,8 @@ impl Knowledge {
         }
     }
 
-    /// Notes that everything of `life` has been seen by everybody and nothing of it is left.
-    /// `false` when [`PRUNED_MAX`] are remembered already; nothing was changed.
+    /// Prunes an incarnation whose writes are causally stable and no longer stored. Returns `false`
+    /// and changes nothing if [`PRUNED_MAX`] incarnations are already pruned.
     pub(crate) fn prune(&mut self, life: NodeTag) -> bool {
         if let Err(at) = self.find_pruned(life) {
             if self.pruned.len() >= PRUNED_MAX {
@@ -260,7 +260,8 @@ impl Knowledge {
         true
     }
 
-    /// Notes every dot of `life` below the highest as seen: nobody has what is missing.
+    /// Marks all dots of `life` below its highest as observed, because no member has the missing
+    /// ones.
     pub(crate) fn close_gaps(&mut self, life: NodeTag) {
         for claim in &mut self.claims {
             let highest = claim.seen.highest(&life);
@@ -268,8 +269,8 @@ impl Knowledge {
         }
     }
 
-    /// What can be told to somebody who has seen `theirs`: also of pruned lives he still knows,
-    /// whose writes he may still have.
+    /// Returns the contexts to send to a replica whose contexts are `theirs`. Includes the pruned
+    /// incarnations that appear in `theirs`, because that replica may still store their writes.
     pub(crate) fn claims_for(&self, theirs: &[Claim]) -> Claims {
         let mut claims = self.claims.clone();
         if self.pruned.is_empty() {

@@ -1,9 +1,9 @@
-//! What a replica keeps: in the order of slots, and found without a search for the place.
+//! A replica's entries in slot order, bucketed by hash.
 //!
-//! A balanced tree is compared through from its root on every write, a cache miss per level. But
-//! slots are ordered by hash, and hashes are spread evenly: their top bits alone say where in the
-//! order a slot stands, to within a few. So the entries lie in as many short sorted lists as the
-//! digest tree has leaves, and a list is a leaf: it has its digest beside it, which every write changes.
+//! A balanced tree costs a cache miss per level on every write. Slots are ordered by evenly
+//! distributed hashes, so the top bits of a hash locate a slot to within a few entries. The entries
+//! are therefore stored in short sorted lists, one per leaf of the digest tree. Each list also
+//! stores the leaf's digest, which every write updates.
 
 use crate::{
     cell::Cell,
@@ -11,7 +11,7 @@ use crate::{
     slot::Slot,
 };
 
-/// Lists that are made together, when the first of them is needed.
+/// The number of lists allocated together when the first of them is needed.
 const BLOCK: usize = 64;
 const BLOCKS: usize = (u16::MAX as usize + 1) / BLOCK;
 
@@ -31,21 +31,21 @@ impl List {
 
 type Block = Box<[List; BLOCK]>;
 
-/// The entries of one replica, in slot order. None of them is empty, except for the moment between
-/// [`Leaves::entry`] and what its caller puts there.
+/// The entries of one replica, in slot order. No cell is empty, except a new one that the caller of
+/// [`Leaves::entry`] has yet to fill.
 #[derive(Debug, Default)]
 pub(crate) struct Leaves {
-    /// Empty as long as there was no entry.
+    /// Empty until the first entry is inserted.
     blocks: Vec<Option<Block>>,
     len: usize,
 }
 
-/// Which block the list of a leaf is in, and where.
+/// Returns the block index of a leaf's list and its index within the block.
 fn place(leaf: Leaf) -> (usize, usize) {
     (usize::from(leaf.0) / BLOCK, usize::from(leaf.0) % BLOCK)
 }
 
-/// The list that `slot` belongs to, made now if there is none.
+/// Returns the list for `slot`, allocating it if necessary.
 fn list_of<'a>(blocks: &'a mut Vec<Option<Block>>, slot: &Slot) -> &'a mut List {
     if blocks.is_empty() {
         blocks.resize_with(BLOCKS, || None);
@@ -59,7 +59,7 @@ impl Digests for Leaves {
     fn leaves(&self, branch: u8) -> Option<[u64; FANOUT]> {
         let (first, _) = place(Leaf::at(branch, 0));
         let blocks = self.blocks.get(first..first + FANOUT / BLOCK)?;
-        // Most branches of a small replica have none.
+        // Most branches of a small replica have no allocated block.
         blocks.iter().find_map(Option::as_ref)?;
         let mut hashes = [0; FANOUT];
         for (hashes, block) in hashes.chunks_exact_mut(BLOCK).zip(blocks) {
@@ -85,7 +85,7 @@ impl Leaves {
         list.find(slot).ok().map(|at| &list.entries[at].1)
     }
 
-    /// The slot of `key` as it is kept, if anything is kept under it.
+    /// Returns the stored slot for `key`, if the key has an entry.
     pub(crate) fn slot(&self, hash: u64, key: &[u8]) -> Option<&Slot> {
         let list = self.list(Leaf::of_hash(hash))?;
         let found = list.entries.binary_search_by(|(held, _)| held.is_where(hash, key));
@@ -97,7 +97,7 @@ impl Leaves {
         Some(&self.blocks.get(block)?.as_ref()?[at])
     }
 
-    /// What is kept under `slot`, to be changed in place; made empty if there is nothing.
+    /// Returns the cell under `slot` for mutation, inserting an empty one if necessary.
     pub(crate) fn entry(&mut self, slot: &Slot) -> &mut Cell {
         let list = list_of(&mut self.blocks, slot);
         let at = list.find(slot).unwrap_or_else(|at| {
@@ -112,7 +112,7 @@ impl Leaves {
         &mut list.entries[at].1
     }
 
-    /// Notes that under `slot` dots came or went whose digests make up `delta`.
+    /// Records that dots were added or removed under `slot`. `delta` is the XOR of their digests.
     pub(crate) fn toggle(&mut self, slot: &Slot, delta: u64) {
         list_of(&mut self.blocks, slot).digest ^= delta;
     }
@@ -121,7 +121,7 @@ impl Leaves {
         *self.entry(slot) = cell;
     }
 
-    /// Takes `slot` out without a trace: not a removal, which others would hear of.
+    /// Drops `slot` locally, without producing a delta for other replicas.
     pub(crate) fn forget(&mut self, slot: &Slot) {
         let (block, at) = place(Leaf::of(slot));
         let Some(Some(block)) = self.blocks.get_mut(block) else { return };
@@ -141,7 +141,7 @@ impl Leaves {
         lists.flat_map(|list| &list.entries).map(|(slot, cell)| (slot, cell))
     }
 
-    /// The entries from `from` on up to `to`, in order.
+    /// Returns the entries in `from..to`, in order.
     pub(crate) fn range<'a>(
         &'a self,
         from: &Slot,
@@ -150,7 +150,7 @@ impl Leaves {
         let (first, last) = (Leaf::of(from), to.map_or(Leaf(u16::MAX), Leaf::of));
         let lists = (first.0..=last.0)
             .map(|leaf| self.list(Leaf(leaf)).map_or(&[][..], |list| &list.entries));
-        // Only the lists at the two ends hold anything beyond them.
+        // Only the first and last lists can contain entries outside the range.
         let (first, last) = (usize::from(first.0), usize::from(last.0));
         let ends = (from.clone(), to.cloned());
         lists.enumerate().flat_map(move |(at, list)| {
@@ -205,7 +205,7 @@ mod tests {
         for n in 0..200 {
             let (a, b) = (slot(rng.below(40_000)), slot(rng.below(40_000)));
             let (from, to) = if a <= b { (a, b) } else { (b, a) };
-            // Ends that are slots, and ends that are where leaves begin.
+            // Test bounds at slots and bounds at leaf boundaries.
             let (from, to) = match n % 3 {
                 0 => (from, Some(to)),
                 1 => (Leaf::of(&from).range().0, Leaf::of(&to).range().1),

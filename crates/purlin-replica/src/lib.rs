@@ -1,20 +1,20 @@
-//! Replicated state that every side of a partition may read and write, and that loses nothing.
+//! Replicated state that every side of a partition can read and write without losing updates.
 //!
-//! A database with one leader refuses writes on the minority side; last-writer-wins replication
-//! accepts them and loses some. Here every node writes to its own replica at once, and replicas
-//! become equal by joining dots ([`purlin_crdt`]): what nobody removed knowingly is there in the
-//! end, on every side.
+//! A single-leader database refuses writes on the minority side. Last-writer-wins replication
+//! accepts them but loses some. Here every node writes to its own replica immediately, and replicas
+//! converge by joining dots ([`purlin_crdt`]). A write eventually reaches every side, unless an
+//! operation that observed it has removed it.
 //!
 //! In reading order:
-//! - [`slot`], [`cell`]: keys, and what one key holds
-//! - [`interest`], [`knowledge`]: which keys a replica keeps, and what it has seen of them
-//! - [`store`]: one replica's state: writes make updates, updates make changes
-//! - [`log`], [`digest`], [`wire`], [`sync`]: how replicas become equal; pure
-//! - [`journal`]: what a durable replica writes down
-//! - [`replica`]: [`ReplicaSet`], the shell: channels, time, disk, readers
-//! - [`index`]: values by key, read without a lock
-//! - [`collection`]: maps and sets of any size by name, and a catalogue of names
-//! - [`flag`], [`flags`]: feature flags: what one says, and where they are kept
+//! - [`slot`], [`cell`]: keys, and the value of one key
+//! - [`interest`], [`knowledge`]: the keys that a replica stores, and their causal contexts
+//! - [`store`]: one replica's state, which produces and joins deltas
+//! - [`log`], [`digest`], [`wire`], [`sync`]: the replication protocol, without I/O
+//! - [`journal`]: the records that a durable replica persists
+//! - [`replica`]: [`ReplicaSet`], the I/O shell: channels, time, disk, readers
+//! - [`index`]: a hash index with lock-free reads
+//! - [`collection`]: named maps and sets of any size, and a catalogue of names
+//! - [`flag`], [`flags`]: feature flag definitions and their replicated storage
 
 pub mod cell;
 pub mod collection;

@@ -1,8 +1,8 @@
-//! Recent writes, kept until every neighbour has confirmed them, within a bound.
+//! A bounded log of recent deltas, kept until every neighbour has confirmed them.
 //!
-//! One log serves all neighbours; each has a place in it. A neighbour whose place falls off the
-//! end is no longer sent single writes but compared with as a whole: slowness costs the slow one
-//! a comparison, never memory here, and never a lost write.
+//! All neighbours share one log, each at its own position. A neighbour whose position has been
+//! evicted catches up by anti-entropy instead. A slow neighbour therefore never causes unbounded
+//! memory use or a lost write.
 
 use std::collections::VecDeque;
 
@@ -11,14 +11,14 @@ use purlin_crdt::Lattice;
 
 use crate::store::Update;
 
-/// The place of a write in the log, from 1.
+/// The position of a write in the log, starting at 1.
 pub type Seq = u64;
 
 #[derive(Debug)]
 struct Entry {
     update: Update,
     bytes: usize,
-    /// Who told us, if it was not written here: it need not be told.
+    /// The neighbour that sent the delta, which is not sent it again. `None` for a local write.
     from: Option<NodeId>,
 }
 
@@ -26,20 +26,21 @@ struct Entry {
 #[derive(Debug)]
 pub(crate) struct Log {
     entries: VecDeque<Entry>,
-    /// The place before the first entry.
+    /// The position before the first entry.
     before: Seq,
     bytes: usize,
     bytes_max: usize,
 }
 
-/// What a neighbour at some place in the log is to be sent.
+/// What to send next to a neighbour.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Nothing: it has everything.
+    /// The neighbour is up to date.
     Nothing,
-    /// This, which brings it to `upto`. `None` when all of it came from the neighbour itself.
+    /// A batch that advances the neighbour to `upto`. `update` is `None` if all of the batch came
+    /// from that neighbour.
     Batch { upto: Seq, update: Option<Update> },
-    /// Its place has fallen off the end: compare.
+    /// The neighbour's position has been evicted, so it needs anti-entropy.
     TooOld,
 }
 
@@ -48,12 +49,12 @@ impl Log {
         Self { entries: VecDeque::new(), before: 0, bytes: 0, bytes_max }
     }
 
-    /// The place of the last write.
+    /// Returns the position of the last write.
     pub(crate) fn last(&self) -> Seq {
         self.before + self.entries.len() as u64
     }
 
-    /// About how many bytes it holds.
+    /// Returns the approximate size of the log in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -73,15 +74,15 @@ impl Log {
         }
     }
 
-    /// Forgets everything up to `seq`, which all neighbours have confirmed.
+    /// Discards the entries up to `seq`, which all neighbours have confirmed.
     pub(crate) fn confirmed(&mut self, seq: Seq) {
         while self.before < seq && !self.entries.is_empty() {
             self.pop();
         }
     }
 
-    /// What `to`, which has everything up to `seq`, lacks, merged into one update of about
-    /// `batch_bytes` at most; a single larger write goes alone.
+    /// Merges the deltas after `seq` that `to` lacks into one update of at most about
+    /// `batch_bytes`. A single larger delta forms its own batch.
     pub(crate) fn after(&self, seq: Seq, to: &NodeId, batch_bytes: usize) -> Next {
         if seq >= self.last() {
             return Next::Nothing;

@@ -1,8 +1,8 @@
-//! Entries in few bytes, on the wire and on disk.
+//! The compact encoding of entries on the wire and on disk.
 //!
-//! A dot is 16 bytes and a timestamp another 16, twice what a small value needs. But the writes of
-//! one message come from few lives and lie close together, so lives are named once, and counters
-//! and times counted from the lowest.
+//! A dot and a timestamp take 16 bytes each, twice what a small value needs. The writes in one
+//! message come from few incarnations and have similar counters and times. So each incarnation is
+//! listed once, and counters and times are encoded as offsets from the lowest.
 
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{DotStore, Dots};
@@ -21,31 +21,30 @@ const GONE_MAX: u64 = 1 << 24;
 
 #[derive(Serialize, Deserialize)]
 struct Packed<'a> {
-    /// Each life with the lowest of its counters here.
+    /// Each incarnation with its lowest counter in this message.
     lives: Vec<([u8; 8], u64)>,
-    /// The lowest time here.
+    /// The lowest timestamp in this message.
     time: u64,
     #[serde(borrow)]
     entries: Vec<(Raw<'a>, PackedCell<'a>)>,
-    /// Dots that no entry holds, those that were replaced or removed: the first of some that follow
-    /// each other, and how many more.
+    /// The replaced or removed dots, as runs: the first dot and the number of dots that follow it.
     gone: Vec<(PackedDot, u64)>,
 }
 
-/// The number of a life, and how far above its lowest counter.
+/// An index into `lives` and an offset from that incarnation's lowest counter.
 type PackedDot = (u32, u64);
 
 #[derive(Serialize, Deserialize)]
 enum PackedCell<'a> {
     Nothing,
-    /// One write of a register, made in the life of its dot.
+    /// A single register write whose timestamp and dot have the same incarnation.
     One(PackedDot, #[serde(borrow)] PackedWritten<'a>),
     Parts(Box<Parts>),
 }
 
 #[derive(Serialize, Deserialize)]
 struct PackedWritten<'a> {
-    /// How far above the lowest time.
+    /// The offset from the lowest timestamp.
     after: u64,
     expires: Option<WallTime>,
     #[serde(borrow)]
@@ -78,7 +77,7 @@ fn timestamp(time: u64, node: NodeTag) -> HlcTimestamp {
     HlcTimestamp::from_bytes(bytes)
 }
 
-/// The lives of a message while it is packed.
+/// The incarnation table of a message that is being encoded.
 #[derive(Default)]
 struct Lives(Vec<(NodeTag, u64)>);
 
@@ -175,7 +174,7 @@ impl Packed<'_> {
     }
 }
 
-/// Entries alone.
+/// Encodes entries without a causal context.
 pub(crate) mod entries {
     use super::{Deserialize, Deserializer, Entries, Packed, Serialize, Serializer, pack};
     use serde::de::Error as _;
@@ -201,7 +200,8 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Update,
     for &(dot, more) in &packed.gone {
         let first = packed.dot(dot).map_err(D::Error::custom)?;
         let last = first.counter.checked_add(more).ok_or_else(|| D::Error::custom(BEYOND))?;
-        // A few bytes may claim any number of dots; whoever looks at them one by one must be safe.
+        // A few bytes can encode any number of dots. The limit protects code that iterates over
+        // them.
         dots = dots.saturating_add(more);
         if dots > GONE_MAX {
             return Err(D::Error::custom(format!("{dots} dots exceed limit {GONE_MAX}")));

@@ -1,8 +1,8 @@
-//! A replica set among the nodes of a cluster: the shell around [`Sync`].
+//! A set replicated across the nodes of a cluster: the I/O shell around [`Sync`].
 //!
-//! There is no task in the path of a write or a read: the writer's own task changes the state,
-//! shows the change to readers and hands it to the channels; a reader of a connection joins what
-//! it brings. One task per set sleeps until something must be sent again or compared.
+//! Reads and writes do not pass through a background task. The writer's own task changes the state,
+//! publishes the change to readers and queues it on the channels. A connection's reader joins
+//! incoming deltas. One timer task per set drives retransmission and anti-entropy.
 
 use std::{
     fmt,
@@ -41,47 +41,47 @@ use crate::{
     wire::{Message, Versions},
 };
 
-/// The shortest pause between two wakings of the core.
+/// The minimum interval between two timer steps of the core.
 const WAKE_EVERY: Duration = Duration::from_millis(1);
 
-/// How many changes a slow watcher may fall behind before it hears how many it missed.
+/// How many changes a watcher may fall behind before it receives a lag error with the missed count.
 const CHANGES_MAX: usize = 4_096;
 
-/// The set of all named state that is kept, on the wire.
+/// The service id of the set that stores named, non-ephemeral state.
 pub const CRDT: ServiceId = ServiceId(8);
-/// The set of ephemeral values, on the wire.
+/// The service id of the set that stores ephemeral values.
 pub const EPHEMERAL: ServiceId = ServiceId(9);
-/// The set of flags, on the wire.
+/// The service id of the set that stores feature flags.
 pub const FLAGS: ServiceId = ServiceId(10);
-/// The set of replicated caches, on the wire.
+/// The service id of the set that stores replicated caches.
 pub const CACHES: ServiceId = ServiceId(11);
 
-/// How many bytes may wait for the disk.
+/// The maximum number of bytes queued for the disk.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// What a set is called, and its bounds.
+/// The identity, limits and storage of a replica set.
 #[derive(Debug, Clone)]
 pub struct ReplicaConfig {
-    /// Its number on the wire, equal on all nodes; one set per number.
+    /// The set's service id. It must be unique to the set and the same on all nodes.
     pub service: ServiceId,
-    /// What it is called in metrics and on the console.
+    /// The set's name in metrics and on the console.
     pub name: &'static str,
-    /// The most keys it takes from writers here. What other nodes wrote is always taken in: to
-    /// refuse it would leave replicas unequal for ever. Default 2 million.
+    /// The key count at which local writes of new keys are refused. Remote writes are exempt,
+    /// because refusing them would prevent convergence. Default 2 million.
     pub keys_max: usize,
-    /// Which keys this node keeps. Default all. Others are neither written nor read here, and cost
-    /// nothing; each key should be kept by as many nodes as may be lost at once, plus one.
+    /// The keys that this node keeps. Default all. Other keys cannot be read or written here and
+    /// use no resources. To survive the simultaneous loss of n nodes, keep each key on n + 1 nodes.
     pub interest: Interest,
-    /// How it talks to its neighbours.
+    /// The replication settings.
     pub sync: SyncConfig,
-    /// Where it is kept across restarts; `None` keeps it in memory only.
+    /// The directory that persists the set across restarts. `None` keeps it in memory only.
     pub dir: Option<PathBuf>,
-    /// The disk that `dir` is on. Default [`RealDisk`]; a simulator puts its own here.
+    /// The disk that `dir` is on. Default [`RealDisk`]. A simulator substitutes its own.
     pub disk: Arc<dyn Disk>,
 }
 
 impl ReplicaConfig {
-    /// The set `name` under the number `service`, with the default bounds.
+    /// Creates a configuration with default limits for the set `name` with the id `service`.
     #[must_use]
     pub fn new(service: ServiceId, name: &'static str) -> Self {
         Self {
@@ -103,10 +103,11 @@ pub enum StateError {
     /// The key is empty or too long.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The name holds a zero byte, which divides a collection's name from its keys.
+    /// The name contains a zero byte, which is reserved to separate a collection's name from its
+    /// keys.
     #[error("a name holds no zero byte")]
     Name,
-    /// The value does not fit what is there.
+    /// The store refused the write, for example because the key holds another kind.
     #[error(transparent)]
     Write(#[from] WriteError),
     /// The set is full.
@@ -114,7 +115,7 @@ pub enum StateError {
     Full {
         /// How many keys there are.
         keys: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
     /// The clock refuses to issue a timestamp.
@@ -125,13 +126,14 @@ pub enum StateError {
     Leaving,
 }
 
-/// What becomes of writes that come when a node that is drained has finished its accepted work.
+/// How a draining node handles writes that arrive after it has finished its accepted work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LateWrites {
-    /// They are refused with [`StateError::Leaving`].
+    /// Late writes are refused with [`StateError::Leaving`].
     Refused,
-    /// They are taken and may reach nobody: for books that the node itself keeps until it ends. What
-    /// writes there for a user asks [`ReplicaSet::check_open`] first.
+    /// Late writes are accepted but may never be replicated. Use this for the node's own
+    /// bookkeeping. Code that writes on behalf of a user must call [`ReplicaSet::check_open`]
+    /// first.
     Taken,
 }
 
@@ -142,7 +144,7 @@ impl StateError {
         purlin_core::Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns what the caller should do about the error.
     #[must_use]
     pub fn advice(&self) -> purlin_core::Advice {
         match self {
@@ -161,84 +163,85 @@ impl StateError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// Its log cannot be read.
+    /// The set's log cannot be read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A record of its log cannot be understood, so starting would lose what it holds.
+    /// A log record cannot be decoded, so starting would lose its data.
     #[error("{file}: record {lsn}: {error}")]
     Record {
-        /// The file it is in.
+        /// The file that contains the record.
         file: PathBuf,
-        /// Which record.
+        /// The record's log sequence number.
         lsn: Lsn,
-        /// Why.
+        /// Why the record cannot be decoded.
         error: RecordError,
     },
 }
 
-/// A change of one entry, as watchers see it: in order per node.
+/// A change to one entry. Watchers receive changes in the order in which their node applied them.
 #[derive(Debug, Clone)]
 pub struct Change {
     /// The key.
     pub key: Bytes,
-    /// What it held before, as the watcher was last told.
+    /// The previous value, as last reported to the watcher.
     pub before: Option<Cell>,
-    /// What it holds now; `None` when it is gone.
+    /// The new value, or `None` if the entry was removed.
     pub now: Option<Cell>,
-    /// Why it changed.
+    /// The cause of the change.
     pub origin: Origin,
 }
 
 /// Where a change came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// It was written on this node.
+    /// The change was written on this node.
     Here,
-    /// This node told us; it need not have written it.
+    /// The change was received from the given node, which is not necessarily its writer.
     Told(NodeId),
-    /// Its time was over.
+    /// The entry expired.
     Expired,
-    /// This node does not keep such keys any more; others do.
+    /// The key is no longer in this node's interest. Other nodes still keep it.
     Dropped,
 }
 
-/// What is known of a set.
+/// The status of a replica set on this node.
 #[derive(Debug, Clone)]
 pub struct SetStatus {
-    /// Its name.
+    /// The set's name.
     pub name: &'static str,
-    /// How many keys it has.
+    /// The number of keys on this node.
     pub keys: usize,
     /// Which keys this node keeps.
     pub keeps: Interest,
-    /// Which of them it wants to go on keeping; the rest goes once others are known to have it.
+    /// The requested interest. Keys outside it are dropped once another node is known to have them.
     pub wants: Interest,
-    /// How every neighbour stands.
+    /// The replication status of each neighbour.
     pub lag: Vec<Lag>,
-    /// What is remembered besides the keys.
+    /// The size of the causal metadata.
     pub context: ContextSize,
-    /// What happened so far.
+    /// The replication counters.
     pub counters: Counters,
     /// Messages that could not be handed to a channel; they are sent again.
     pub unsent: u64,
-    /// Changes that the disk refused; they are lost if this node stops before it is compared with
-    /// another.
+    /// The number of changes that could not be written to disk. They are lost if this node stops
+    /// before it syncs with another.
     pub unpersisted: u64,
 }
 
-/// A replica of a set on this node: cheap to clone, shared by everybody.
+/// A handle to this node's replica of a set. Cheap to clone: all clones share one replica.
 ///
 /// # Guarantees
-/// Healthy: a write is readable here when the call returns and elsewhere a round trip later.
-/// Partitioned: every side reads and writes; after the heal all sides are equal and every write
-/// that nobody overwrote or removed knowingly is there. Restarted: a replica takes over what
-/// it lacks from its neighbours in bounded pieces. A set in memory is gone when all nodes stop at
-/// once; one with a directory comes back with everything that [`ReplicaSet::persisted`] waited for.
+/// Healthy: a write is readable locally when the call returns, and on other nodes one round trip
+/// later. Partitioned: every side can read and write. After the heal, all sides converge and keep
+/// every write, unless an operation that observed it overwrote or removed it. Restarted: a replica
+/// fetches what it lacks from its neighbours in bounded pieces. An in-memory set is lost if all
+/// nodes stop at once. A set with a directory recovers every write that [`ReplicaSet::persisted`]
+/// waited for.
 ///
-/// One thing is weaker than that: when a node dies before its disk has a write, and others have the
-/// write only from a comparison with it that its death cut short, then they have what was written
-/// and may lack what it replaced. That can come back *beside* the newer write, as if both had been
-/// made at once; it never takes its place.
+/// There is one exception. Suppose a node crashes before persisting a write, and other nodes
+/// received the write only through an anti-entropy session that the crash interrupted. They then
+/// have the new value but may not know which value it replaced. The old value can reappear *beside*
+/// the new one, as if both were concurrent. It never replaces the new one.
 #[derive(Clone)]
 pub struct ReplicaSet {
     inner: Arc<Inner>,
@@ -252,37 +255,37 @@ struct Inner {
     sync: Mutex<Sync>,
     view: View,
     changes: broadcast::Sender<Change>,
-    /// Changes that were made elsewhere; all of them are among `changes`.
+    /// The subset of `changes` whose origin is `Told` or `Dropped`.
     told: broadcast::Sender<Change>,
     wake: Notify,
-    /// Until when the task that keeps time sleeps, in nanoseconds of the clock.
+    /// The timer task's next wake-up time, in nanoseconds on `clock`.
     sleeps_until: AtomicU64,
     shown: AtomicU64,
     unsent: AtomicU64,
     unpersisted: AtomicU64,
-    /// The nodes behind the lives that the log remembered at the start.
+    /// The node names of the incarnations recovered from the log at startup.
     earlier_writers: Vec<(NodeTag, NodeName)>,
     log: Option<Log>,
     journal: JournalConfig,
-    /// Bytes written since the whole state was.
+    /// The bytes appended since the last snapshot.
     unwritten_bytes: AtomicUsize,
-    /// Bytes that the whole state took when it was last written.
+    /// The size of the last snapshot in bytes.
     whole_bytes: AtomicUsize,
     /// Records handed to the log so far.
     recorded: AtomicU64,
-    /// How many refusals of the log are made up for; [`GAP`] while one is not.
+    /// The number of failed appends that a snapshot covers, or [`GAP`] while one is not covered.
     refusals: AtomicU64,
     flushing: mpsc::UnboundedSender<Flushing>,
     flushed: watch::Sender<Flushed>,
     compact: Notify,
-    /// How far its end has come; changed under the writer's lock.
+    /// The shutdown state. Changed only under the writer's lock.
     ending: Ending,
 }
 
-/// How far the end of a set has come.
+/// The shutdown state of a set.
 #[derive(Debug, Default)]
 struct Ending {
-    /// The node is leaving: nothing may be written here for a user.
+    /// The node is leaving, so writes on behalf of users are not allowed.
     is_leaving: AtomicBool,
     /// Every write is refused.
     refuses: AtomicBool,
@@ -290,18 +293,18 @@ struct Ending {
     is_closed: AtomicBool,
 }
 
-/// No log has so many refusals: nothing may be recorded.
+/// A refusal count that no log reaches, so every append that passes it fails.
 const GAP: u64 = u64::MAX;
 
-/// A record on its way to the disk, with its number.
+/// The number of a record and the pending result of its append.
 type Flushing = (u64, oneshot::Receiver<Result<Lsn, AppendError>>);
 
-/// How far the disk has come.
+/// The progress of writing records to disk.
 #[derive(Debug, Default)]
 struct Flushed {
-    /// The number of the last record whose fate is known.
+    /// The number of the last record whose append has succeeded or failed.
     upto: u64,
-    /// The last record that the disk refused, unless the whole state was written since.
+    /// The last failed append, unless a later snapshot covers it.
     failed: Option<(u64, AppendError)>,
 }
 
@@ -315,8 +318,8 @@ impl fmt::Debug for ReplicaSet {
 }
 
 impl ReplicaSet {
-    /// Starts a replica that syncs with every peer of `transport`, present and future: empty, or
-    /// with what it was when its directory was last written.
+    /// Starts a replica that syncs with every current and future peer of `transport`. The replica
+    /// recovers its state from its directory if it has one, and otherwise starts empty.
     ///
     /// # Errors
     /// [`OpenError`] inside [`StartError`] when the directory cannot be
@@ -330,7 +333,7 @@ impl ReplicaSet {
         Self::start_with(config, JournalConfig::default(), transport, hlc, rng)
     }
 
-    /// As [`ReplicaSet::start`], with other sizes for what is written to its directory.
+    /// Like [`ReplicaSet::start`], with custom journal sizes.
     ///
     /// # Errors
     /// As [`ReplicaSet::start`].
@@ -349,10 +352,10 @@ impl ReplicaSet {
         let earlier_writers = sync.known_lives().named(&transport.node().name);
         let asked = sync.set_interest(clock.now(), config.interest.clone(), &mut begun);
         if let Err(error) = asked {
-            // What it kept goes on being kept; the state report shows the difference.
+            // The previous interest stays in effect. The status report shows the difference.
             tracing::error!(set = config.name, interest = %config.interest, %error, "as before");
         }
-        // Bounded by the bytes that may wait for the disk: the log refuses more.
+        // Bounded in practice, because the log limits the bytes queued for the disk.
         let (flushing, fates) = mpsc::unbounded_channel();
         let inner = Arc::new(Inner {
             transport: transport.clone(),
@@ -362,7 +365,7 @@ impl ReplicaSet {
             view,
             log,
             journal,
-            // As if it had been written in this run: a node that is restarted often compacts, too.
+            // Count the recovered bytes, so that a node that restarts often still compacts.
             unwritten_bytes: AtomicUsize::new(log_size.unwritten),
             whole_bytes: AtomicUsize::new(log_size.whole),
             recorded: AtomicU64::new(0),
@@ -393,47 +396,46 @@ impl ReplicaSet {
         Ok(Self { inner })
     }
 
-    /// What is kept under `key` now. Local, takes no lock.
+    /// Returns the current value of `key`. The read is local and lock-free.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Cell> {
         self.inner.view.get(key, || self.inner.clock.wall())
     }
 
-    /// Up to `limit` entries whose keys begin with `prefix`, in key order, after the key `after`.
-    /// Local, takes no lock; a moving picture, not a snapshot.
+    /// Returns up to `limit` entries whose keys begin with `prefix`, in key order, after the key
+    /// `after`. The scan is local and lock-free, and is not a snapshot.
     #[must_use]
     pub fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, Cell)> {
         self.inner.view.scan(prefix, after, limit, self.inner.clock.wall())
     }
 
-    /// Whether it is kept on disk.
+    /// Whether the set is persisted to disk.
     #[must_use]
     pub fn is_durable(&self) -> bool {
         self.inner.log.is_some()
     }
 
-    /// The names of the nodes behind earlier writes, as far as the directory remembered them when
-    /// this replica started.
+    /// Returns the node names of earlier writers, as recovered from the directory at startup.
     #[must_use]
     pub fn earlier_writers(&self) -> &[(NodeTag, NodeName)] {
         &self.inner.earlier_writers
     }
 
-    /// Changes from now on. A watcher more than 4,096 changes behind hears how many it missed, and
-    /// should read again what it cares for.
+    /// Subscribes to future changes. A watcher that falls more than 4,096 changes behind receives
+    /// the number that it missed, and should reread the keys that it needs.
     #[must_use]
     pub fn watch(&self) -> broadcast::Receiver<Change> {
         self.inner.changes.subscribe()
     }
 
-    /// As [`ReplicaSet::watch`], without what is written on this node, which whoever writes knows, and
-    /// without what ends by its time, which was known when it was written.
+    /// Like [`ReplicaSet::watch`], but omits local writes, which the writer already knows about,
+    /// and expirations, whose time is known from the write.
     #[must_use]
     pub fn watch_others(&self) -> broadcast::Receiver<Change> {
         self.inner.told.subscribe()
     }
 
-    /// How the set stands.
+    /// Returns the set's current status.
     #[must_use]
     pub fn status(&self) -> SetStatus {
         let sync = self.inner.sync.lock();
@@ -451,15 +453,15 @@ impl ReplicaSet {
         }
     }
 
-    /// Keeps these keys from now on, on this node.
+    /// Changes which keys this node keeps.
     ///
-    /// More keys arrive from neighbours in bounded pieces. Of fewer keys none is written here any
-    /// more, at once; what is held of the others is dropped here, and nowhere else, after a neighbour
-    /// that goes on keeping them is known to have all of it. Until then it is still read here.
+    /// Added keys are fetched from neighbours in bounded pieces. Local writes to keys outside the
+    /// new interest are refused immediately. Their entries stay readable until a neighbour that
+    /// still wants them is known to have them all, and are then dropped on this node only.
     ///
     /// # Errors
-    /// [`StillCatchingUp`] when keys were added several times without the time to fetch them;
-    /// nothing was changed.
+    /// [`StillCatchingUp`] if too many earlier additions of keys are still being fetched. Nothing
+    /// was changed.
     pub fn set_interest(&self, interest: Interest) -> Result<(), StillCatchingUp> {
         let mut out = Vec::new();
         let mut sync = self.inner.sync.lock();
@@ -469,29 +471,29 @@ impl ReplicaSet {
         done
     }
 
-    /// Tells the set who is a member, whenever that changes: so that it can forget what it remembers
-    /// of lives that are over. Without it nothing is ever forgotten.
+    /// Reports the current membership. Call it on every change, so that the set can prune ended
+    /// incarnations from its causal context. Otherwise none is ever pruned.
     pub fn members(&self, membership: Membership) {
         self.inner.step(Input::Members(membership));
     }
 
-    /// Tells the set who is a member of `cluster`, now and whenever that changes, for as long as
-    /// there are handles of the set.
+    /// Reports the membership of `cluster` to the set, now and on every change, until the set's
+    /// last handle is dropped.
     pub fn follow(&self, cluster: &Cluster) {
         tokio::spawn(follow_members(Arc::downgrade(&self.inner), cluster.watch()));
     }
 
-    /// Has a drain of this node wait until its neighbours have everything that was written here. That
-    /// begins when all accepted requests are answered, which may write; what comes later is treated as
-    /// `late` says.
+    /// Makes a drain of this node wait until its neighbours have all local writes. The wait begins
+    /// after all accepted requests are answered, because they may write. `late` decides how later
+    /// writes are handled.
     pub fn leave_with(&self, cluster: &Cluster, late: LateWrites) {
         let inner = Arc::downgrade(&self.inner);
         cluster.add_intake(Arc::new(Departure { inner, late, since: OnceLock::new() }));
     }
 
-    /// For a node that leaves without a drain: treats writes from now on as `late` says, and waits until the
-    /// neighbours have what was written before, for as long as `within`. Returns how many may lack
-    /// something.
+    /// Prepares this node to leave without a drain. Applies `late` to further writes, and waits up
+    /// to `within` for the neighbours to receive the earlier ones. Returns the number of neighbours
+    /// that may still lack writes.
     ///
     /// # Cancel safety
     /// Dropping the future stops the waiting only.
@@ -507,7 +509,7 @@ impl ReplicaSet {
         }
     }
 
-    /// Whether writes for users are still taken.
+    /// Checks that writes on behalf of users are still accepted.
     ///
     /// # Errors
     /// [`StateError::Leaving`] when this node is leaving or has left.
@@ -518,8 +520,8 @@ impl ReplicaSet {
         }
     }
 
-    /// Ends the set: it can be read, and nothing in it changes any more. When this returns, everything
-    /// written here is on disk, and nothing more is written there.
+    /// Closes the set, which stays readable but no longer changes. On success, all local writes are
+    /// on disk and nothing more is written to it.
     ///
     /// # Errors
     /// As [`ReplicaSet::persisted`].
@@ -537,7 +539,7 @@ impl ReplicaSet {
         self.persisted().await
     }
 
-    /// Writes a register; with `ttl` it ends by itself. Returns the version written.
+    /// Writes a register, which expires after `ttl` if one is given. Returns the version written.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -556,8 +558,8 @@ impl ReplicaSet {
     /// Writes a register if its version here is still `expected`; `None` expects no value.
     ///
     /// # Errors
-    /// [`WriteError::Overwritten`] inside [`StateError`] when it is not. Two sides of a partition
-    /// may both succeed; the later write wins then.
+    /// [`WriteError::Overwritten`] inside [`StateError`] if the version differs. Writes on two
+    /// sides of a partition may both succeed, in which case the later one wins.
     pub fn put_if(
         &self,
         key: impl Into<Bytes>,
@@ -585,7 +587,7 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| store.set_value(slot, value).map(Some)).map(drop)
     }
 
-    /// Adds to a counter and returns its value here.
+    /// Adds to a counter and returns its value on this replica.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -608,7 +610,7 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| store.insert(slot, element).map(Some)).map(drop)
     }
 
-    /// Removes an element of a set; `false` when it was not in it here.
+    /// Removes an element from a set. Returns `false` if this replica did not have the element.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -636,7 +638,7 @@ impl ReplicaSet {
         Ok(at)
     }
 
-    /// Removes a field of a map; `false` when it has none of that name here.
+    /// Removes a field from a map. Returns `false` if this replica did not have the field.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -644,8 +646,8 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| Ok(store.remove_field(&slot, field)))
     }
 
-    /// Removes whatever is kept under `key`, as far as it was seen here; `false` when there is
-    /// nothing.
+    /// Removes all values that this replica has observed under `key`. Returns `false` if there are
+    /// none.
     ///
     /// # Errors
     /// [`StateError`]; nothing was changed.
@@ -653,8 +655,8 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| Ok(store.remove(&slot)))
     }
 
-    /// Removes the value of one kind under `key`, as far as it was seen here; `false` when there is
-    /// none. Of a key that holds two kinds since a heal the other stays.
+    /// Removes the observed value of one kind under `key`. Returns `false` if there is none. If the
+    /// key holds two kinds after a heal, the other kind remains.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`] inside [`StateError`] when the key holds only another kind.
@@ -665,7 +667,8 @@ impl ReplicaSet {
     /// Removes a register if its version here is still `expected`.
     ///
     /// # Errors
-    /// [`WriteError::Overwritten`] inside [`StateError`] when it is not; nothing was changed.
+    /// [`WriteError::Overwritten`] inside [`StateError`] if the version differs. Nothing was
+    /// changed.
     pub fn remove_if(
         &self,
         key: impl Into<Bytes>,
@@ -678,16 +681,17 @@ impl ReplicaSet {
     /// A timestamp later than everything read or written here so far.
     ///
     /// # Errors
-    /// [`StateError::Clock`] when the clock refuses.
+    /// [`StateError::Clock`] if the clock cannot issue a timestamp.
     pub fn now(&self) -> Result<HlcTimestamp, StateError> {
         Ok(self.inner.hlc.now(self.inner.clock.wall())?)
     }
 
-    /// A timestamp later than everything read or written here so far, and later than `heard`, which
-    /// came from another node by another way: what is written here from now on follows it.
+    /// Returns a timestamp later than everything read or written here so far, and later than
+    /// `heard`, a timestamp received from another node outside this set. Subsequent local writes
+    /// are ordered after it.
     ///
     /// # Errors
-    /// [`StateError::Clock`] when the clock refuses, or does not believe `heard`.
+    /// [`StateError::Clock`] if the clock cannot issue a timestamp or rejects `heard`.
     pub fn now_after(&self, heard: HlcTimestamp) -> Result<HlcTimestamp, StateError> {
         Ok(self.inner.hlc.observe(heard, self.inner.clock.wall())?)
     }
@@ -695,9 +699,9 @@ impl ReplicaSet {
     /// Waits until everything written here so far is on disk. Returns at once for a set in memory.
     ///
     /// # Errors
-    /// [`AppendError`] when the disk refused a change. The change holds in memory, here and on
-    /// whoever heard of it, so it may last all the same: treat it as unknown. It stays an error
-    /// until the whole state has been written again, which is tried by itself.
+    /// [`AppendError`] if a change could not be written to disk. Treat its outcome as unknown: it
+    /// remains in memory and on the replicas that received it, so it may survive. The error
+    /// persists until a new snapshot is written, which the set attempts automatically.
     ///
     /// # Cancel safety
     /// Safe: dropping it only stops waiting.
@@ -715,29 +719,29 @@ impl ReplicaSet {
         }
     }
 
-    /// How many writes this node has made so far; what [`ReplicaSet::seen`] says elsewhere when
-    /// they have all arrived there.
+    /// Returns the number of writes that this incarnation has made. [`ReplicaSet::seen`] returns
+    /// the same number on another node once they have all arrived there.
     #[must_use]
     pub fn written(&self) -> u64 {
         self.seen(NodeTag::of(self.inner.transport.node()))
     }
 
-    /// Up to which of its writes everything that `life` wrote has been seen here, by whichever way
-    /// it came. Readers here have been shown those, and watchers have been told.
+    /// Returns the counter up to which this replica has observed all writes of the incarnation
+    /// `life`, by any route. Those writes have been published to readers and watchers.
     #[must_use]
     pub fn seen(&self, life: NodeTag) -> u64 {
         let sync = self.inner.sync.lock();
         sync.store().known().seen_of(life)
     }
 
-    /// How many changes readers here were shown so far, wherever they were made.
+    /// Returns the number of local and remote changes published to readers so far.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.inner.shown.load(Ordering::Relaxed)
     }
 
     pub(crate) fn stamp(&self, value: Bytes, ttl: Option<Duration>) -> Result<Written, StateError> {
-        // Before the clock, which refuses soon after the node has ended.
+        // Check this first, because the clock also starts failing soon after the node stops.
         if self.inner.ending.refuses.load(Ordering::Relaxed) {
             return Err(StateError::Leaving);
         }
@@ -772,14 +776,15 @@ impl ReplicaSet {
             inner.show(&sync, &slot, &Origin::Here);
         }
         inner.carry_out(&sync, out);
-        // Only what is to be sent, and what ends earlier than all else, is due at some time.
+        // Only a pending send or a new earliest expiry can move the next deadline forward.
         if sync.has_neighbours() || sync.first_expiry() != ends_first {
             inner.wake_in_time(&sync);
         }
         Ok(done)
     }
 
-    /// Of a key that holds two kinds since a heal, which; for whoever has to decide between them.
+    /// Returns the kinds stored under `key`. Use it to resolve a key that holds two kinds after a
+    /// heal.
     #[must_use]
     pub fn kinds(&self, key: &[u8]) -> Vec<Kind> {
         self.get(key).map(|cell| cell.kinds().collect()).unwrap_or_default()
@@ -800,10 +805,11 @@ impl Inner {
     }
 
     fn leave(&self, late: LateWrites) {
-        // Under the lock: a write is either counted among what the neighbours must get, or refused.
+        // The lock ensures that each write is either awaited by the drain or refused.
         let sync = self.sync.lock();
         self.ending.is_leaving.store(true, Ordering::Relaxed);
-        // Without neighbours nobody misses anything: what processes write when they end is on disk.
+        // With no neighbours, no replica can miss a write. The final writes of stopping processes
+        // still reach the disk.
         if late == LateWrites::Refused && sync.has_neighbours() {
             self.ending.refuses.store(true, Ordering::Relaxed);
         }
@@ -817,20 +823,20 @@ impl Inner {
         behind
     }
 
-    /// Wakes the task that keeps time, if something is due before it would look by itself. Most
-    /// messages bring nothing forward, and a task woken for each of them costs more than they do.
+    /// Wakes the timer task if a deadline precedes its scheduled wake-up. Most messages do not
+    /// advance a deadline, and waking the task for each would cost more than handling them.
     fn wake_in_time(&self, sync: &Sync) {
         let now = self.clock.now();
         let due = nanos(sync.wake_at(now, self.clock.wall()));
         if due < self.sleeps_until.load(Ordering::Relaxed) {
-            // Once: until it has looked there is nothing to tell it.
+            // Suppress further wake-ups until the task has recomputed its deadline.
             self.sleeps_until.store(0, Ordering::Relaxed);
             self.wake.notify_one();
         }
     }
 
-    /// Shows an entry as it is now to readers and watchers. Called under the writer's lock, so
-    /// that watchers see changes in the order in which readers do.
+    /// Publishes an entry's current value to readers and watchers. Called under the writer's lock,
+    /// so that both see changes in the same order.
     fn show(&self, sync: &Sync, slot: &Slot, origin: &Origin) {
         let now = sync.store().get(slot);
         let told = match origin {
@@ -845,7 +851,7 @@ impl Inner {
             let now = now.cloned();
             let key = Bytes::copy_from_slice(slot.key());
             let change = Change { key, before, now, origin: origin.clone() };
-            // Nobody listens any more: fine.
+            // A send fails only if all watchers were dropped, which is harmless.
             if told {
                 drop(self.told.send(change.clone()));
             }
@@ -893,10 +899,11 @@ impl Inner {
         if held > self.journal.compact_after_bytes.max(whole) {
             self.compact.notify_one();
         }
-        // Only ever called under the writer's lock: numbers and records have one order.
+        // The writer's lock is held, so records are numbered in append order.
         let number = self.recorded.load(Ordering::Relaxed) + 1;
-        // Behind a record that the disk refused, one that claims to have seen it would lose it for
-        // everybody: seen and not kept is removed. So nothing is recorded until all of it is again.
+        // After a failed append, a later record's causal context could cover the missing write.
+        // That would count as a removal on every replica, so appends fail until a new snapshot
+        // begins.
         let refusals = self.refusals.load(Ordering::Relaxed);
         let done = log.append_without_gap(bytes, refusals).unwrap_or_else(|error| {
             self.refusals.store(GAP, Ordering::Relaxed);
@@ -904,12 +911,13 @@ impl Inner {
             drop(tell.send(Err(error)));
             done
         });
-        // Nobody takes it only when the set is being dropped.
+        // The receiver is gone only when the set is being dropped.
         drop(self.flushing.send((number, done)));
         self.recorded.store(number, Ordering::Release);
     }
 
-    /// Moves this node's clock past what it has read, so that a write made now is later than it.
+    /// Advances the clock past the received timestamps, so that new local writes are ordered after
+    /// them.
     fn observe(&self, changed: &[Changed]) {
         let cells = changed.iter().filter_map(|one| one.now.as_ref());
         let latest = cells.filter_map(Cell::last_written).max();
@@ -926,7 +934,7 @@ impl Inner {
         }
     }
 
-    /// Whether the disk lacks changes that writing the whole state again may bring to it.
+    /// Whether an append has failed in a way that a new snapshot may repair.
     fn is_behind(&self) -> bool {
         match &self.flushed.borrow().failed {
             Some((_, AppendError::Flush(_) | AppendError::Closed)) | None => false,
@@ -936,8 +944,8 @@ impl Inner {
 
     async fn compact(&self) -> Result<(), AppendError> {
         let Some(log) = &self.log else { return Ok(()) };
-        // What was seen goes first: whatever is heard again behind it must be known as heard. Then
-        // every part is at least as new, and sets what it covers.
+        // Write the causal context first, so that replay recognises later duplicate deltas. Every
+        // part is then at least as new as the context, and overwrites its range.
         let (from, covered, refusals) = {
             let sync = self.sync.lock();
             if self.ending.is_closed.load(Ordering::Relaxed) {
@@ -949,7 +957,7 @@ impl Inner {
             for record in sync.rewriting() {
                 drop(log.append_without_gap(record.encode(), refusals)?);
             }
-            // What changes from here on can be recorded again: it lies behind the whole state.
+            // Appends can resume, because later changes follow the start of the snapshot.
             self.refusals.store(refusals, Ordering::Relaxed);
             (from, covered, refusals)
         };
@@ -976,7 +984,7 @@ impl Inner {
         self.whole_bytes.store(bytes, Ordering::Relaxed);
         log.forget_before(from);
         self.flushed.send_if_modified(|flushed| {
-            // What the disk had refused up to there is in the parts just written.
+            // The snapshot contains the changes of all failed appends up to `covered`.
             flushed.failed.take_if(|(number, _)| *number <= covered).is_some()
         });
         Ok(())
@@ -995,15 +1003,15 @@ impl Inner {
     }
 }
 
-/// How long a drain waits for neighbours that have not said whether they have such a set: as long as it
-/// waits for members to confirm an announcement.
+/// How long a drain waits for neighbours that have not answered the greeting and may not run this
+/// set. Matches how long it waits for members to confirm an announcement.
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The set's part in the drain of its node.
+/// The drain hook that waits for the set's writes to replicate.
 struct Departure {
     inner: Weak<Inner>,
     late: LateWrites,
-    /// When it began.
+    /// When the drain began waiting for this set.
     since: OnceLock<Instant>,
 }
 
@@ -1035,7 +1043,7 @@ impl Intake for Departure {
     }
 }
 
-/// Where connections deliver what other replicas say.
+/// The transport service that receives messages from other replicas.
 struct Ear(Weak<Inner>);
 
 impl Service for Ear {
@@ -1087,24 +1095,24 @@ async fn follow_members(inner: Weak<Inner>, mut members: Watch) {
     }
 }
 
-/// A set as its directory has it, before it deals with other nodes.
+/// A set recovered from its directory, before it starts replicating.
 struct Opened {
     sync: Sync,
     view: View,
     log: Option<Log>,
     log_size: LogSize,
-    /// What the core asked for when it began.
+    /// The outputs of `Sync::begin`.
     begun: Vec<Output>,
 }
 
-/// What a log that was read back consists of.
+/// The sizes of the snapshot and the changes in a recovered log.
 #[derive(Debug, Default)]
 struct LogSize {
-    /// Bytes of changes since the whole state was last begun to be written, if that was finished.
+    /// The bytes of changes since the start of the last complete snapshot.
     unwritten: usize,
-    /// Bytes that the whole state took then.
+    /// The size of the last complete snapshot in bytes.
     whole: usize,
-    /// The same for one that is not finished.
+    /// The values of `unwritten` and `whole` for an incomplete snapshot.
     under_way: Option<(usize, usize)>,
 }
 
@@ -1127,7 +1135,7 @@ impl LogSize {
 }
 
 impl Opened {
-    /// Reads what earlier runs of this node wrote down into `sync`, which is new.
+    /// Replays the journal of this node's earlier incarnations into `sync`, which must be new.
     fn open(
         config: &ReplicaConfig,
         journal: JournalConfig,
@@ -1140,7 +1148,7 @@ impl Opened {
         };
         let mut begun = Vec::new();
         sync.begin(&config.interest, &mut begun);
-        // Behind `begin`, which takes in the changes that follow an unfinished compaction.
+        // Must come after `begin`, which applies the changes that follow an unfinished compaction.
         let view = View::of(sync.store());
         Ok(Self { sync, view, log, log_size, begun })
     }
@@ -1176,7 +1184,7 @@ fn recover(
     Ok(log)
 }
 
-/// Learns what became of each record, in order.
+/// Awaits and publishes the result of each append, in order.
 async fn note_fates(inner: Weak<Inner>, mut fates: mpsc::UnboundedReceiver<Flushing>) {
     while let Some((number, done)) = fates.recv().await {
         let fate = done.await.unwrap_or(Err(AppendError::Closed));
@@ -1184,7 +1192,7 @@ async fn note_fates(inner: Weak<Inner>, mut fates: mpsc::UnboundedReceiver<Flush
         inner.flushed.send_modify(|flushed| {
             flushed.upto = number;
             if let Err(error) = fate {
-                // The state here goes on; it is the disk that is behind, and says so.
+                // The in-memory state keeps the change. Report that the disk lacks it.
                 inner.unpersisted.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(set = inner.config.name, %error, "change not written down");
                 flushed.failed = Some((number, error));
@@ -1193,7 +1201,7 @@ async fn note_fates(inner: Weak<Inner>, mut fates: mpsc::UnboundedReceiver<Flush
     }
 }
 
-/// Writes the whole state behind the changes when those have grown, and forgets what is before.
+/// Compacts the log when it has grown past the threshold or an append has failed.
 async fn keep_small(inner: Weak<Inner>) {
     loop {
         let Some(strong) = inner.upgrade() else { return };
@@ -1211,17 +1219,17 @@ async fn keep_small(inner: Weak<Inner>) {
     }
 }
 
-/// Wakes the core when it asked to be woken. Ends with the last handle.
+/// Wakes the core at its deadlines. Exits after the last handle is dropped.
 async fn keep_time(inner: Weak<Inner>) {
     let mut last = Instant::ZERO;
     loop {
         let Some(strong) = inner.upgrade() else { return };
         let pause = {
-            // Under the lock: nothing is brought forward between the look and the note of it.
+            // Hold the lock, so that the deadline cannot advance between computing and storing it.
             let sync = strong.sync.lock();
             let now = strong.clock.now();
-            // Not more often than timers are exact, and at most a second before looking whether
-            // anybody is left.
+            // Wake no more often than the timer resolution, and at least once a second to check
+            // whether any handle remains.
             let due = sync.wake_at(now, strong.clock.wall()).max(last + WAKE_EVERY);
             let due = due.min(now + Duration::from_secs(1));
             strong.sleeps_until.store(nanos(due), Ordering::Relaxed);
@@ -1231,8 +1239,8 @@ async fn keep_time(inner: Weak<Inner>) {
             !pause.is_zero() && tokio::time::timeout(pause, strong.wake.notified()).await.is_ok();
         if !woken {
             strong.step(Input::Woke);
-            // From its end on: much that ends at once must not keep writers and readers of messages
-            // from their turn.
+            // Measure from the end of the step, so that a mass expiry does not starve writers and
+            // connection readers.
             last = strong.clock.now();
         }
     }
@@ -1268,8 +1276,8 @@ mod tests {
         }
     }
 
-    /// The steps of a compaction, as [`Inner::compact`] has them, with writes between them. After each
-    /// number of steps the process is killed, and the next one reads its state back.
+    /// Runs the steps of [`Inner::compact`] with writes between them. For each number of steps,
+    /// kills the process at that point and recovers its state.
     #[tokio::test]
     async fn readers_see_all_durable_writes_at_whichever_step_a_kill_interrupted_a_compaction() {
         for steps in 0..8_u32 {

@@ -1,4 +1,4 @@
-//! Keys in the order of their hashes: the order in which digests are taken and pieces travel.
+//! Keys ordered by hash. Digests and anti-entropy transfers use this order.
 
 use std::{cmp::Ordering, fmt, sync::Arc};
 
@@ -16,8 +16,8 @@ pub struct KeyError(pub usize);
 
 /// A key with its hash, ordered by hash first.
 ///
-/// Hash order spreads keys evenly over the digest tree whatever they are called, and makes every
-/// piece of a state a plain range.
+/// Hash order spreads any keys evenly over the digest tree, and makes every piece of a state a
+/// contiguous range.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Slot {
     hash: u64,
@@ -53,9 +53,9 @@ impl Slot {
         Ok(Self { hash: key_hash(key).0, key: Arc::from(key) })
     }
 
-    /// Where it stands, seen from the slot of a key with its hash.
+    /// Compares this slot with the slot that has the given hash and key.
     pub(crate) fn is_where(&self, hash: u64, key: &[u8]) -> Ordering {
-        // Mostly the very same key: no need to fetch its bytes.
+        // Both usually point to the same allocation, so the bytes need not be loaded.
         let by_key =
             || if std::ptr::eq(&*self.key, key) { Ordering::Equal } else { (*self.key).cmp(key) };
         self.hash.cmp(&hash).then_with(by_key)
@@ -73,12 +73,11 @@ impl Slot {
         &self.key
     }
 
-    /// The key, for somebody else to keep without a copy.
+    /// Returns the key's allocation, which can be shared without copying.
     pub(crate) fn shared_key(&self) -> &Arc<[u8]> {
         &self.key
     }
 
-    /// Its hash.
     #[must_use]
     pub(crate) fn hash(&self) -> u64 {
         self.hash

@@ -1,4 +1,5 @@
-//! One replica's state, without time or network: writes make deltas, deltas make changes.
+//! One replica's state, without clock or network. Writes produce deltas, and joining deltas
+//! produces changes.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,10 @@ use crate::{
     slot::{KEY_BYTES_MAX, KeyError, Slot},
 };
 
-/// One or more writes on their way to other replicas.
+/// A delta that carries one or more writes to other replicas.
 pub type Update = Delta<NodeTag, DotMap<Slot, Cell>>;
 
-/// What a write made: what there is to tell, if there is anybody to tell it to.
+/// The result of a write, which can be converted to a delta if one is needed.
 #[derive(Debug)]
 pub enum Made {
     /// An update.
@@ -71,7 +72,7 @@ impl From<Put> for Update {
     }
 }
 
-/// The entries of a range of slots, on their way to another replica.
+/// The entries of a range of slots, for transfer to another replica.
 pub type Entries = DotMap<Slot, Cell>;
 
 /// The most bytes a value, element or field may have.
@@ -89,15 +90,15 @@ pub enum WriteError {
     WrongKind {
         /// The key.
         key: Slot,
-        /// What it holds.
+        /// The kind that the key holds.
         is: Kind,
-        /// What the write asked for.
+        /// The kind that the write requires.
         asked: Kind,
     },
     /// The value is too large.
     #[error("value of {bytes} bytes exceeds limit {VALUE_BYTES_MAX}")]
     TooLarge {
-        /// How large it is.
+        /// The value's size in bytes.
         bytes: usize,
     },
     /// This node's share of the counter would leave the range of 64 bits.
@@ -105,57 +106,57 @@ pub enum WriteError {
     Overflow {
         /// This node's count.
         count: i64,
-        /// What was to be added.
+        /// The requested increment.
         by: i64,
     },
-    /// What was to be taken out can never be: the set only grows.
+    /// Elements cannot be removed from a grow-only set.
     #[error("key {key:?} holds a {kind}, which nothing is removed from")]
     OnlyGrows {
         /// The key.
         key: Slot,
-        /// What it holds.
+        /// The kind that the key holds.
         kind: Kind,
     },
-    /// The text does not take it.
+    /// The text edit is invalid.
     #[error(transparent)]
     Text(#[from] TextError),
-    /// A path of a nested map has no key, an empty one, too many or too long ones.
+    /// A nested map path is empty, contains an empty key, or has too many keys or bytes.
     #[error(
         "path of {keys} keys and {bytes} bytes; it has 1 to {PATH_KEYS_MAX} keys, none of them \
          empty, of at most {KEY_BYTES_MAX} bytes together"
     )]
     Path {
-        /// How many keys it has.
+        /// The number of keys in the path.
         keys: usize,
-        /// How many bytes they have.
+        /// The total size of the path's keys in bytes.
         bytes: usize,
     },
-    /// This replica does not keep such keys. Write on a node that does.
+    /// The key is outside this replica's interest. Write on a node that keeps it.
     #[error("key {key:?} is outside of what this node keeps: {keeps}")]
     OutsideInterest {
         /// The key.
         key: Slot,
-        /// What is kept here.
+        /// This replica's interest.
         keeps: Interest,
     },
-    /// The value read has been overwritten meanwhile. Read again.
+    /// The value has changed since the caller read it. Read it again.
     #[error("key {key:?} was written at {is:?}, not at {expected:?}")]
     Overwritten {
         /// The key.
         key: Slot,
-        /// When the present value was written, if there is one.
+        /// The version of the current value, if there is one.
         is: Option<HlcTimestamp>,
-        /// When the caller's value was.
+        /// The version that the caller expected.
         expected: Option<HlcTimestamp>,
     },
 }
 
-/// A key whose entry changed, with the entry now; `None` when it is gone.
+/// A key whose entry changed, with its new value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
     /// The key.
     pub slot: Slot,
-    /// What it holds now.
+    /// The new value, or `None` if the entry was removed.
     pub now: Option<Cell>,
 }
 
@@ -165,16 +166,17 @@ pub struct Store {
     me: NodeTag,
     entries: Leaves,
     known: Knowledge,
-    /// The number of the last write here.
+    /// The counter of the last local write.
     written: u64,
-    /// Digests over what is shared with neighbours that keep other keys.
+    /// Digest trees of the keys shared with neighbours that have a different interest.
     shared: Vec<(Interest, DigestTree)>,
-    /// How many dots of each life are kept.
+    /// The number of stored dots per incarnation.
     alive: BTreeMap<NodeTag, u64>,
 }
 
 impl Store {
-    /// An empty store of every key, written to as `me`: a tag no other life of any node uses.
+    /// Creates an empty store that keeps every key. `me` tags its writes and must be unique across
+    /// all incarnations of all nodes.
     #[must_use]
     pub fn new(me: NodeTag) -> Self {
         Self {
@@ -187,13 +189,13 @@ impl Store {
         }
     }
 
-    /// What is kept under `slot`.
+    /// Returns the cell under `slot`.
     #[must_use]
     pub fn get(&self, slot: &Slot) -> Option<&Cell> {
         self.entries.get(slot)
     }
 
-    /// The slot of `key`: the one that is kept, if anything is kept under it.
+    /// Returns the slot for `key`, reusing the stored one if the key has an entry.
     ///
     /// # Errors
     /// [`KeyError`] as [`Slot::new`].
@@ -216,13 +218,14 @@ impl Store {
         self.entries.is_empty()
     }
 
-    /// Everything seen; of keys that were begun to be kept a moment ago it says nothing.
+    /// Returns the causal context. It does not apply to keys that were added to the interest and
+    /// are still catching up.
     #[must_use]
     pub fn context(&self) -> &CausalContext<NodeTag> {
         self.known.first()
     }
 
-    /// What was seen of which keys.
+    /// Returns all causal contexts, with the keys that each applies to.
     #[must_use]
     pub fn known(&self) -> &Knowledge {
         &self.known
@@ -232,22 +235,23 @@ impl Store {
         &mut self.known
     }
 
-    /// Puts back what was known when it was written down.
+    /// Replaces the causal contexts, for example with those from the journal.
     pub(crate) fn set_known(&mut self, known: Knowledge) {
         self.known = known;
     }
 
-    /// The number of the last write here.
+    /// Returns the counter of the last local write.
     pub(crate) fn written(&self) -> u64 {
         self.written
     }
 
-    /// How many of the dots kept are of `life`.
+    /// Returns the number of stored dots of the incarnation `life`.
     pub(crate) fn alive(&self, life: NodeTag) -> u64 {
         self.alive.get(&life).copied().unwrap_or(0)
     }
 
-    /// The digests of what is kept of `keys`: all there is, or what [`Store::share`] asked for.
+    /// Returns the digests for `keys` if [`Store::share`] registered them, and otherwise the
+    /// digests of all entries.
     pub(crate) fn digests(&self, keys: &Interest) -> &dyn Digests {
         match self.shared.iter().find(|(of, _)| of == keys) {
             Some((_, tree)) => tree,
@@ -255,8 +259,8 @@ impl Store {
         }
     }
 
-    /// Keeps digests for each of `wanted`, besides those of everything. Costs a look at every entry
-    /// for each that is new.
+    /// Maintains an extra digest tree for each interest in `wanted`. Building a new tree scans all
+    /// entries.
     pub(crate) fn share(&mut self, mut wanted: Vec<Interest>) {
         wanted.sort_unstable();
         wanted.dedup();
@@ -287,7 +291,7 @@ impl Store {
         }
     }
 
-    /// Notes that the dots of `before` under `slot` gave way to those of `after`.
+    /// Updates digests and dot counts for a change from `before` to `after` under `slot`.
     fn change(&mut self, slot: &Slot, before: Option<&Cell>, after: Option<&Cell>) {
         let mut delta = 0;
         if let Some(cell) = before {
@@ -325,7 +329,7 @@ impl Store {
         }
     }
 
-    /// Changes the entry in place; `change` returns what the update holds and what it replaced.
+    /// Changes the entry in place. `change` returns the delta's cell and the dots that it replaced.
     pub(crate) fn write(
         &mut self,
         slot: Slot,
@@ -334,8 +338,8 @@ impl Store {
         self.write_with(1, slot, change)
     }
 
-    /// As [`Store::write`] for a change that takes `count` dots, which follow each other: `change`
-    /// gets the first and must put in all of them.
+    /// Like [`Store::write`], for a change that needs `count` consecutive dots. `change` receives
+    /// the first and must store all of them.
     pub(crate) fn write_with(
         &mut self,
         count: u64,
@@ -362,7 +366,7 @@ impl Store {
         Update::new(Entries::one(slot, cell), context)
     }
 
-    /// Takes out a part of the entry in place; `change` returns the dots of it.
+    /// Removes part of the entry in place. `change` returns the removed dots.
     pub(crate) fn withdraw_in_place(
         &mut self,
         slot: &Slot,
@@ -390,14 +394,14 @@ impl Store {
         self.put_over(slot, written).map(Update::from)
     }
 
-    /// As [`Store::put`], without making an update that perhaps nobody asks for.
+    /// Like [`Store::put`], but defers building the delta, which may not be needed.
     pub(crate) fn put_over(&mut self, slot: Slot, written: Written) -> Result<Put, WriteError> {
         let bytes = written.value.len();
         if bytes > VALUE_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
         }
-        // The write that nearly every write is: one look for the place, and nothing made for it that
-        // the update does not need.
+        // This is the most common write, so it does one lookup and builds only what the delta
+        // needs.
         let present = self.entries.entry(&slot);
         if present.as_one().is_none()
             && let Some(is) = present.kinds().find(|&kind| kind != Kind::Register)
@@ -421,8 +425,8 @@ impl Store {
 
     /// Writes a register if its present value was written at `expected`; `None` expects none.
     ///
-    /// Checked against what this replica has seen and nothing else: two sides of a partition may
-    /// both succeed, and the later write wins.
+    /// The check is local to this replica. Writes on two sides of a partition may both succeed, and
+    /// the later one wins.
     ///
     /// # Errors
     /// [`WriteError::Overwritten`], and as for [`Store::put`].
@@ -435,7 +439,7 @@ impl Store {
         self.put_over_if(slot, written, expected).map(Update::from)
     }
 
-    /// As [`Store::put_if`], without making an update that perhaps nobody asks for.
+    /// Like [`Store::put_if`], but defers building the delta, which may not be needed.
     pub(crate) fn put_over_if(
         &mut self,
         slot: Slot,
@@ -449,7 +453,7 @@ impl Store {
         self.put_over(slot, written)
     }
 
-    /// Writes a multi-value register over every value seen here.
+    /// Writes a multi-value register, replacing all observed values.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
@@ -472,7 +476,8 @@ impl Store {
         let count = self.get(&slot).map_or(0, |cell| own_count(cell, me));
         let sum = count.checked_add(by).ok_or(WriteError::Overflow { count, by })?;
         Ok(self.write(slot, |present, dot| {
-            // One dot per life: what it added before is inside the new number.
+            // One dot per incarnation is enough, because the new count includes its earlier
+            // increments.
             let replaced = present.edit(|it| it.counter.replace_own(dot, sum));
             let counter = DotFun::one(dot, sum);
             (Cell::of(Parts { counter, ..Parts::default() }), replaced)
@@ -517,7 +522,7 @@ impl Store {
         Some(self.withdraw(slot, present))
     }
 
-    /// Removes what is seen of one kind under `slot`. `None` when there is nothing.
+    /// Removes the observed value of one kind under `slot`. Returns `None` if the key is absent.
     ///
     /// # Errors
     /// [`WriteError::WrongKind`] when there are only other kinds.
@@ -550,20 +555,20 @@ impl Store {
         self.remove_kind(slot, Kind::Register)
     }
 
-    /// When the register under `slot` was written, unless its time is over at `now`.
+    /// Returns the version of the register under `slot`, unless it has expired at `now`.
     fn live_version(&self, slot: &Slot, now: WallTime) -> Option<HlcTimestamp> {
         let present = self.get(slot).and_then(Cell::register)?;
         present.expires.is_none_or(|expires| expires > now).then_some(present.at)
     }
 
-    /// Removes an element of a set. `None` when it is not in it.
+    /// Removes an element from a set. Returns `None` if the element is absent.
     pub fn remove_element(&mut self, slot: &Slot, element: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.set.get(element)?.clone();
         let set = DotMap::one(element.clone(), seen);
         Some(self.withdraw(slot, Cell::of(Parts { set, ..Parts::default() })))
     }
 
-    /// Removes a field of a map. `None` when it has none of that name.
+    /// Removes a field from a map. Returns `None` if the field is absent.
     pub fn remove_field(&mut self, slot: &Slot, field: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.map.get(field)?.clone();
         let map = DotMap::one(field.clone(), seen);
@@ -578,7 +583,7 @@ impl Store {
         update
     }
 
-    /// Takes in somebody's writes. Returns the keys that changed: none when all of it was known.
+    /// Joins a delta. Returns the changed keys, which are none if the delta was already observed.
     pub fn join(&mut self, update: &Update) -> Vec<Changed> {
         let mut changed = Vec::new();
         for (slot, cell) in update.store().iter() {
@@ -588,8 +593,9 @@ impl Store {
         changed
     }
 
-    /// Takes in all that another replica, which has seen `theirs`, keeps of `keys` from `from` on
-    /// up to `to`: a piece of its state. Notes as seen only what the piece holds.
+    /// Joins a piece of another replica's state: all its entries of `keys` in `from..to`. `theirs`
+    /// holds that replica's causal contexts. Only the piece's own dots are added to the local
+    /// context.
     pub(crate) fn join_piece(
         &mut self,
         keys: &Interest,
@@ -624,7 +630,8 @@ impl Store {
         scope: Scope,
         changed: &mut Vec<Changed>,
     ) {
-        // Only what the join moves is looked at: an entry may be a text of a megabyte.
+        // Visit only the dots that the join adds or removes, because an entry may be a megabyte of
+        // text.
         let kept = self.entries.entry(slot);
         let (mut delta, mut has_changed) = (0, false);
         let alive = &mut self.alive;
@@ -646,7 +653,7 @@ impl Store {
         }
     }
 
-    /// Sets some leaves to what they once held here, whatever is there now.
+    /// Overwrites a range of leaves with a snapshot part.
     pub(crate) fn restore(&mut self, part: &Part) {
         let (start, _) = part.from.range();
         let end = part.to.map(|leaf| leaf.range().0);
@@ -672,22 +679,21 @@ impl Store {
         }
     }
 
-    /// Notes that every piece of a state seen as `theirs` has arrived; `author` as
-    /// [`Knowledge::absorb`] has it.
+    /// Merges another replica's causal contexts after all pieces of its state have arrived. See
+    /// [`Knowledge::absorb`] for `author`.
     pub(crate) fn absorb(&mut self, theirs: &[Claim], author: Option<NodeTag>) {
         self.known.absorb(theirs, author);
         if self.known.is_whole() {
             return;
         }
-        // What an entry of a claim holds is seen whatever other claims say: noted with all of them,
-        // they soon say the same.
+        // Every stored dot has been observed. Adding it to all contexts makes them converge sooner.
         let mut dots = Vec::new();
         self.entries.iter().for_each(|(_, cell)| cell.dots(&mut |dot| dots.push(*dot)));
         dots.iter().for_each(|dot| self.known.insert(dot));
         self.known.melt();
     }
 
-    /// Keeps nothing but `keys` from now on. What goes is dropped here and nowhere else.
+    /// Restricts the store to `keys`. Other entries are dropped on this replica only.
     pub(crate) fn narrow(&mut self, keys: &Interest) -> Vec<Changed> {
         let outside = self.entries.iter().map(|(slot, _)| slot);
         let outside: Vec<Slot> = outside.filter(|slot| !keys.covers(slot.key())).cloned().collect();
@@ -700,7 +706,7 @@ impl Store {
         outside.into_iter().map(|slot| Changed { slot, now: None }).collect()
     }
 
-    /// The entries from `from` on up to `to`.
+    /// Returns the entries in `from..to`.
     pub(crate) fn range<'a>(
         &'a self,
         from: &Slot,
@@ -720,15 +726,15 @@ impl Store {
         self.entries.iter()
     }
 
-    /// Removes registers whose time is over at `now`; everybody does the same by themselves, so
-    /// nothing needs to be sent.
+    /// Removes the register under `slot` if it has expired at `now`. Every replica does this
+    /// independently, so the delta need not be sent.
     pub fn expire(&mut self, slot: &Slot, now: WallTime) -> Option<Update> {
         let written = self.get(slot)?.register()?;
         if written.expires.is_some_and(|expires| expires <= now) { self.remove(slot) } else { None }
     }
 }
 
-/// One write may stand in several places of a cell under its one dot.
+/// Visits each dot once, although a cell may store the same dot in several places.
 fn each_dot_once(cell: &Cell, mut visit: impl FnMut(&Dot<NodeTag>)) {
     if let Some((dot, _)) = cell.as_one() {
         visit(&dot);

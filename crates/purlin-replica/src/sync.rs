@@ -1,16 +1,18 @@
-//! How replicas become equal: writes as they happen, and comparison for whatever was missed.
+//! The replication protocol: delta streaming, with anti-entropy for missed deltas.
 //!
-//! Two mechanisms, because each alone fails. Sending single writes is fast but loses them when a
-//! neighbour was away or slow; comparing whole states finds everything but costs a round trip per
-//! level. So writes stream to each neighbour from one bounded log with confirmation, and digests
-//! find the rest: when a neighbour appears, when its place fell off the log, and at a slow
-//! rhythm always. What a comparison brings is joined by dots; absence alone deletes nothing.
+//! Neither mechanism is enough alone. Streaming is fast, but an unreachable or slow neighbour
+//! misses deltas. Anti-entropy finds every difference, but costs a round trip per level of the
+//! digest tree. So deltas stream to each neighbour from one bounded log and are confirmed. An
+//! anti-entropy session (a *comparison*) runs when a neighbour connects, when its position is
+//! evicted from the log, and periodically. Fetched entries are joined by their dots, so absence
+//! alone deletes nothing.
 //!
-//! Two neighbours greet each other before anything else: which versions they speak, and which keys
-//! each keeps. From then on both mechanisms run over the keys that both keep, and a message says
-//! under which greeting it was made, so that none is taken for more than it covers.
+//! Neighbours first exchange greetings, which list their protocol versions and the keys that they
+//! keep. Both mechanisms then cover only the keys that both keep. A message names the greeting that
+//! it was built for, so the receiver never applies it to keys that it does not cover.
 //!
-//! [`Sync`] is pure: told what happened and when, it answers with what to send and what changed.
+//! [`Sync`] does no I/O. It takes inputs and the time, and outputs messages to send and changed
+//! entries.
 //!
 //! # Source
 //! Almeida et al. 2018, §6 (delta intervals with acknowledgement); Enes et al. 2019 (what to
@@ -49,41 +51,43 @@ use crate::{
     wire::{Message, MessageError, Versions},
 };
 
-/// How many entries are taken out in one step whose time is over; the next step is due at once. Nobody
-/// reads them any more, and thousands in one go would hold up writers and watchers. A guess: some
-/// milliseconds for the slowest watcher.
+/// The maximum number of expired entries removed in one step. If more remain, the next step is due
+/// immediately. Expired entries are already hidden from readers, and removing thousands at once
+/// would stall writers and watchers. The value is an estimate of a few milliseconds of work for the
+/// slowest watcher.
 const EXPIRED_AT_ONCE: usize = 256;
 
-/// What a replica set trades.
+/// The replication settings of a replica set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SyncConfig {
-    /// How many bytes of unconfirmed writes are kept for slow neighbours. Default 8 MiB (guess):
-    /// some seconds of a busy writer.
+    /// How many bytes of unconfirmed writes are kept for slow neighbours. Default 8 MiB, an
+    /// estimate of a few seconds of heavy writing.
     pub log_bytes_max: usize,
     /// About how many bytes one message carries. Default 256 KiB: fits a frame without fragments
     /// and amortises a round trip.
     pub batch_bytes: usize,
-    /// How long after one message of writes to a neighbour the next one may follow: what is written
-    /// meanwhile goes together. The first write after a pause goes at once. Longer makes a busy
-    /// writer cheaper, on all nodes, and what it writes later to be seen elsewhere. Default none: the
-    /// next message follows when the one before it is confirmed.
+    /// The minimum interval between two batches of writes to a neighbour. The first write after an
+    /// idle period is sent immediately. A longer interval lowers the cost of heavy writing on all
+    /// nodes, but delays replication. Default zero: the next batch is sent when the previous one is
+    /// confirmed.
     pub gather_for: Duration,
     /// How long an unanswered message waits before it is sent again. Default 1 s.
     pub resend_after: Duration,
-    /// The shortest and longest pause between two comparisons with a random neighbour: short
-    /// after a difference was found, doubling while none is. Defaults 1 s and 30 s.
+    /// The minimum and maximum interval between anti-entropy sessions with a random neighbour. The
+    /// interval resets to the minimum when a difference is found, and otherwise doubles. Defaults 1
+    /// s and 30 s.
     pub compare_every: (Duration, Duration),
-    /// Whether writes heard from one neighbour are passed on to the others: needed where
-    /// neighbours are not everybody.
+    /// Whether deltas from one neighbour are forwarded to the others. Required unless the nodes
+    /// form a full mesh.
     pub forward: bool,
-    /// Whether changes are to be written down ([`Output::Persist`]).
+    /// Whether changes are persisted ([`Output::Persist`]).
     pub durable: bool,
     /// How far ahead of this node's wall clock a write may be stamped. Default 10 s.
     pub drift_max: Duration,
-    /// How long a life must have been over, in the eyes of a replica that ran all the time, before
-    /// it may be pruned. Default 24 h: members that were all restarted during a partition, some of
-    /// them without their disks, may know nothing of those on the other side, who still have
-    /// something new to tell. A partition with such restarts must be healed within this time.
+    /// How long a replica must know, without restarting, that an incarnation has ended before it
+    /// may prune it. Default 24 h. If all members on one side of a partition restart, some without
+    /// their disks, they may not know of the other side, which can still hold unseen writes. Such a
+    /// partition must heal within this time.
     pub prune_after: Duration,
 }
 
@@ -103,116 +107,117 @@ impl Default for SyncConfig {
     }
 }
 
-/// Something that happened.
+/// An input to the replication state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// A neighbour can be reached.
     Up(NodeId),
-    /// A neighbour is gone; another life of it is another neighbour.
+    /// A neighbour is no longer reachable. A new incarnation of it counts as a different neighbour.
     Down(NodeId),
-    /// Who is a member now.
+    /// The membership changed.
     Members(Membership),
-    /// A neighbour said this.
+    /// A message arrived from a neighbour.
     Heard(NodeId, Message),
-    /// A neighbour said something that is no message, or none of a version spoken here.
+    /// A neighbour sent a malformed message or used an unsupported version.
     Malformed(NodeId, MessageError),
-    /// The time asked for has come. Early or repeated is harmless.
+    /// The timer fired. Early or repeated wake-ups are harmless.
     Woke,
 }
 
-/// Something to do now, in order.
+/// An effect for the shell to perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Send this; losing it costs time and nothing else.
+    /// Send a message. Losing it only delays replication.
     Send(NodeId, Message),
-    /// These entries changed because of what a neighbour told.
+    /// Data from a neighbour changed these entries.
     Changed {
-        /// Who told.
+        /// The neighbour that sent the data.
         from: NodeId,
         /// The entries.
         changed: Vec<Changed>,
     },
-    /// These entries' time is over.
+    /// These entries expired.
     Expired(Vec<Changed>),
-    /// These entries are not kept here any more; others have them.
+    /// These entries were dropped because the interest narrowed. Other replicas have them.
     Dropped(Vec<Changed>),
-    /// A neighbour's state has been taken in completely.
+    /// A neighbour's state has been joined completely.
     CaughtUp(NodeId),
-    /// Write this down, after what was to be written before; for durable replicas.
+    /// Append this record to the journal, after all earlier ones. Only durable replicas emit it.
     Persist(Record),
     /// A neighbour refused our writes; they are kept and sent again later.
     Refused(NodeId, String),
-    /// There is no version that a neighbour and this node both speak: nothing goes either way
-    /// until one of them runs another release.
+    /// A neighbour has no protocol version in common with this node. No data is exchanged until one
+    /// of them runs another release.
     Incompatible(NodeId, Versions),
-    /// This life of a neighbour had been taken to be over for good; it must be restarted.
+    /// A neighbour connected with an incarnation that was recorded as ended. It must be restarted.
     Revenant(NodeId),
 }
 
-/// What happened so far; everything only grows.
+/// Monotonic replication counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Updates taken in from neighbours.
+    /// Updates joined from neighbours.
     pub updates_joined: u64,
-    /// Updates and pieces of which something was refused: the sum of the reasons below, and claims
-    /// of this node's own writes.
+    /// Updates and pieces refused in whole or in part, because of a future timestamp, an oversized
+    /// value or forged dots of this node.
     pub updates_refused: u64,
-    /// Entries refused because they were written in the future.
+    /// Entries refused because their timestamp is too far in the future.
     pub future: u64,
     /// Entries refused because a value in them is too large.
     pub too_large: u64,
-    /// Messages that were none.
+    /// Malformed messages.
     pub malformed: u64,
-    /// Messages and greetings of versions that this release does not speak.
+    /// Messages and greetings with versions that this release does not support.
     pub incompatible: u64,
-    /// Contexts refused because they claimed more of us than we wrote.
+    /// Causal contexts refused because they contain dots of this node that it never issued.
     pub forged: u64,
-    /// Messages from somebody who is no neighbour at that moment.
+    /// Messages from nodes that were not neighbours at the time.
     pub strangers: u64,
-    /// Neighbours that came back after they had been taken to be over for good.
+    /// Neighbours that connected with an incarnation that was recorded as ended.
     pub revenants: u64,
-    /// Keys that were heard to hold two kinds of value.
+    /// Received changes that left a key with more than one kind of value.
     pub mixed: u64,
-    /// Comparisons begun.
+    /// Anti-entropy sessions started.
     pub compared: u64,
-    /// Comparisons that found a difference.
+    /// Anti-entropy sessions that found a difference.
     pub differed: u64,
     /// Entries received in pieces.
     pub entries_pulled: u64,
-    /// Lives forgotten because everybody had seen all of them and nothing of them was left.
+    /// Incarnations pruned because their writes were causally stable and no longer stored.
     pub pruned: u64,
 }
 
 #[derive(Debug)]
 struct Peer {
-    /// Everything up to here has been confirmed.
+    /// The log position up to which the peer has confirmed all writes.
     confirmed: Seq,
     in_flight: Option<InFlight>,
-    /// What it finds only by comparing with us, until it is known to have it.
+    /// Writes that the peer can get only by anti-entropy. Cleared once it is known to have them.
     missed: Option<Missed>,
-    /// Before that nothing is sent to it: writes gather.
+    /// The earliest time to send the next batch.
     send_at: Instant,
     pull: Option<Pull>,
-    /// Its state must be compared with as soon as no comparison runs.
+    /// Whether to start anti-entropy with the peer as soon as no session with it is running.
     compare: bool,
     last_caught_up: Option<Instant>,
     standing: Standing,
-    /// What it last said that it keeps.
+    /// The interest from the peer's latest greeting.
     theirs: Option<Theirs>,
-    /// Which of our greetings it has heard.
+    /// The number of our latest greeting that the peer has acknowledged.
     heard: u32,
-    /// When to greet it again if it has not answered.
+    /// When to resend the greeting if the peer has not answered.
     greet_at: Option<Instant>,
-    /// The keys both keep.
+    /// The keys that both replicas keep.
     shared: Interest,
-    /// Lives it calls over and of which it has seen no more than we have.
+    /// Incarnations that the peer reports as ended and of which it has observed no dots that we
+    /// lack.
     covered: BTreeSet<NodeTag>,
-    /// Why it last refused what we sent, until it takes something in.
+    /// The reason for the peer's last refusal. Cleared when it confirms a batch.
     refused: Option<String>,
 }
 
 impl Peer {
-    /// Whether it takes writes from a replica whose greeting has this number.
+    /// Whether the peer is ready for deltas, given that our current greeting has this number.
     fn takes(&self, number: u32) -> bool {
         let speaks = matches!(self.standing, Standing::Speaks(_));
         speaks && self.heard == number && self.theirs.is_some()
@@ -221,11 +226,11 @@ impl Peer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// Greeted, and not heard from yet.
+    /// The peer has not answered our greeting yet.
     Greeted,
-    /// It speaks this version.
+    /// The negotiated protocol version.
     Speaks(u8),
-    /// It speaks none of ours.
+    /// The peer supports none of our versions.
     Incompatible(Versions),
 }
 
@@ -243,39 +248,42 @@ struct InFlight {
     resend_at: Instant,
 }
 
-/// How one neighbour stands.
+/// The replication status of one neighbour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lag {
-    /// Who.
+    /// The neighbour.
     pub node: NodeId,
-    /// Writes it has not confirmed.
+    /// The number of writes that the neighbour has not confirmed.
     pub writes: u64,
-    /// How long ago its state was last taken in completely; `None` if it never was.
+    /// The time since the neighbour's state was last joined completely, or `None` if it never was.
     pub caught_up: Option<Duration>,
-    /// The version both speak; `None` before it has answered the greeting.
+    /// The negotiated protocol version, or `None` if none has been agreed.
     pub version: Option<u8>,
-    /// What it speaks, when that is nothing this release does: nothing is exchanged with it.
+    /// The neighbour's versions, if this release supports none of them. No data is then exchanged.
     pub incompatible: Option<Versions>,
-    /// Which keys it keeps; `None` before it has said so.
+    /// The neighbour's interest, or `None` before its greeting arrives.
     pub keeps: Option<Interest>,
-    /// Why it last refused what was sent to it, unless it has taken something in since.
+    /// The reason for the neighbour's last refusal, unless it has confirmed a batch since.
     pub refused: Option<String>,
 }
 
-/// What a replica remembers besides its entries.
+/// The size of a replica's causal metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ContextSize {
-    /// Lives in its causal contexts.
+    /// The number of incarnations in the largest causal context.
     pub lives: usize,
-    /// Runs of dots kept apart because something before them has not been heard.
+    /// The number of dot ranges stored separately because earlier dots are missing.
     pub gaps: usize,
-    /// Contexts: more than one while it catches up with keys it began to keep.
+    /// The number of causal contexts. It exceeds one while the replica catches up after widening
+    /// its interest.
     pub claims: usize,
-    /// Lives that take 16 bytes each because everything of them was seen and nothing is left.
+    /// The number of pruned incarnations, which take 16 bytes each. Their writes were all observed
+    /// and are no longer stored.
     pub pruned: usize,
 }
 
-/// One replica of a set and its dealings with its neighbours. Owned by one loop.
+/// The state machine of one replica: its store and its replication state per neighbour. Owned by
+/// one loop.
 #[derive(Debug)]
 pub struct Sync {
     config: SyncConfig,
@@ -295,7 +303,8 @@ pub struct Sync {
     wants: Interest,
     keeps_own: bool,
     lives: Lives,
-    /// While the log is read back: a rewriting of the whole state whose end has not come yet.
+    /// During recovery, the causal context and buffered records of a snapshot that is not yet
+    /// complete.
     rewriting: Option<(Knowledge, Vec<Record>)>,
 }
 
@@ -325,15 +334,15 @@ impl Sync {
         }
     }
 
-    /// Takes in what an earlier life wrote down, in the order in which it was written; before
-    /// anything else.
+    /// Replays a journal record of an earlier incarnation. Replay all records in order before any
+    /// other call.
     pub fn recover(&mut self, record: &Record) {
         match record {
             Record::Rewriting(known) => {
                 self.end_rewriting(false);
                 self.rewriting = Some((known.clone(), Vec::new()));
             }
-            // A life began behind a rewriting that its predecessor did not finish.
+            // A new incarnation started here, so any open snapshot was never finished.
             Record::Known(_) => {
                 self.end_rewriting(false);
                 self.redo(record);
@@ -357,8 +366,8 @@ impl Sync {
         }
     }
 
-    /// Takes in a rewriting of the whole state, with what was changed meanwhile. Of one that was
-    /// not finished nothing counts that claims to have seen more than what is there.
+    /// Applies a buffered snapshot and the changes interleaved with it. If the snapshot is
+    /// incomplete, skips the causal contexts that may cover missing entries.
     fn end_rewriting(&mut self, is_whole: bool) {
         let Some((known, held)) = self.rewriting.take() else { return };
         if is_whole {
@@ -371,8 +380,9 @@ impl Sync {
         }
     }
 
-    /// Begins this life after [`Sync::recover`]: what expires and what is kept is found anew. An
-    /// empty replica keeps `wants`, any other what it kept, until [`Sync::set_interest`].
+    /// Starts this incarnation after [`Sync::recover`], rebuilding the expiry queue and the
+    /// interest. An empty replica uses `wants`. Any other keeps its recovered interest until
+    /// [`Sync::set_interest`].
     pub fn begin(&mut self, wants: &Interest, out: &mut Vec<Output>) {
         self.end_rewriting(false);
         if self.store.is_empty() && self.store.context().is_empty() {
@@ -393,8 +403,8 @@ impl Sync {
         [Record::Known(self.store.known().clone()), Record::Lives(self.known_lives().clone())]
     }
 
-    /// What goes in front of the whole state when it is written down: whatever is heard again
-    /// behind it must be known as heard.
+    /// Returns the records that start a snapshot. They hold the causal context, so that replay
+    /// recognises later duplicate deltas.
     #[must_use]
     pub fn rewriting(&self) -> [Record; 2] {
         [Record::Rewriting(self.store.known().clone()), Record::Lives(self.known_lives().clone())]
@@ -406,19 +416,19 @@ impl Sync {
         }
     }
 
-    /// What is kept.
+    /// Returns the replica's state.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// What happened so far.
+    /// Returns the replication counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    /// How every neighbour stands.
+    /// Returns the replication status of each neighbour.
     #[must_use]
     pub fn lag(&self, now: Instant) -> Vec<Lag> {
         let last = self.log.last();
@@ -446,7 +456,7 @@ impl Sync {
         self.log.bytes()
     }
 
-    /// What is remembered besides the entries.
+    /// Returns the size of the causal metadata.
     #[must_use]
     pub fn context_size(&self) -> ContextSize {
         let known = self.store.known();
@@ -459,11 +469,11 @@ impl Sync {
         }
     }
 
-    /// Writes here, and sends the write to every neighbour that is not waiting for an earlier one.
+    /// Applies a local write and sends it to every neighbour that has no batch in flight.
     ///
     /// # Errors
-    /// [`WriteError::OutsideInterest`] for a key that is not kept here, or not for much longer; and
-    /// as `change` says. Nothing was changed.
+    /// [`WriteError::OutsideInterest`] if the key is not kept here or is about to be dropped, or
+    /// the error from `change`. Nothing was changed.
     pub fn write<M: Into<Made>>(
         &mut self,
         now: Instant,
@@ -480,7 +490,7 @@ impl Sync {
         if !self.expiries.is_empty() || self.store.get(slot).is_some_and(ends) {
             self.note_expiry(slot);
         }
-        // Whoever comes will compare: for nobody there is nothing to be made.
+        // Without a journal or neighbours, no delta is needed. Future neighbours use anti-entropy.
         if self.config.durable || !self.peers.is_empty() {
             let update = Update::from(made.into());
             self.persist(out, || Record::Update(update.clone()));
@@ -490,7 +500,7 @@ impl Sync {
         Ok(true)
     }
 
-    /// Applies one input. Never blocks, never fails; what is to be done is pushed to `out`.
+    /// Applies one input and pushes the resulting effects to `out`. Never blocks, never fails.
     pub fn step(&mut self, now: Instant, wall: WallTime, input: Input, out: &mut Vec<Output>) {
         match input {
             Input::Up(node) => self.handle_up(now, node, out),
@@ -532,15 +542,16 @@ impl Sync {
     fn handle_up(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
         let tag = NodeTag::of(&node);
         if self.lives.is_over(tag) || self.store.known().is_pruned(tag) {
-            // Others were told that nothing more will come of it; what it wrote since would pass for
-            // deleted. It keeps its writes and is told so by never being confirmed.
+            // Other replicas were notified that this incarnation ended, so its later writes would
+            // count as deleted. It keeps those writes, and can detect this because they are never
+            // confirmed.
             self.counters.revenants += 1;
             out.push(Output::Revenant(node));
             return;
         }
         let (last, missed) = (self.log.last(), self.missed());
         let peer = self.peers.entry(node.clone()).or_insert(Peer {
-            // What was written before it came, its own comparison with us brings it.
+            // The new peer fetches earlier writes by anti-entropy.
             confirmed: last,
             missed,
             in_flight: None,
@@ -556,7 +567,7 @@ impl Sync {
             covered: BTreeSet::new(),
             refused: None,
         });
-        // Up again without a Down: the connection was replaced, and what was in flight is in doubt.
+        // A second `Up` without a `Down` means a new connection, so in-flight messages may be lost.
         peer.in_flight = None;
         peer.send_at = Instant::ZERO;
         peer.pull = None;
@@ -589,7 +600,7 @@ impl Sync {
         self.expire(wall, out);
         if self.compare_at <= now {
             self.compare_at = now + self.compare_pause;
-            // Keys that are to go wait for a comparison that shows them safe elsewhere.
+            // Compare often while unwanted keys wait for proof that another replica has them.
             let is_leaving = self.keeps != self.wants;
             let longer = (self.compare_pause * 2).min(self.config.compare_every.1);
             self.compare_pause = if is_leaving { self.config.compare_every.0 } else { longer };
@@ -626,12 +637,11 @@ impl Sync {
         }
     }
 
-    /// Whether there is anybody to send writes to.
     pub(crate) fn has_neighbours(&self) -> bool {
         !self.peers.is_empty()
     }
 
-    /// When the first entry ends.
+    /// Returns the earliest expiry time.
     pub(crate) fn first_expiry(&self) -> Option<WallTime> {
         self.expiries.first()
     }
@@ -668,7 +678,7 @@ impl Sync {
                 self.handle_compare(now, from, &asked, &seen, &ended, out);
             }
             Message::Equal { session, ended } => {
-                // It has seen no more than we: it said so.
+                // `Equal` means that our causal context covers the peer's.
                 self.note_covered(from, &[], &ended);
                 self.handle_equal(now, from, session, out);
             }
@@ -706,14 +716,14 @@ fn millis(of: Duration) -> u64 {
     u64::try_from(of.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// About how many bytes entries take on the wire: dots at 12 bytes, and the contents.
+/// Estimates the encoded size of `entries`: their contents plus 12 bytes per dot.
 fn weight(entries: &Entries) -> usize {
     entries.iter().map(|(slot, cell)| cell_weight(slot, cell)).sum::<usize>() + 16
 }
 
 pub(crate) fn cell_weight(slot: &Slot, cell: &Cell) -> usize {
     let mut dots = 0;
-    // The dots of a text stand together.
+    // A text encodes its dots as runs.
     let text = cell.text().map_or(0, purlin_crdt::TextStore::overhead);
     if text == 0 {
         cell.dots(&mut |_| dots += 1);

@@ -1,7 +1,7 @@
-//! What readers see: every live entry, found by key or in key order, read without a lock.
+//! The readers' lock-free view of all live entries, by key or in key order.
 //!
-//! A read of one key should cost a hash and a look, a scan needs order. So there are two indexes, and
-//! overwriting a value touches the first only.
+//! A single-key read should cost one hash lookup, but a scan needs order. So there is a hash index
+//! and an ordered index. Overwriting a value updates only the hash index.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -11,7 +11,7 @@ use purlin_core::WallTime;
 
 use crate::{cell::Cell, index::Index, slot::Slot, store::Store};
 
-/// The entries of a replica, for readers. Written under the writer's lock, read by anybody.
+/// The entries of a replica, for readers. Written under the writer's lock and read without it.
 #[derive(Default)]
 pub(crate) struct View {
     entries: Index<Cell>,
@@ -25,14 +25,14 @@ impl std::fmt::Debug for View {
 }
 
 impl View {
-    /// Shows all entries of `store`.
+    /// Builds a view of all entries of `store`.
     pub(crate) fn of(store: &Store) -> Self {
         let view = Self::default();
         store.iter().for_each(|(slot, cell)| view.show(slot, Some(cell)));
         view
     }
 
-    /// Shows `now` under `slot` from now on; `None` for nothing.
+    /// Publishes `now` as the value of `slot`. `None` removes the entry.
     pub(crate) fn show(&self, slot: &Slot, now: Option<&Cell>) {
         match now {
             Some(cell) => {
@@ -48,15 +48,16 @@ impl View {
         }
     }
 
-    /// What was last shown under `slot`, whether its time is over or not.
+    /// Returns the last value published for `slot`, even if it has expired.
     pub(crate) fn shown(&self, slot: &Slot) -> Option<Cell> {
         self.entries.read(slot.key(), Cell::clone)
     }
 
-    /// What is kept under `key`, unless its time is over. Asks for the time only if that matters.
+    /// Returns the value of `key` unless it has expired. Calls `now` only if the value has an
+    /// expiry time.
     pub(crate) fn get(&self, key: &[u8], now: impl FnOnce() -> WallTime) -> Option<Cell> {
         let live = |cell: &Cell| {
-            // It is removed a moment after its time is over, and must not be seen in that moment.
+            // An expired entry is removed slightly later, and must be hidden until then.
             let expires = cell.register().and_then(|written| written.expires);
             expires.is_none_or(|expires| now() < expires).then(|| cell.clone())
         };
@@ -86,7 +87,7 @@ impl View {
             .collect()
     }
 
-    /// How many entries there are, those included whose time ended this moment.
+    /// Returns the number of entries, including expired ones that are not yet removed.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }

@@ -1,11 +1,12 @@
-//! What replicas say to each other. Part of the wire format; bounded before it is decoded.
+//! Messages between replicas. They are part of the wire format, and their size is bounded before
+//! decoding.
 //!
-//! The first byte of a message is the version it is written in. Version 0 is the greeting and the
-//! answer to something unreadable, whose layout never changes: any two releases can tell each other
-//! what they speak. The rule for everything else: a release speaks its own version and the one
-//! before; messages gain kinds and fields only under a new version; two replicas use the highest
-//! that both speak, and where there is none each says so, counts it and shows the other as
-//! incompatible instead of dropping what it sends.
+//! The first byte of a message is its version. Version 0 is reserved for `Greet` and `Unreadable`,
+//! whose layout never changes, so any two releases can exchange their supported versions. For all
+//! other messages, a release supports its own version and the previous one. New kinds and fields
+//! require a new version. Two replicas use their highest common version. If there is none, each
+//! notifies the other, counts the event and reports the other as incompatible, instead of silently
+//! dropping its messages.
 
 use purlin_core::hlc::NodeTag;
 use serde::{Deserialize, Serialize};
@@ -24,25 +25,25 @@ pub const VERSION: u8 = 1;
 /// The oldest version this release reads.
 pub const OLDEST: u8 = 1;
 
-/// Greetings and their like: the same in all releases.
+/// The version byte of the messages whose layout is the same in all releases.
 const TIMELESS: u8 = 0;
 const GREET: u8 = 1;
 const UNREADABLE: u8 = 2;
 
-/// What versions somebody speaks.
+/// A range of supported protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// The oldest.
+    /// The oldest supported version.
     pub oldest: u8,
-    /// The newest.
+    /// The newest supported version.
     pub newest: u8,
 }
 
 impl Versions {
-    /// What this release speaks.
+    /// The versions that this release supports.
     pub const OURS: Self = Self { oldest: OLDEST, newest: VERSION };
 
-    /// The version to speak with somebody who speaks `theirs`; `None` if there is none.
+    /// Returns the highest version in both ranges, or `None` if they do not overlap.
     #[must_use]
     pub fn common(self, theirs: Self) -> Option<u8> {
         let newest = self.newest.min(theirs.newest);
@@ -59,37 +60,37 @@ impl std::fmt::Display for Versions {
     }
 }
 
-/// The first thing two replicas say to each other, and again when what they keep changes.
+/// The first message between two replicas. It is sent again when the sender's interest changes.
 ///
-/// Later releases may append fields; what follows the ones known here is skipped.
+/// Later releases may append fields. Unknown trailing bytes are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// What the sender speaks.
+    /// The versions that the sender supports.
     pub speaks: Versions,
-    /// The number of this greeting: it grows when what the sender keeps changes.
+    /// The number of this greeting. It increases when the sender's interest changes.
     pub number: u32,
-    /// The number of the receiver's greeting that the sender has heard; 0 for none.
+    /// The number of the latest greeting received from the other replica, or 0 if none.
     pub heard: u32,
-    /// Whether the sender does not know yet that the receiver has heard its greeting.
+    /// Whether the sender still needs an acknowledgement of its greeting.
     pub asks: bool,
     /// Which keys the sender keeps.
     pub keeps: Interest,
-    /// Which of them it wants to go on keeping.
+    /// The subset of `keeps` that the sender wants to continue keeping.
     pub wants: Interest,
-    /// Whether the sender has kept every key it ever wrote, in this life.
+    /// Whether the sender still keeps every key that it wrote in this incarnation.
     pub keeps_own: bool,
 }
 
-/// What both sides of a comparison take each other to keep, by the numbers of their greetings.
+/// The greeting numbers that identify the interests on which a comparison is based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// The asker's.
+    /// The requester's greeting number.
     pub asker: u32,
-    /// The answerer's.
+    /// The responder's greeting number.
     pub answerer: u32,
 }
 
-/// One comparison of two states, numbered by the side that asks.
+/// The id of an anti-entropy session, assigned by the requester.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Session(pub u32);
@@ -97,88 +98,90 @@ pub struct Session(pub u32);
 /// A message between two replicas of one set. Kinds are only ever appended, under a new version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Who I am, as far as you need to know.
+    /// Announces the sender's versions and interest.
     Greet(Greeting),
-    /// "I cannot read what you say in the version `heard`; I speak these."
+    /// Reports that the sender does not support the version `heard`.
     Unreadable {
-        /// The version of what was unreadable.
+        /// The unsupported version.
         heard: u8,
-        /// What the sender speaks.
+        /// The versions that the sender supports.
         speaks: Versions,
     },
     /// The sender's log up to `upto`, as one update.
     Updates {
-        /// The place in the sender's log.
+        /// The position in the sender's log.
         upto: Seq,
-        /// Everything between the receiver's last confirmation and there.
+        /// The deltas between the receiver's last confirmation and `upto`.
         #[serde(with = "crate::pack")]
         update: Update,
-        /// By which of the receiver's greetings keys were left out that the receiver does not keep.
+        /// The number of the receiver's greeting whose interest was used to filter the update.
         by: u32,
-        /// Whether none was left out.
+        /// Whether the filter kept all entries.
         whole: bool,
     },
-    /// The sender has taken in the receiver's log up to `upto`.
+    /// Confirms that the sender has joined the receiver's log up to `upto`.
     Confirm {
-        /// The place in the receiver's log.
+        /// The position in the receiver's log.
         upto: Seq,
     },
-    /// The sender could not take in what it was sent; the receiver tries again later.
+    /// Refuses all or part of a batch. The receiver retries it later.
     Refuse {
-        /// The place in the receiver's log.
+        /// The position in the receiver's log.
         upto: Seq,
-        /// Why, for people.
+        /// A human-readable reason.
         reason: String,
     },
-    /// "You lack something that I can no longer send you by itself: compare."
+    /// Asks the receiver to run anti-entropy, because it may lack writes that the sender cannot
+    /// stream.
     Behind,
-    /// "Do you have anything I lack?"
+    /// Starts an anti-entropy session to fetch what the sender lacks.
     Compare {
-        /// Which comparison.
+        /// The session id.
         session: Session,
-        /// What is compared: the keys both keep.
+        /// Identifies the keys to compare, which are those that both replicas keep.
         terms: Terms,
-        /// The asker's root digest.
+        /// The requester's root digest.
         root: u64,
-        /// What the asker has seen.
+        /// The requester's causal contexts.
         seen: Claims,
-        /// Of which lives the asker will hear nothing more from themselves.
+        /// The incarnations that the requester considers ended and no longer accepts messages from.
         ended: Vec<NodeTag>,
     },
-    /// "No."
+    /// Answers `Compare` when the requester lacks nothing.
     Equal {
-        /// Which comparison.
+        /// The session id.
         session: Session,
         /// As in [`Message::Branches`].
         ended: Vec<NodeTag>,
     },
-    /// "Perhaps: compare these."
+    /// Answers `Compare` with branch digests when the states may differ.
     Branches {
-        /// Which comparison.
+        /// The session id.
         session: Session,
-        /// Everything the answerer has seen; every later piece is at least as new.
+        /// The responder's causal contexts. Every later piece is at least as new.
         seen: Claims,
-        /// Of which lives that the asker knows it will hear nothing more from themselves.
+        /// The incarnations that the responder considers ended, including pruned ones that the
+        /// requester still tracks.
         ended: Vec<NodeTag>,
-        /// Its branch digests, in order; exactly [`FANOUT`].
+        /// The responder's branch digests, in order. There are exactly [`FANOUT`].
         hashes: Vec<u64>,
     },
-    /// "In this branch I have these leaves; send me what differs, from `from` on."
+    /// Requests the leaves of a branch whose digests differ from `hashes`, starting at `from`.
     Fetch {
-        /// Which comparison.
+        /// The session id.
         session: Session,
-        /// As in the question.
+        /// The same terms as in `Compare`.
         terms: Terms,
         /// The branch.
         branch: u8,
-        /// The asker's leaf digests, in order; empty or exactly [`FANOUT`].
+        /// The requester's leaf digests, in order. There are none or exactly [`FANOUT`].
         hashes: Vec<u64>,
-        /// Where to begin, when an earlier answer was cut short.
+        /// The slot at which to resume if the previous response was truncated.
         from: Option<Slot>,
     },
-    /// "These leaves differ, and this is all I have there."
+    /// Answers `Fetch` with the entries of the differing leaves.
     Pieces {
-        /// Which comparison.
+        /// The session id.
         session: Session,
         /// The branch.
         branch: u8,
@@ -206,16 +209,16 @@ pub struct Piece {
 /// Why a message was refused: it was counted and dropped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// It is written in a version that this release does not speak.
+    /// The message has a version that this release does not support.
     #[error("replica message in version {0}; this release speaks versions {OLDEST} to {VERSION}")]
     Version(u8),
-    /// The bytes are no message.
+    /// The bytes cannot be decoded as a message.
     #[error("undecodable replica message: {0}")]
     Undecodable(String),
-    /// It holds the wrong number of digests.
+    /// The message has the wrong number of digests.
     #[error("{found} digests in place of {FANOUT}")]
     Digests {
-        /// How many it holds.
+        /// The number of digests in the message.
         found: usize,
     },
     /// A piece holds slots outside its own range.
@@ -229,7 +232,7 @@ pub enum MessageError {
 }
 
 impl Message {
-    /// Writes the message.
+    /// Encodes the message.
     ///
     /// # Panics
     /// Never: every message can be written.
@@ -245,10 +248,10 @@ impl Message {
         written.expect("maps, numbers and bytes can always be written")
     }
 
-    /// Reads a message and checks what its parts promise each other.
+    /// Decodes a message and checks that its fields are consistent.
     ///
     /// # Errors
-    /// [`MessageError`]: count it and drop the message; its sender will say it again.
+    /// [`MessageError`]: count it and drop the message. The sender will retry.
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         let undecodable = |error: postcard::Error| MessageError::Undecodable(error.to_string());
         let message = match bytes {
@@ -289,7 +292,7 @@ impl Message {
 }
 
 impl Piece {
-    /// The part it covers: first slot, and the first after it.
+    /// Returns the inclusive start and exclusive end of the piece's slot range.
     pub(crate) fn range(&self) -> (Slot, Option<Slot>) {
         let (start, end) = self.leaf.range();
         (self.from.clone().unwrap_or(start), self.to.clone().or(end))

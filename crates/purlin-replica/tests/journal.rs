@@ -1,4 +1,4 @@
-//! What a replica reads back from a log that lacks what the disk refused.
+//! Recovery from a journal that lacks records because their appends failed.
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Replica {
         Self { sync, hlc: Hlc::new(&id) }
     }
 
-    /// Writes `key`; the record of it.
+    /// Writes `key` and returns its journal record.
     fn write(&mut self, key: &'static str) -> Record {
         let at = self.hlc.now(WallTime::from_millis(1_000)).unwrap();
         let slot = Slot::new(key).unwrap();
@@ -60,7 +60,7 @@ impl Replica {
 fn a_rewriting_that_was_not_finished_claims_nothing_that_the_disk_had_refused() {
     let mut before = Replica::new(1);
     let kept = before.write("kept");
-    // The disk refuses this one; the whole state is to be written again, and the power goes.
+    // This append fails. A snapshot starts, and the power fails before it completes.
     before.write("refused");
     let [seen, lives] = before.sync.rewriting();
     let after = Replica::read_back(&[kept, seen, lives]);

@@ -1,6 +1,6 @@
-//! Every kind a key can hold, against the types of `purlin-crdt`, whose laws are proved there: the
-//! same operations, the same deltas lost, doubled and out of order, and on every replica at every
-//! step the same to read.
+//! Tests every kind of value against the types of `purlin-crdt`, whose laws are tested there. Both
+//! get the same operations and the same lost, duplicated and reordered deltas. They must return the
+//! same values on every replica at every step.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
@@ -57,7 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 0..80)
 }
 
-/// The delta of the type beside.
+/// A delta of the reference model.
 #[derive(Debug, Clone)]
 enum Beside {
     Grown(GCounter<NodeTag>),
@@ -81,7 +81,7 @@ struct Replica {
     me: NodeTag,
     store: Store,
     model: Model,
-    /// What this life added: it travels as one number each way.
+    /// This incarnation's changes, sent as one total for increments and one for decrements.
     own: ResettableCounter<NodeTag>,
     clock: Hlc,
 }
@@ -182,8 +182,8 @@ impl Replica {
         assert_eq!(read("alarm").is_on(Wins::Enabling), self.model.alarm.is_enabled());
         assert_eq!(read("stop").is_on(Wins::Disabling), self.model.stop.is_enabled());
         let text = read("text").text().map(ToString::to_string).unwrap_or_default();
-        // Two stores number their writes differently, so what is concurrent may stand in another
-        // order; its characters are the same.
+        // The store and the model number their writes differently, so concurrent inserts may be
+        // ordered differently. Compare only the characters.
         let sorted = |text: String| {
             let mut chars: Vec<char> = text.chars().collect();
             chars.sort_unstable();
@@ -206,7 +206,8 @@ proptest! {
         let mut updates: Vec<(Option<Update>, Beside)> = Vec::new();
         for step in &steps {
             match step {
-                // Positions mean the same only where both read the same text: alone, or caught up.
+                // Positions agree only if the store and the model have the same text, so catch up
+                // first.
                 Step::Apply(at, op) if matches!(op, Op::Insert(..) | Op::Delete(..)) => {
                     for (update, beside) in &updates {
                         replicas[*at].take(update.as_ref(), beside);
@@ -226,7 +227,7 @@ proptest! {
         }
         for (n, replica) in replicas.iter_mut().enumerate() {
             for at in 0..updates.len() {
-                // Everybody in an order of their own.
+                // Each replica receives the updates in a different order.
                 let (update, beside) = &updates[(at * (2 * n + 1) + n) % updates.len()];
                 replica.take(update.as_ref(), beside);
             }
@@ -238,7 +239,7 @@ proptest! {
         for replica in &replicas {
             prop_assert_eq!(entries(&replica.store), entries(&replicas[0].store));
         }
-        // What one sends to another in one piece is what it has.
+        // Every cell survives an encoding round trip.
         for (slot, cell) in entries(&replicas[0].store) {
             let bytes = postcard::to_stdvec(&cell).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Cell>(&bytes).unwrap(), cell, "{:?}", slot);

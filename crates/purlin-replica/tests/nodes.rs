@@ -215,7 +215,7 @@ async fn a_durable_set_comes_back_alone_after_all_nodes_were_gone() {
     b.set.put("there", "2", None).unwrap();
     b.set.add("visits", 3).unwrap();
     until("a heard b", || value(&a.set, "there").is_some() && a.set.get(b"visits").is_some()).await;
-    // Enough to write the whole state anew behind the changes.
+    // Write enough to trigger a compaction.
     for n in 0..60_000 {
         a.set.put(format!("hot:{}", n % 50), vec![1; 200], None).unwrap();
     }

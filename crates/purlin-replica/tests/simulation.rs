@@ -1,7 +1,7 @@
-//! Whole replica sets under loss, reordering, doubling, partitions and restarts, from one seed.
+//! Seeded simulation of replica sets under loss, reordering, duplication, partitions and restarts.
 //!
-//! Faults first, while every step checks what must never happen; then the network heals, and all
-//! replicas must become equal with every write accounted for. A failure prints its seed:
+//! Faults are injected first, with safety checks at every step. Then the network heals, and all
+//! replicas must converge with every write accounted for. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-replica --test simulation`.
 #![expect(clippy::unwrap_used, reason = "a simulation that cannot go on should fail loudly")]
 
@@ -27,17 +27,17 @@ struct Node {
     id: NodeId,
     sync: Sync,
     hlc: Hlc,
-    /// What it wrote down, byte by byte.
+    /// The encoded journal records.
     disk: Vec<Vec<u8>>,
-    /// How far it is with writing its whole state again.
+    /// The progress of the current compaction.
     compaction: Option<Compaction>,
-    /// Left, and comes back then.
+    /// When the node returns, if it has left.
     away_until: Option<Instant>,
-    /// The newest membership it has heard of.
+    /// The latest membership epoch that the node has received.
     epoch: u64,
 }
 
-/// A step of writing the whole state again, which began with the record `from`.
+/// The state of a compaction that began at the record index `from`.
 #[derive(Debug, Clone, Copy)]
 enum Compaction {
     Begun { from: usize },
@@ -45,17 +45,18 @@ enum Compaction {
     Whole { from: usize },
 }
 
-/// Steps of a compaction, for a sweep to have seen a restart behind each. Pruning a life is a single record.
+/// The compaction steps. A sweep must include a restart after each. Pruning an incarnation writes a
+/// single record, so it has no steps.
 const STEPS: [&str; 3] = ["compaction begun", "part written", "all parts written"];
 
-/// What a world is made of.
+/// The topology of a simulated cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Everybody next to everybody.
+    /// Every node is connected to every other.
     Mesh,
-    /// Each next to two.
+    /// Every node has two neighbours.
     Ring,
-    /// Everybody next to everybody, and all but the first keep some of the keys, sometimes others.
+    /// A mesh in which all nodes but the first keep a changing subset of the keys.
     Partial,
 }
 
@@ -69,7 +70,7 @@ struct World {
     cut: BTreeSet<(usize, usize)>,
     loss: f64,
     config: SyncConfig,
-    /// Everything anybody did, with what they had seen, and who did it.
+    /// Every operation, with the writes that it observed and the node that performed it.
     history: Vec<(Did<String>, NodeId)>,
     lost_lives: BTreeSet<NodeId>,
     next_key: u32,
@@ -77,19 +78,19 @@ struct World {
     kind: Kind,
     epoch: u64,
     left: Vec<NodeId>,
-    /// Of lives that are over.
+    /// The counters of ended incarnations.
     counted: Vec<Counters>,
-    /// How often a restart came behind each of [`STEPS`].
+    /// The number of restarts after each of [`STEPS`].
     interrupted: BTreeMap<&'static str, u64>,
     /// The most bytes a value has, besides its number.
     value_bytes_max: usize,
-    /// How many bytes a part of the whole state has when it is written again.
+    /// The size of a snapshot part in bytes.
     part_bytes: usize,
-    /// How likely a step of that is, for each thing that is done.
+    /// The probability of a compaction step per action.
     compacts: f64,
 }
 
-/// The beginnings of keys that are kept or not.
+/// The key prefixes from which interests are drawn.
 const BEGINNINGS: [&str; 5] = ["kept:", "removed:", "shared:", "shared:1", "shared:4"];
 
 impl World {
@@ -109,12 +110,13 @@ impl World {
             batch_bytes: 300,
             forward: ring,
             durable: true,
-            // Whoever begins here knows all members: stability alone must be safe.
+            // Every simulated node knows all members, so causal stability alone must make pruning
+            // safe.
             prune_after: Duration::ZERO,
             ..SyncConfig::default()
         };
         let config = but(config);
-        // Apart from the other draws, so that a seed does the same with other sizes.
+        // Use a separate generator, so that drawing sizes does not affect the seed's other draws.
         let mut sizes = Rng::from_seed(seed ^ 0x7369_7a65);
         let mut edges = BTreeSet::new();
         for a in 0..size {
@@ -178,7 +180,7 @@ impl World {
         node
     }
 
-    /// What the node `n` may keep: the first of them everything, always.
+    /// Draws an interest for node `n`. The first node always keeps every key.
     fn some_interest(&mut self, n: usize) -> Interest {
         if self.kind != Kind::Partial || n == 0 || self.rng.chance(0.3) {
             return Interest::all();
@@ -191,12 +193,12 @@ impl World {
         let n = self.rng.below(self.nodes.len());
         let wants = self.some_interest(n);
         let mut out = Vec::new();
-        // Refused while too much is being caught up with: fine.
+        // A refusal is expected while too many earlier changes are still catching up.
         let _refused = self.nodes[n].sync.set_interest(self.now, wants, &mut out).is_err();
         self.carry_out(n, out);
     }
 
-    /// Somebody came, went or was restarted; everybody hears of it sooner or later.
+    /// Records a join, leave or restart. Every node learns of it eventually.
     fn membership_changed(&mut self) {
         self.epoch += 1;
     }
@@ -325,12 +327,12 @@ impl World {
             self.compact(n);
         }
         match self.rng.below(10) {
-            // A key of its own, kept for good.
+            // A unique key that is never removed.
             0..=3 => {
                 self.next_key += 1;
                 self.write(n, &format!("kept:{}", self.next_key), true);
             }
-            // A key of its own, written and soon removed by the same node.
+            // A unique key that the same node writes and soon removes.
             4 => {
                 self.next_key += 1;
                 let key = format!("removed:{}", self.next_key);
@@ -339,7 +341,7 @@ impl World {
                 self.run(until);
                 self.write(n, &key, false);
             }
-            // Keys everybody fights over.
+            // Keys that all nodes write concurrently.
             _ => {
                 let key = format!("shared:{}", self.rng.below(6));
                 let wrote = !self.rng.chance(0.3);
@@ -348,7 +350,7 @@ impl World {
         }
     }
 
-    /// The next step of writing the whole state of the node `n` again, as the shell of a set does it.
+    /// Runs the next compaction step on node `n`, as the I/O shell would.
     fn compact(&mut self, n: usize) {
         let (part_bytes, node) = (self.part_bytes, &mut self.nodes[n]);
         let (from, at) = match node.compaction {
@@ -361,7 +363,7 @@ impl World {
             Some(Compaction::Begun { from }) => (from, Leaf(0)),
             Some(Compaction::Part { from, next }) => (from, next),
             Some(Compaction::Whole { from }) => {
-                // Segments end anywhere: some records before the whole state may stay.
+                // Segment boundaries are arbitrary, so some records before the snapshot may remain.
                 node.disk.drain(..self.rng.below(from + 1));
                 node.compaction = None;
                 return;
@@ -375,7 +377,7 @@ impl World {
         node.disk.push(Record::Part(part).encode());
     }
 
-    /// Notes behind which step of a compaction the node `n` is restarted.
+    /// Records after which compaction step node `n` restarts.
     fn note_interruption(&mut self, n: usize) {
         let node = &self.nodes[n];
         let step = match node.compaction {
@@ -407,7 +409,7 @@ impl World {
             }
             4 | 5 => self.cut.clear(),
             6 => {
-                // A connection breaks and comes back: both sides hear of it.
+                // A connection breaks and is restored. Both ends are notified.
                 let edge = self.rng.below(self.edges.len());
                 let (a, b) = *self.edges.iter().nth(edge).unwrap();
                 let (one, two) = (self.nodes[a].id.clone(), self.nodes[b].id.clone());
@@ -418,7 +420,7 @@ impl World {
             }
             7 => {
                 let n = self.rng.below(size);
-                // The one that keeps everything may be the only one that keeps some of it.
+                // The full replica keeps its disk, because it may hold the only copy of some keys.
                 let with_disk = self.rng.chance(0.5) || (self.kind == Kind::Partial && n == 0);
                 self.restart(n, with_disk);
             }
@@ -426,7 +428,7 @@ impl World {
         }
     }
 
-    /// A node ends and comes back under a new incarnation, with its disk or with nothing.
+    /// Restarts a node as a new incarnation, with or without its disk.
     fn restart(&mut self, n: usize, with_disk: bool) {
         let old = self.nodes[n].id.clone();
         self.counted.push(self.nodes[n].sync.counters());
@@ -435,7 +437,7 @@ impl World {
         }
         let disk = std::mem::take(&mut self.nodes[n].disk);
         if !with_disk {
-            // What any of its lives wrote may have been nowhere else.
+            // The disk may have held the only copy of writes by any of the node's incarnations.
             let lives = 1..=old.incarnation.0;
             let life = |life| NodeId::new(old.name.clone(), Incarnation(life));
             self.lost_lives.extend(lives.map(life));
@@ -446,7 +448,8 @@ impl World {
             let keys = |node: &Node| -> BTreeSet<Slot> {
                 node.sync.store().iter().map(|(slot, _)| slot.clone()).collect()
             };
-            // Of an unfinished compaction less counts as seen, so that more may be there for a while.
+            // An unfinished compaction recovers a smaller causal context, so extra keys may exist
+            // for a while.
             assert!(keys(&node).is_superset(&keys(&self.nodes[n])), "{old} lacks what it had");
         }
         let new = node.id.clone();
@@ -462,8 +465,7 @@ impl World {
         self.membership_changed();
     }
 
-    /// A node leaves for good, as far as the others can know, and comes back all the same: later,
-    /// as a new life, with its old disk.
+    /// Makes a node leave the cluster. It returns later as a new incarnation with its old disk.
     fn leave(&mut self) {
         let n = self.rng.below(self.nodes.len());
         let here = self.nodes.iter().filter(|node| node.away_until.is_none()).count();
@@ -478,7 +480,7 @@ impl World {
                 self.input(b, Input::Down(id.clone()));
             }
         }
-        // It did not drain: what it had not told anybody may be forgotten.
+        // The node did not drain, so its unreplicated writes may be lost.
         self.lost_lives
             .extend((1..=id.incarnation.0).map(|n| NodeId::new(id.name.clone(), Incarnation(n))));
         self.left.push(id);
@@ -498,8 +500,7 @@ impl World {
         }
     }
 
-    /// All are equal on the keys that two of them keep, nobody keeps more than it wants, and the
-    /// first has everything.
+    /// Checks that each node matches the first, which keeps every key, and holds no unwanted keys.
     fn converged(&self) -> Result<(), String> {
         for one in &self.nodes {
             let (keeps, wants) = one.sync.interest();
@@ -549,12 +550,12 @@ impl World {
         }
     }
 
-    /// Holds the end state against everything that was done.
+    /// Checks the final state against the operation history.
     fn check_updates(&self, seed: u64) {
         let did: Vec<Did<String>> = self
             .history
             .iter()
-            // A node that lost its memory may not have told anybody of what it did.
+            // A node that lost its state may not have replicated its operations.
             .map(|(did, by)| Did { may_be_missing: self.lost_lives.contains(by), ..did.clone() })
             .collect();
         let sync = &self.nodes[0].sync;
@@ -620,8 +621,8 @@ fn every_replica_ends_equal_and_nothing_is_lost_or_resurrected() {
     assert!(STEPS.iter().all(|step| interrupted.contains_key(step)), "{interrupted:?}");
 }
 
-/// Comparing states makes up for much, also for a confirmation believed too soon. Without it only
-/// what is sent until it is confirmed arrives.
+/// Anti-entropy hides streaming bugs, such as treating a batch as confirmed too early. Without it,
+/// delivery depends on retransmission alone.
 #[test]
 fn writes_reach_everybody_through_a_lossy_network_without_any_comparison() {
     const NEVER: Duration = Duration::from_secs(1 << 30);
@@ -631,7 +632,7 @@ fn writes_reach_everybody_through_a_lossy_network_without_any_comparison() {
             compare_every: (NEVER, NEVER),
             ..config
         });
-        // Everybody greets everybody and compares once.
+        // Let all nodes exchange greetings and run their initial comparison.
         world.run(world.now + Duration::from_secs(10));
         let compared = |world: &World| world.counters().map(|all| all.compared).sum::<u64>();
         let before = compared(&world);
@@ -669,7 +670,7 @@ fn contexts_do_not_grow_with_restarts() {
         world.run(until);
         for node in &world.nodes {
             let size = node.sync.context_size();
-            // Its own and the others' lives, and those that wrote what is still read.
+            // The three current incarnations, plus those whose writes are still stored.
             assert!(size.lives <= 6, "seed {seed}: {size:?}");
             assert!(size.pruned >= 30 && size.gaps == 0, "seed {seed}: {size:?}");
         }

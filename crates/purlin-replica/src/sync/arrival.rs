@@ -1,47 +1,48 @@
-//! Whether everything written here has arrived at the neighbours: what a node makes sure of before it
+//! Tracks whether all local writes have reached the neighbours. A node checks this before it
 //! leaves.
 //!
-//! A neighbour is sent single writes from the moment it appears, and confirms them. What was written
-//! before, or fell off the log, it only finds by comparing; that it has done so is known from what it
-//! says it has seen.
+//! A neighbour receives and confirms deltas from the moment it connects. It gets earlier or evicted
+//! writes only by anti-entropy. The causal context that it reports shows whether it has them.
 
 use purlin_core::{Instant, NodeId, hlc::NodeTag};
 
 use super::{Output, Standing, Sync};
 use crate::{knowledge::Claim, wire::Message};
 
-/// Writes that a neighbour is not sent one by one.
+/// Writes that are not streamed to a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Missed {
-    /// The number of the last of this run's writes among them; 0 if there are only those of earlier runs.
+    /// The counter of this incarnation's last such write, or 0 if all are from earlier
+    /// incarnations.
     upto: u64,
-    /// When it is to be told again to compare.
+    /// When to ask the neighbour again to run anti-entropy.
     ask_at: Instant,
 }
 
 impl Missed {
-    /// All writes of this run up to the number `upto`, and those of earlier runs.
+    /// Covers this incarnation's writes up to the counter `upto` and all writes of earlier
+    /// incarnations.
     pub(super) fn upto(upto: u64) -> Self {
         Self { upto, ask_at: Instant::ZERO }
     }
 }
 
 impl Sync {
-    /// What a neighbour may lack that is sent only single writes from now on; `None` if nothing was ever
-    /// written here.
+    /// Returns the writes that a neighbour may lack if streaming starts now, or `None` if this node
+    /// has none.
     pub(super) fn missed(&self) -> Option<Missed> {
         let has_earlier = self.earlier_runs().next().is_some();
         let upto = self.store.written();
         (upto > 0 || has_earlier).then(|| Missed::upto(upto))
     }
 
-    /// The earlier runs of this node of whose writes something is kept here.
+    /// Returns this node's earlier incarnations that still have stored writes.
     fn earlier_runs(&self) -> impl Iterator<Item = NodeTag> + '_ {
         let own = self.lives.own().filter(|life| *life != self.me);
         own.filter(|life| self.store.alive(*life) > 0)
     }
 
-    /// Takes in what `from` says it has seen.
+    /// Clears the missed writes of `from` if its causal contexts cover them.
     pub(super) fn note_arrived(&mut self, from: &NodeId, theirs: &[Claim]) {
         let Some(Missed { upto, .. }) = self.peers.get(from).and_then(|peer| peer.missed) else {
             return;
@@ -57,16 +58,16 @@ impl Sync {
         }
     }
 
-    /// `at` holds all that is held here.
+    /// Records that the neighbour `at` has all the writes that it missed.
     pub(super) fn set_arrived(&mut self, at: &NodeId) {
         if let Some(peer) = self.peers.get_mut(at) {
             peer.missed = None;
         }
     }
 
-    /// How many neighbours may lack something that was written here. Those that find it only by comparing
-    /// are told to, now and then. A neighbour that has not answered the greeting counts only if
-    /// `waits_for_silent`: it may keep no such set.
+    /// Returns the number of neighbours that may lack a local write, and periodically asks those
+    /// that need anti-entropy to run it. A neighbour that has not answered the greeting may not run
+    /// this set, so it counts only if `waits_for_silent` is set.
     pub fn neighbours_behind(
         &mut self,
         now: Instant,
@@ -85,7 +86,8 @@ impl Sync {
                 Standing::Speaks(_) => {}
             }
             if peer.theirs.is_some() && peer.shared.is_none() {
-                // It keeps none of the keys here, so it lacks nothing, and no comparison would ever say so.
+                // The peer shares no keys, so it lacks nothing. No comparison will run to confirm
+                // that.
                 peer.missed = None;
             }
             if let Some(missed) = &mut peer.missed

@@ -1,4 +1,4 @@
-//! Comparison: where two states differ, found by digests, and brought over in bounded pieces.
+//! Anti-entropy: finds differences by comparing digests and fetches them in bounded pieces.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::{
     wire::{Message, Piece, Session, Terms},
 };
 
-/// A comparison that we asked for.
+/// An anti-entropy session that this replica started.
 #[derive(Debug)]
 pub(super) struct Pull {
     session: Session,
@@ -27,23 +27,23 @@ pub(super) struct Pull {
 #[derive(Debug)]
 enum Stage {
     Asked {
-        /// Our root at that moment.
+        /// Our root digest when the request was sent.
         root: u64,
     },
     Fetching {
         seen: Claims,
-        /// Their digests when that was all they had seen.
+        /// The peer's branch digests, taken together with `seen`.
         hashes: Vec<u64>,
         branches: Vec<u8>,
-        /// Where others have meanwhile brought what they had seen, and may have removed.
+        /// Branches to recheck, because other neighbours have since delivered dots that the peer
+        /// had observed and may have removed.
         doubted: BTreeSet<u8>,
-        /// Whether something was left out because it cannot be true: then the whole does not count
-        /// as seen.
+        /// Whether an invalid entry was skipped. If so, the peer's causal context is not merged.
         partial: bool,
     },
 }
 
-/// What somebody asks.
+/// A peer's request to compare states.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asked {
     pub(super) session: Session,
@@ -51,7 +51,7 @@ pub(super) struct Asked {
     pub(super) root: u64,
 }
 
-/// What pieces are an answer to.
+/// The fields of a `Pieces` message other than the pieces.
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) session: Session,
@@ -60,9 +60,9 @@ pub(super) struct Answer {
 }
 
 impl Pull {
-    /// Somebody else brought these entries. What the neighbour had seen of them and does not hold any
-    /// more it does not send, if that place was compared before they came; and once all it has seen
-    /// counts as seen here, they would stay.
+    /// Marks branches for a recheck after another neighbour changed their entries. The peer may
+    /// have removed those entries, but sends nothing for a branch that was compared before they
+    /// arrived. Without a recheck, they would survive the merge of the peer's causal context.
     pub(super) fn doubt(&mut self, changed: &[Changed]) {
         let Stage::Fetching { seen, doubted, .. } = &mut self.stage else { return };
         for Changed { slot, now } in changed {
@@ -81,7 +81,8 @@ impl Pull {
 }
 
 impl Sync {
-    /// Compares with a neighbour now, or as soon as both know what the other keeps.
+    /// Starts anti-entropy with a neighbour, or defers it until greetings are exchanged and no
+    /// session with it is running.
     pub(super) fn compare(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
         let Some(peer) = self.peers.get_mut(with) else { return };
         let greeted = peer.theirs.as_ref().filter(|_| peer.heard == self.number);
@@ -111,7 +112,7 @@ impl Sync {
         out.push(Output::Send(with.clone(), compare));
     }
 
-    /// Whether `from` asks for what we both keep now; else it is told what that is.
+    /// Whether `terms` match the current greetings of both replicas. If not, resends our greeting.
     fn agrees(&mut self, now: Instant, from: &NodeId, terms: Terms, out: &mut Vec<Output>) -> bool {
         let theirs = self.peers.get(from).and_then(|peer| peer.theirs.as_ref());
         let agrees = terms.answerer == self.number
@@ -247,7 +248,7 @@ impl Sync {
         at: Option<Slot>,
         out: &mut Vec<Output>,
     ) {
-        // Keys dropped since the comparison began would pass for deleted.
+        // Keys dropped since the comparison began would be treated as deleted.
         if !self.agrees(now, from, terms, out) {
             return;
         }
@@ -255,7 +256,8 @@ impl Sync {
         out.push(Output::Send(from.clone(), Message::Pieces { session, branch, pieces, next }));
     }
 
-    /// What differs in a branch, from `at` on, up to a batch; and where to go on.
+    /// Returns up to one batch of a branch's differing leaves, starting at `at`, and the cursor for
+    /// the next batch.
     fn pieces(
         &self,
         with: &NodeId,
@@ -274,7 +276,7 @@ impl Sync {
             if start.is_some_and(|start| leaf < start) {
                 continue;
             }
-            // A leaf cut in two differs still, though its first half has been sent.
+            // Always send the rest of a leaf that was split across batches.
             let cut = start == Some(leaf);
             if ours[usize::from(within)] == theirs(within) && !cut {
                 continue;
@@ -336,7 +338,8 @@ impl Sync {
             }
         }
         if news && self.config.forward {
-            // What came in pieces is not in the log; whoever lacks it must compare with us.
+            // Fetched pieces are not in the delta log, so other neighbours need anti-entropy to get
+            // them.
             self.tell_others_to_compare(from, out);
         }
         match self.following(from) {
@@ -346,8 +349,7 @@ impl Sync {
         self.flush(now, out);
     }
 
-    /// The branch to fetch now from a neighbour whose state is being taken in; `None` when that is
-    /// done.
+    /// Returns the next branch to fetch from `from`, or `None` if none remains.
     fn following(&mut self, from: &NodeId) -> Option<u8> {
         let peer = self.peers.get_mut(from)?;
         let stage = &mut peer.pull.as_mut()?.stage;
@@ -360,8 +362,8 @@ impl Sync {
         branches.last().copied()
     }
 
-    /// Takes in a piece, except entries that cannot be true; whether anything changed. `Err` when
-    /// the whole is a lie.
+    /// Joins a piece, skipping invalid entries, and returns whether anything changed. Returns `Err`
+    /// if the piece contains forged dots or `from` is not a neighbour.
     fn take_in(
         &mut self,
         wall: WallTime,
@@ -381,7 +383,7 @@ impl Sync {
         let (unfit, reason) = self.unfit(wall, &piece.entries);
         if reason.is_some() {
             self.counters.updates_refused += 1;
-            // What is here under those keys stays as it is: they count as not heard of.
+            // Leave the local values of those keys unchanged, as if nothing was received for them.
             for slot in &unfit {
                 match self.store.get(slot).cloned() {
                     Some(cell) => piece.entries.set(slot.clone(), cell),
@@ -416,7 +418,8 @@ impl Sync {
         let Some(peer) = self.peers.get_mut(from) else { return };
         peer.pull = None;
         if is_partial {
-            // Not caught up: what was left out is asked for again with the next comparison.
+            // The replica has not caught up. The next comparison requests the skipped entries
+            // again.
             return;
         }
         peer.last_caught_up = Some(now);

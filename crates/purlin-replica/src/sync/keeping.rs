@@ -1,9 +1,10 @@
-//! What two neighbours must know of each other before they exchange anything: versions, and keys.
+//! Greetings, in which neighbours exchange protocol versions and interests, and changes of
+//! interest.
 //!
-//! Beginning to keep more keys takes effect at once: their entries arrive by comparison. Ceasing to
-//! keep keys takes effect for writers at once, and drops them here only after a comparison has shown
-//! that somebody who goes on keeping them has every one of them. So no order of changes on several
-//! nodes can drop the last copy; keys that nobody else wants stay.
+//! Widening the interest takes effect immediately, and the new entries arrive by anti-entropy.
+//! Narrowing it takes effect immediately for writers. The entries are dropped only after a
+//! comparison shows that a replica that still wants them has them all. So no order of changes on
+//! several nodes can drop the last copy, and keys that no other replica wants remain.
 
 use purlin_core::{Instant, NodeId};
 
@@ -21,16 +22,16 @@ use crate::{
 pub struct StillCatchingUp;
 
 impl Sync {
-    /// Which keys this replica keeps, and which of them it wants to go on keeping.
+    /// Returns the keys that this replica currently keeps and the keys that it wants to keep.
     #[must_use]
     pub fn interest(&self) -> (&Interest, &Interest) {
         (&self.keeps, &self.wants)
     }
 
-    /// Keeps these keys from now on.
+    /// Changes which keys this replica keeps.
     ///
     /// # Errors
-    /// [`StillCatchingUp`] when keys were added too often without the time to fetch them.
+    /// [`StillCatchingUp`] if too many earlier additions of keys are still being fetched.
     pub fn set_interest(
         &mut self,
         now: Instant,
@@ -53,7 +54,7 @@ impl Sync {
         Ok(())
     }
 
-    /// Tells all neighbours what is kept now, and begins anew with each.
+    /// Sends the current interest to all neighbours and restarts anti-entropy with each.
     fn announce(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.number += 1;
         for peer in self.peers.values_mut() {
@@ -70,7 +71,7 @@ impl Sync {
         }
     }
 
-    /// Keeps digests for whatever is shared with neighbours and is not simply everything.
+    /// Maintains a digest tree for each proper subset of our keys that is shared with a neighbour.
     pub(super) fn share(&mut self) {
         let shared = self.peers.values().filter(|peer| peer.theirs.is_some());
         let others = shared.map(|peer| &peer.shared).filter(|shared| **shared != self.keeps);
@@ -114,18 +115,18 @@ impl Sync {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let known = peer.theirs.as_ref().map_or(0, |theirs| theirs.number);
         if greeting.number < known {
-            // Overtaken by a later one.
+            // A newer greeting has already arrived.
             return;
         }
         peer.standing = Standing::Speaks(version);
-        // An earlier one that was overtaken does not take back what a later one said.
+        // A reordered greeting must not undo a later acknowledgement.
         peer.heard = peer.heard.max(greeting.heard);
         let is_news = greeting.number > known;
-        // It had let us go and found us again, while for us it was there all the time. What it wrote
-        // in between it sends to nobody.
+        // The peer may have dropped and re-added us without our noticing. It does not stream the
+        // writes that it made in between.
         let starts_over = greeting.heard == 0;
         if is_news || starts_over {
-            // What is under way was made for what it kept before.
+            // In-flight messages were built for the peer's previous interest.
             peer.in_flight = None;
             peer.pull = None;
             peer.compare = true;
@@ -159,7 +160,7 @@ impl Sync {
         self.peers.get(node).map(|peer| peer.standing)
     }
 
-    /// A neighbour speaks nothing that this release does.
+    /// Marks a neighbour as having no protocol version in common with this release.
     pub(super) fn set_incompatible(
         &mut self,
         node: &NodeId,
@@ -181,8 +182,8 @@ impl Sync {
         self.trim();
     }
 
-    /// A message came in a version that is not spoken here: its sender is told, in the one form that
-    /// every release reads.
+    /// Handles a message with an unsupported version. Replies in the format that every release can
+    /// read.
     pub(super) fn handle_unreadable(&mut self, from: &NodeId, heard: u8, out: &mut Vec<Output>) {
         if !self.peers.contains_key(from) {
             self.counters.strangers += 1;
@@ -193,8 +194,8 @@ impl Sync {
         out.push(Output::Send(from.clone(), Message::Unreadable { heard, speaks }));
     }
 
-    /// After a comparison that found `with` to hold just what is held here: drops what is kept only
-    /// until somebody else has it.
+    /// Drops unwanted keys if `with` has them and wants them. Called after a comparison found both
+    /// states equal.
     pub(super) fn let_go(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
         if self.keeps == self.wants {
             return;

@@ -1,17 +1,20 @@
-//! Lives that are over, and when what was seen of them may be forgotten.
+//! Tracks ended incarnations and prunes them from the causal context.
 //!
-//! Every restart of a node is a new life with dots of its own, so contexts grow with restarts unless
-//! lives that are over leave them. One may leave once nothing that anybody may still bring up is new:
-//! when every member has said that it will hear no more from that life itself and has seen no more of
-//! it than this replica has. Then what it wrote is *stable*; as soon as nothing of it is left here, it
-//! takes 16 bytes instead of a place in every context.
+//! Every restart creates an incarnation with its own dots, so contexts grow unless ended
+//! incarnations are pruned. An incarnation is *stable* once no member can deliver new writes of it:
+//! every member has reported it as ended and has observed no more of its dots than this replica. A
+//! stable incarnation is pruned when none of its writes is still stored. It then takes 16 bytes
+//! instead of an entry in every context.
 //!
-//! That a life is over is never inferred from silence, which a partition looks like too. A node says
-//! so of its own earlier lives, the membership of one that left or was followed by another life of
-//! its node; neighbours pass it on. A member that cannot be reached holds everything up until it comes
-//! back or has left. Nodes that began without a disk during a partition know of no such member, so
-//! a life is let be for a long time in any case ([`super::SyncConfig::prune_after`]). Who comes back after having left, with an old disk, is told of the pruned lives
-//! it still knows ([`crate::knowledge::Knowledge`]), so nothing rises again.
+//! An incarnation is never considered ended because it is unreachable, since that may be a
+//! partition. A node reports its own earlier incarnations as ended, and the membership reports
+//! those that left or were superseded. Neighbours forward these reports. An unreachable member
+//! blocks all pruning until it returns or leaves.
+//!
+//! Nodes that started without a disk during a partition do not know of such a member, so pruning
+//! always waits for [`super::SyncConfig::prune_after`]. A node that left and returns with an old
+//! disk is sent the pruned incarnations that are still in its context
+//! ([`crate::knowledge::Knowledge`]), so removed values do not reappear.
 //!
 //! # Source
 //! Baquero, Almeida, Shoker 2014 (causal stability).
@@ -28,19 +31,20 @@ use serde::{Deserialize, Serialize};
 use super::{Output, Sync};
 use crate::{journal::Record, knowledge::Claim};
 
-/// Who is a member, as the membership sees it.
+/// A snapshot of the cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// Counts the changes; one that is not above the last is ignored.
+    /// The version of the membership. A snapshot that is not newer than the previous one is
+    /// ignored.
     pub epoch: u64,
-    /// Every member but this node, alive, suspected or down.
+    /// All other members that are alive, suspect or down.
     pub others: Vec<NodeId>,
-    /// Those that left: they are not coming back under this life.
+    /// The members that left. They never return with the same incarnation.
     pub left: Vec<NodeId>,
 }
 
 impl Membership {
-    /// The membership as a view shows it.
+    /// Extracts the membership from a cluster view.
     #[must_use]
     pub fn of(view: &View) -> Self {
         let all = view.members.iter().filter(|member| member.id.name != view.me.name);
@@ -50,19 +54,20 @@ impl Membership {
     }
 }
 
-/// What a replica remembers of lives across its restarts.
+/// The information about incarnations that a replica persists across restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownLives {
-    /// Nodes that are members, reachable or not, with the last life heard of.
+    /// The latest known incarnation of each member, reachable or not.
     members: BTreeMap<NodeName, Incarnation>,
-    /// Lives that are over and still in the context.
+    /// Ended incarnations that are still in the causal context.
     over: BTreeSet<NodeTag>,
-    /// This replica's own lives that are still in the context.
+    /// This node's own incarnations that are still in the causal context.
     own: BTreeSet<NodeTag>,
 }
 
 impl KnownLives {
-    /// The names of the nodes behind the lives remembered, if this node is called `me`.
+    /// Returns the node names of this node's and the members' incarnations. `me` is this node's
+    /// name.
     pub(crate) fn named(&self, me: &NodeName) -> Vec<(NodeTag, NodeName)> {
         let own = self.own.iter().map(|life| (*life, me.clone()));
         let members = self
@@ -77,25 +82,25 @@ impl KnownLives {
 pub(super) struct Lives {
     epoch: Option<u64>,
     known: KnownLives,
-    /// Members that the present view shows.
+    /// The members in the current view.
     present: BTreeSet<NodeName>,
-    /// Since when lives that are over were first looked at; begins anew with every restart.
+    /// When pruning first considered each ended incarnation. Reset on restart.
     over_since: BTreeMap<NodeTag, Instant>,
 }
 
 impl Lives {
-    /// Whether everybody may have been told that nothing more comes from this life itself.
+    /// Whether the incarnation has ended. Other replicas may already have been notified of this.
     pub(super) fn is_over(&self, life: NodeTag) -> bool {
         self.known.over.contains(&life)
     }
 
-    /// This node's own lives that are still in the context.
+    /// Returns this node's own incarnations that are still in the causal context.
     pub(super) fn own(&self) -> impl Iterator<Item = NodeTag> + '_ {
         self.known.own.iter().copied()
     }
 
-    /// The lives that every member must have seen nothing more of, by the life it has now; `None`
-    /// while a member is missing from the view.
+    /// Returns the current incarnations of the members that must confirm stability, or `None` while
+    /// a member is missing from the view.
     fn witnesses(&self) -> Option<Vec<NodeTag>> {
         self.epoch?;
         let present = |name: &NodeName| self.present.contains(name);
@@ -108,7 +113,7 @@ impl Lives {
 }
 
 impl Sync {
-    /// What to remember of lives.
+    /// Returns the information about incarnations that must be persisted.
     #[must_use]
     pub fn known_lives(&self) -> &KnownLives {
         &self.lives.known
@@ -118,7 +123,7 @@ impl Sync {
         self.lives.known = known.clone();
     }
 
-    /// After recovery: what this node was before is over, and this life begins.
+    /// After recovery, marks this node's earlier incarnations as ended and records the current one.
     pub(super) fn begin_life(&mut self) {
         let known = &mut self.lives.known;
         let earlier = known.own.iter().filter(|life| **life != self.me);
@@ -155,7 +160,7 @@ impl Sync {
         }
     }
 
-    /// Nothing more is heard from this life itself from now on.
+    /// Marks an incarnation as ended and stops accepting its messages.
     fn end(&mut self, life: NodeTag) {
         if life == self.me || !self.store.context().has_life(&life) {
             return;
@@ -164,14 +169,14 @@ impl Sync {
         self.peers.retain(|node, _| NodeTag::of(node) != life);
     }
 
-    /// Lives in the context that are over.
+    /// Returns the ended incarnations in the causal context.
     pub(super) fn over(&self) -> Vec<NodeTag> {
         let seen = self.store.context();
         self.lives.known.over.iter().filter(|life| seen.has_life(life)).copied().collect()
     }
 
-    /// Of the lives that are over, those in the context, and those forgotten here that somebody who
-    /// has seen `theirs` still knows.
+    /// Returns the ended incarnations in our causal context, and the pruned ones that are still in
+    /// `theirs`.
     pub(super) fn over_for(&self, theirs: &[Claim]) -> Vec<NodeTag> {
         let mut over = self.over();
         let known = theirs.iter().flat_map(|claim| claim.seen.iter().map(|(life, _)| *life));
@@ -181,7 +186,8 @@ impl Sync {
         over
     }
 
-    /// Notes which lives `from` calls over, and of which of them it has seen no more than we have.
+    /// Records the incarnations that `from` reports as ended, and for which of them our causal
+    /// context covers its own.
     pub(super) fn note_covered(&mut self, from: &NodeId, theirs: &[Claim], over: &[NodeTag]) {
         for life in over {
             self.end(*life);
@@ -197,8 +203,8 @@ impl Sync {
         }
     }
 
-    /// Forgets lives that are over and stable, and closes the gaps of those of which something is
-    /// left.
+    /// Prunes stable incarnations. If one still has stored writes, closes its gaps in the context
+    /// instead.
     pub(super) fn prune(&mut self, now: Instant, out: &mut Vec<Output>) {
         let over = self.over();
         let since = &mut self.lives.over_since;

@@ -1,4 +1,4 @@
-//! Writes as they happen: one bounded log, a place in it for each neighbour.
+//! Delta streaming from one bounded log, in which each neighbour has its own position.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::{
 
 const FORGED: &str = "it claims writes of this node that this node did not make";
 
-/// What comes with an update.
+/// The fields of an `Updates` message other than the delta.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Heard {
     pub(super) upto: Seq,
@@ -26,21 +26,21 @@ pub(super) struct Heard {
     pub(super) whole: bool,
 }
 
-/// Why an entry is not taken in.
+/// Why a received entry is refused.
 enum Unfit {
     Future(String),
     TooLarge(String),
 }
 
 impl Sync {
-    /// Sends every neighbour that waits for nothing what it lacks, unless it was sent something a
-    /// moment ago.
+    /// Sends the next batch to each neighbour that has none in flight and whose `gather_for`
+    /// interval has passed.
     pub(super) fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         for (node, peer) in &mut self.peers {
             match peer.standing {
                 Standing::Speaks(_) if peer.heard == self.number => {}
                 Standing::Speaks(_) | Standing::Greeted => continue,
-                // It takes nothing, so nothing is kept for it.
+                // An incompatible peer receives no deltas, so the log retains none for it.
                 Standing::Incompatible(_) => {
                     peer.confirmed = self.log.last();
                     continue;
@@ -53,7 +53,7 @@ impl Sync {
             while peer.in_flight.is_none() {
                 match self.log.after(peer.confirmed, node, self.config.batch_bytes) {
                     Next::Nothing => break,
-                    // Its own words: nothing to send, nothing to wait for.
+                    // The whole batch came from this peer, so there is nothing to send.
                     Next::Batch { upto, update: None } => peer.confirmed = upto,
                     Next::Batch { upto, update: Some(update) } => {
                         let (update, whole) = part_of(update, &theirs.keeps);
@@ -69,7 +69,7 @@ impl Sync {
                         out.push(Output::Send(node.clone(), message));
                     }
                     Next::TooOld => {
-                        // It will find the rest when it compares; tell it to.
+                        // Ask the peer to fetch the evicted writes by anti-entropy.
                         peer.confirmed = self.log.last();
                         peer.missed = Some(Missed::upto(self.store.written()));
                         out.push(Output::Send(node.clone(), Message::Behind));
@@ -88,7 +88,7 @@ impl Sync {
 
     pub(super) fn enqueue(&mut self, update: Update, from: Option<NodeId>) {
         if self.peers.is_empty() {
-            // Whoever comes will compare.
+            // Future neighbours get the write by anti-entropy.
             return;
         }
         let bytes = weight(update.store());
@@ -105,7 +105,8 @@ impl Sync {
         out: &mut Vec<Output>,
     ) {
         if heard.by != self.number {
-            // Made for what was kept here before: dots of keys left out then would pass for seen.
+            // The update was filtered for our previous interest. Joining it would mark the dots of
+            // the omitted keys as observed.
             self.greet(now, from, out);
             return;
         }
@@ -125,7 +126,8 @@ impl Sync {
         let upto = heard.upto;
         match &unfit {
             None => out.push(Output::Send(from.clone(), Message::Confirm { upto })),
-            // What was fit is in; the rest is sent again, with all that follows.
+            // The valid entries were joined. The sender retries the rest together with later
+            // writes.
             Some(reason) => {
                 self.counters.updates_refused += 1;
                 let reason = reason.clone();
@@ -139,7 +141,8 @@ impl Sync {
             self.enqueue(update, Some(from.clone()));
             self.flush(now, out);
         } else {
-            // It has dots of keys that it does not name: only for one who keeps no more than we do.
+            // A filtered update has dots of omitted keys, so it is unsafe to forward to a replica
+            // that keeps more keys than we do.
             self.tell_others_to_compare(from, out);
         }
     }
@@ -149,11 +152,12 @@ impl Sync {
         out.extend(others.map(|node| Output::Send(node.clone(), Message::Behind)));
     }
 
-    /// An update without what cannot be true or has no room; and why something was left out.
+    /// Removes entries with future timestamps or oversized values from an update, and returns the
+    /// first reason.
     ///
-    /// An update's dots are noted as seen, so one of which something is left out is cut down to
-    /// the entries that are taken in and the dots that these hold: what they replaced will be
-    /// heard again.
+    /// Joining marks an update's dots as observed. So if any entry is removed, the context is
+    /// reduced to the dots in the accepted entries. The dots that those replaced arrive again with
+    /// the retry.
     fn fit_update(&mut self, wall: WallTime, update: Update) -> (Update, Option<String>) {
         let (unfit, reason) = self.unfit(wall, update.store());
         let Some(reason) = reason else {
@@ -170,7 +174,7 @@ impl Sync {
         (Update::new(fit, dots), Some(reason))
     }
 
-    /// Which entries cannot be taken in, and the first reason; each is counted.
+    /// Counts and returns the entries that must be refused, with the first reason.
     pub(super) fn unfit(
         &mut self,
         wall: WallTime,
@@ -213,7 +217,7 @@ impl Sync {
         })
     }
 
-    /// Whether all of these dots can be: none of this life that was not written here.
+    /// Checks that `dots` contains no dot of this incarnation that it never issued.
     pub(super) fn check_dots(&mut self, dots: &Dots<NodeTag>) -> Result<(), String> {
         let written = self.store.written();
         if dots.spans().any(|(life, _, last)| *life == self.me && last > written) {
@@ -248,9 +252,9 @@ impl Sync {
     }
 }
 
-/// What of `update` is under `keys`, all that its receiver keeps, and whether that is all of it. Its
-/// dots all stay: to somebody who does not keep a key it makes no difference whether its dots were
-/// seen, and what he has seen stays without gaps.
+/// Filters `update` to the receiver's interest `keys`, and returns whether all entries remain. All
+/// dots stay in the context. Dots of other keys are harmless to the receiver and prevent gaps in
+/// its causal context.
 fn part_of(update: Update, keys: &Interest) -> (Option<Update>, bool) {
     if update.store().iter().all(|(slot, _)| keys.covers(slot.key())) {
         return (Some(update), true);

@@ -1,5 +1,5 @@
-//! Scenarios: inputs in, outputs and states compared. Bad input has a test each; figures that count
-//! bytes and rounds are taken here, where neither time nor a machine can change them.
+//! Scenario tests that apply inputs and compare outputs and states. Each kind of bad input has a
+//! test. Byte and round counts are measured here, where timing and hardware cannot affect them.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +29,12 @@ struct One {
     told: Vec<Output>,
 }
 
-/// A few replicas and what is on the way between them, delivered in order and at once.
+/// A few replicas on a network that delivers messages in order and without delay.
 struct Few {
     nodes: Vec<One>,
     now: Instant,
     wire: std::collections::VecDeque<(NodeId, NodeId, Vec<u8>)>,
-    /// Bytes from one to another, and messages.
+    /// The number of bytes and messages sent, per sender and receiver.
     sent: BTreeMap<(NodeId, NodeId), (usize, usize)>,
     largest: usize,
 }
@@ -81,7 +81,7 @@ impl Few {
         }
     }
 
-    /// Delivers all that is on the way, and what it leads to.
+    /// Delivers messages until none is in flight.
     fn settle(&mut self) {
         while let Some((from, to, bytes)) = self.wire.pop_front() {
             if let Some(n) = self.nodes.iter().position(|node| node.id == to) {
@@ -231,12 +231,12 @@ fn writes_that_follow_a_message_gather_until_it_is_time_for_the_next() {
 fn a_delta_of_a_life_never_heard_of_is_taken_in_like_any_other() {
     let mut few = Few::new(["a", "b"]);
     few.connect();
-    // It came through b, whose neighbour the unknown is.
+    // b forwards the update from an unknown node that is its neighbour.
     let update = update_of("unknown", "k", 1_000_000, 5);
     few.input(0, Input::Heard(id("b"), updates(update)));
     assert!(few.has(0, "k"));
     assert_eq!(few.nodes[0].sync.context_size().lives, 1);
-    // From the unknown itself, who is no neighbour: counted, and left to whoever is one.
+    // A direct message from the unknown node is counted and ignored, because it is not a neighbour.
     let update = update_of("unknown", "j", 1_000_000, 5);
     few.input(0, Input::Heard(id("unknown"), updates(update)));
     assert!(!few.has(0, "j"));
@@ -260,7 +260,8 @@ fn a_message_of_a_newer_version_is_answered_with_both_versions_and_shown() {
     assert_eq!(few.lag(0).incompatible, Some(Versions { oldest: 9, newest: 9 }));
     assert_eq!(few.lag(1).incompatible, Some(speaks));
     assert!(matches!(few.nodes[0].told[..], [.., Output::Incompatible(..)]));
-    // Nothing is kept for it meanwhile, and nothing is lost: a new connection begins anew.
+    // The log retains nothing for an incompatible peer, but the peer catches up on a new
+    // connection.
     few.put(0, "meanwhile");
     assert_eq!(few.lag(0).writes, 0);
     few.connect();
@@ -282,7 +283,7 @@ fn releases_without_a_common_version_tell_each_other_in_their_greetings() {
         wants: Interest::all(),
         keeps_own: true,
     };
-    // A later release says more behind what is known here.
+    // A later release appends unknown fields.
     let mut bytes = Message::Greet(greeting).encode();
     bytes.extend([42; 10]);
     few.input(0, Input::Heard(id("b"), Message::decode(&bytes).unwrap()));
@@ -297,7 +298,7 @@ fn what_was_written_while_only_one_side_had_lost_the_other_is_there_as_soon_as_i
     few.connect();
     few.put(0, "before");
     few.settle();
-    // What a says still arrives at b, but nothing comes back.
+    // One-way partition: a's messages reach b, but b's do not reach a.
     few.input(0, Input::Down(id("b")));
     few.put(0, "meanwhile");
     few.settle();
@@ -318,7 +319,7 @@ fn what_one_neighbour_removed_does_not_come_back_by_another_that_has_not_heard_o
     few.cut();
     few.write(1, "gone", |store, slot, _| Ok(store.remove(&slot).unwrap())).unwrap();
     few.put(1, "kept");
-    // c is new and takes over the states of both at once; that of b takes longer.
+    // c is new and fetches from a and b concurrently. The pieces from b are delayed.
     for (n, node) in [(2, &a), (2, &b), (0, &c), (1, &c)] {
         few.input(n, Input::Up(node.clone()));
     }
@@ -396,7 +397,7 @@ fn a_value_over_the_limit_is_refused_and_the_rest_of_the_batch_is_not() {
 fn a_write_ten_minutes_ahead_is_refused_counted_and_taken_in_when_its_time_comes() {
     let mut few = Few::new(["a", "b"]);
     few.connect();
-    // The clock of b is ten minutes fast; its own writes hold there.
+    // b's clock is ten minutes fast. b accepts its own writes.
     let ahead = WallTime::from_millis(WALL.as_millis() + 600_000);
     let at = Hlc::new(&id("b")).now(ahead).unwrap();
     few.write(1, "early", |store, slot, written| store.put(slot, Written { at, ..written }))
@@ -409,7 +410,7 @@ fn a_write_ten_minutes_ahead_is_refused_counted_and_taken_in_when_its_time_comes
     assert!(few.counters(0).future >= 2 && few.lag(1).writes > 0);
     let refused = few.lag(1).refused.unwrap();
     assert!(refused.contains("more than 10s ahead of this node's clock"), "{refused}");
-    // Comparisons bring no more than updates do, and do not pass for caught up.
+    // Anti-entropy also refuses the entry, and the replica does not count as caught up.
     few.cut();
     few.connect();
     assert!(!few.has(0, "early") && few.lag(0).caught_up.is_none());
@@ -492,7 +493,7 @@ fn three_replicas_take_in_ten_thousand_puts_within_twice_their_bytes() {
         let key = format!("key:{n:06}");
         few.put(0, &key);
         payload += key.len() + "value".len();
-        // A round trip takes as long as some writes.
+        // Simulate a round trip that lasts 40 writes.
         if n % 40 == 0 {
             few.settle();
         }
@@ -510,7 +511,7 @@ fn three_replicas_take_in_ten_thousand_puts_within_twice_their_bytes() {
 #[test]
 fn one_change_among_a_million_keys_takes_three_rounds_and_fifty_kilobytes() {
     let mut few = Few::new(["a", "b"]);
-    // The other gets it all in pieces, of bounded size and one at a time.
+    // b fetches all keys in bounded pieces, one at a time.
     for n in 0..1_000_000 {
         few.put(0, &format!("{n}"));
     }
@@ -521,7 +522,7 @@ fn one_change_among_a_million_keys_takes_three_rounds_and_fifty_kilobytes() {
     few.cut();
     few.put(0, "777");
     few.sent.clear();
-    // Rounds of the side that lacks the change: what it asked, once both have greeted.
+    // Count the request rounds of the replica that lacks the change, after the greetings.
     few.connect();
     few.assert_equal();
     let (bytes, messages) =
@@ -556,7 +557,7 @@ fn terms_that_changed_meanwhile_end_a_comparison_and_drop_nothing() {
     few.put(0, "x:1");
     few.put(0, "y:1");
     few.settle();
-    // b keeps fewer keys, but a still asks by what it knew before.
+    // b narrows its interest, but a's request is based on b's previous greeting.
     let mut out = Vec::new();
     let only_x = Interest::prefixes(["x:"]).unwrap();
     few.nodes[1].sync.set_interest(few.now, only_x.clone(), &mut out).unwrap();
