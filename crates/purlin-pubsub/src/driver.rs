@@ -1,6 +1,6 @@
-//! The task behind a node's pubsub: tells peers what is wanted, measures rates, ends stalls.
+//! Background tasks that announce interest, measure rates and end stalled subscriptions.
 //!
-//! It decides nothing about messages; they pass from connection to subscriber without it.
+//! Messages do not pass through these tasks. They go directly from a connection to its subscribers.
 
 use std::{
     sync::{Arc, Weak},
@@ -9,11 +9,12 @@ use std::{
 
 use crate::{hub::Hub, metrics};
 
-/// How often rates are measured, unanswered announcements repeated and stalls ended. Rates are
-/// shown per second, so finer is of no use.
+/// How often rates are measured, unacknowledged announcements are resent and stalled subscriptions
+/// are ended. Rates are reported per second, so a shorter tick would not help.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 
-/// Announces changes of interest as they come. Ends with the hub.
+/// Sends interest changes and allowances as they become due. Exits when the hub is shut down or
+/// dropped.
 pub(crate) async fn announce(hub: Weak<Hub>) {
     let Some(due) = hub.upgrade().map(|hub| Arc::clone(&hub.announce)) else { return };
     loop {
@@ -24,7 +25,7 @@ pub(crate) async fn announce(hub: Weak<Hub>) {
     }
 }
 
-/// Looks after what depends on time. Ends with the hub.
+/// Runs periodic maintenance. Exits when the hub is shut down or dropped.
 pub(crate) async fn keep(hub: Weak<Hub>) {
     let mut quiet = false;
     let mut seen = 0;

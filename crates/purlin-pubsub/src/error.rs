@@ -1,4 +1,4 @@
-//! Why a subscribe or a publish did not do what was asked.
+//! Errors from subscribing and publishing.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use crate::{
     hub::Published, message::HeadersError, subscription::METADATA_BYTES_MAX, topic::TopicError,
 };
 
-/// Why there is no subscription. Nothing was changed.
+/// Why subscribing failed. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// The pattern breaks a rule; correct it.
+    /// The pattern is invalid. Correct it.
     #[error(transparent)]
     Topic(#[from] TopicError),
     /// The node has as many subscriptions as [`crate::Limits::subscriptions_max`] allows. End
@@ -25,7 +25,7 @@ pub enum SubscribeError {
     /// The metadata is above [`METADATA_BYTES_MAX`]; shorten it.
     #[error("subscription metadata of {bytes} bytes exceeds limit {METADATA_BYTES_MAX}")]
     Metadata {
-        /// Its size.
+        /// The metadata's size in bytes.
         bytes: usize,
     },
     /// The node is shutting down; subscribe on another.
@@ -40,7 +40,7 @@ impl SubscribeError {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns what the caller should do about the error.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -50,21 +50,21 @@ impl SubscribeError {
     }
 }
 
-/// Why a publish was refused or fell short.
+/// Why a publish was refused or did not reach all receivers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The topic breaks a rule; correct it. Nothing was sent.
+    /// The topic is invalid. Correct it. Nothing was sent.
     #[error(transparent)]
     Topic(#[from] TopicError),
-    /// The headers are above their bounds; shorten them. Nothing was sent.
+    /// The headers exceed their limits. Shorten them. Nothing was sent.
     #[error(transparent)]
     Headers(#[from] HeadersError),
     /// The payload is above [`crate::Limits::message_bytes_max`]; split it, or send a reference.
     /// Nothing was sent.
     #[error("payload of {bytes} bytes exceeds limit {limit}")]
     TooLarge {
-        /// Its size.
+        /// The payload's size in bytes.
         bytes: usize,
         /// The limit.
         limit: usize,
@@ -72,21 +72,21 @@ pub enum PublishError {
     /// A typed value could not be encoded. Nothing was sent.
     #[error("cannot encode a value for topic {topic}: {reason}")]
     Encode {
-        /// The topic it was for.
+        /// The target topic.
         topic: String,
-        /// What the encoder says.
+        /// The encoder's error message.
         reason: String,
     },
-    /// Some receivers stayed full for the whole time. The others have the message: publishing it
-    /// again gives it to them twice.
+    /// Some receivers stayed full until the timeout. The others have the message, so a retry gives
+    /// them a duplicate.
     #[error("{} of the receivers stayed full for {within:?}", published.full)]
     Full {
-        /// How far the message got; `full` counts those without it.
+        /// The delivery counts. `full` is the number of receivers that stayed full.
         published: Published,
-        /// How long was waited.
+        /// The timeout that elapsed.
         within: Duration,
     },
-    /// A message for one node, which is not connected. Nothing was sent.
+    /// The target node is not connected. Nothing was sent.
     #[error("{0} is not a connected peer")]
     NotAPeer(NodeId),
     /// The node is shutting down. Nothing was sent.
@@ -112,7 +112,7 @@ impl PublishError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do about the error.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {

@@ -1,8 +1,7 @@
-//! The shared heart of one node's pubsub: what publishing, subscribing and peers' frames do.
+//! The shared state of one node's pubsub. Handles publishing, subscribing and frames from peers.
 //!
-//! Locks, in the order they may nest: `announcer`, `tables`, a registry shard, a roster, an inbox.
-//! A publish to a topic whose route is fresh takes at most one shard's read lock and, per local
-//! subscriber, that subscriber's own.
+//! Lock order: `announcer`, `tables`, a registry shard, a roster, an inbox. A publish with a valid
+//! cached route takes at most one shard's read lock, plus the inbox lock of each local subscriber.
 
 use std::{
     cell::{Cell, OnceCell},
@@ -37,11 +36,11 @@ use crate::{
     wire,
 };
 
-/// How often whoever waits for peers looks again whether they still are.
+/// How often `propagated` rechecks which peers it must wait for.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 thread_local! {
-    /// Reused by every publish of this thread, so that a head costs no allocation.
+    /// A per-thread buffer that avoids an allocation when a message head is encoded.
     static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -54,7 +53,7 @@ pub(crate) enum Place {
     Pattern,
 }
 
-/// Whom a publish is for.
+/// The nodes that a publish targets.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Reach<'a> {
     Cluster,
@@ -62,22 +61,22 @@ pub(crate) enum Reach<'a> {
     Node(&'a NodeId),
 }
 
-/// How far a publish got.
+/// The delivery counts of a publish.
 ///
-/// Accepted is not yet received: a connection that breaks afterwards takes what is in it.
+/// A message that a connection has accepted can still be lost if the connection breaks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Published {
-    /// Subscribers on this node that got it.
+    /// Subscribers on this node that queued the message.
     pub subscribers: usize,
-    /// Other nodes with subscribers whose connection took it.
+    /// Other interested nodes whose connection accepted the message.
     pub nodes: usize,
-    /// Push-back subscribers here, and nodes, that did not take it because they are full.
+    /// Local push-back subscribers and other nodes that refused the message because they are full.
     pub full: usize,
     /// Nodes with subscribers that could not be reached.
     pub unreachable: usize,
 }
 
-/// Who did not take a message for lack of room, for a publisher that waits.
+/// The receivers that refused a message because they were full. A waiting publisher retries them.
 #[derive(Debug, Default)]
 pub(crate) struct Refused {
     peers: Vec<Destination>,
@@ -85,7 +84,7 @@ pub(crate) struct Refused {
     message: Option<Message>,
 }
 
-/// A message from a peer that somebody here wants.
+/// A message from a peer that has at least one local subscriber.
 #[derive(Debug)]
 pub(crate) struct Accepted {
     pub(crate) slot: Arc<Slot>,
@@ -104,9 +103,9 @@ struct Tables {
 struct PeerEntry {
     link: Arc<PeerLink>,
     interest: PeerInterest,
-    /// What subscribers here hold of what it sends, if it understands windows.
+    /// Per-topic accounting of the peer's messages. `None` unless the peer supports windows.
     intake: Option<Arc<Intake>>,
-    /// Topics that it limits.
+    /// The topics for which the peer limits how much this node may send.
     limited: BTreeMap<Topic, Limited>,
 }
 
@@ -118,19 +117,19 @@ struct Limited {
     heard_at: Instant,
 }
 
-/// Messages of one peer that arrived together, as a delivery needs to know them.
+/// The flow control state for a batch of messages from one peer.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Arrival<'a> {
-    /// As the sender counts them against its allowance.
+    /// The batch's size as the sender counts it against its allowance.
     pub(crate) bytes: u64,
-    /// What counts them for a sender that keeps to a window per topic.
+    /// The per-topic accounting, if the sender supports windows.
     pub(crate) intake: Option<&'a Arc<Intake>>,
     /// The transport's credit, if subscribers may have to hold it.
     pub(crate) credit: Option<&'a Hold>,
 }
 
 impl Arrival<'_> {
-    /// What a subscriber above its bound holds.
+    /// Returns the credit that a subscriber holds while the batch is above its queue limit.
     fn hold(&self, topic: &Topic) -> Option<Hold> {
         let Some(intake) = self.intake else { return self.credit.cloned() };
         let is_full = intake.is_full();
@@ -142,7 +141,7 @@ impl Arrival<'_> {
     }
 }
 
-/// Counts since the start.
+/// Counters since startup.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) published: AtomicU64,
@@ -155,7 +154,7 @@ pub(crate) struct Totals {
     pub(crate) clock_ahead: AtomicU64,
 }
 
-/// See the module.
+/// The subscriptions, routes and peers of one node.
 #[derive(Debug)]
 pub(crate) struct Hub {
     node: NodeId,
@@ -164,21 +163,21 @@ pub(crate) struct Hub {
     limits: Limits,
     registry: Registry,
     tables: RwLock<Tables>,
-    /// Counts changes that may concern every route.
+    /// Incremented to invalidate all cached routes.
     generation: AtomicU64,
     announcer: Mutex<Announcer>,
-    /// The announcer has something to say.
+    /// Notified when announcements or allowances are due.
     pub(crate) announce: Arc<Notify>,
-    /// A peer has acknowledged an announcement, or left.
+    /// Notified when a peer acknowledges an announcement or disconnects.
     settled: Notify,
-    /// Who is to be connected, whether it is already or not.
+    /// Lists the peers that are connected or expected to connect.
     expected: OnceLock<Box<dyn Expected>>,
     subscriptions: AtomicUsize,
     next_id: AtomicU64,
     push_back: Mutex<Vec<Weak<Inbox>>>,
     pub(crate) totals: Totals,
     closed: AtomicBool,
-    /// The transport's credit for each peer, which the windows per topic are parts of.
+    /// The transport's credit per peer. Per-topic windows are fractions of it.
     credit_bytes: u64,
 }
 
@@ -250,13 +249,13 @@ impl Hub {
         if inbox.pushes_back() {
             self.push_back.lock().push(Arc::downgrade(&inbox));
         }
-        // Listed before it is announced: a peer that hears of it must find it.
+        // Register before announcing, so that a peer's first message finds the subscription.
         let place = self.list(&inbox);
         if self.announcer.lock().subscribed(&inbox.pattern) {
             self.announce.notify_one();
         }
         let subscription = Subscription::new(inbox, Arc::clone(self), place);
-        // A shutdown that ran in between has not seen this one.
+        // A concurrent shutdown may have missed this subscription.
         if self.closed.load(Ordering::Acquire) {
             return Err(SubscribeError::ShutDown);
         }
@@ -305,7 +304,7 @@ impl Hub {
         }
     }
 
-    /// Ends every subscription and takes no new ones.
+    /// Ends every subscription and refuses new ones.
     pub(crate) fn shut_down(&self) {
         self.closed.store(true, Ordering::Release);
         for slot in self.registry.sorted() {
@@ -363,8 +362,8 @@ impl Hub {
 
     // Publishing.
 
-    /// Hands a publication to everybody who takes it at once. Who is full is counted, and listed
-    /// in `refused` if the caller wants to wait for them.
+    /// Delivers a publication to every receiver that is not full. Full receivers are counted, and
+    /// are added to `refused` if the caller wants to wait for them.
     pub(crate) fn publish(
         &self,
         slot: &Slot,
@@ -438,7 +437,8 @@ impl Hub {
         Ok(())
     }
 
-    /// The way to `node` if it has subscribers for the topic; an error if it is no peer.
+    /// Returns the destination for `node` if it has subscribers for the topic. Fails if `node` is
+    /// not a peer.
     fn destination(&self, node: &NodeId, slot: &Slot) -> Result<Option<Destination>, PublishError> {
         let tables = self.tables.read();
         let peer = tables.peers.get(node).ok_or_else(|| PublishError::NotAPeer(node.clone()))?;
@@ -490,7 +490,7 @@ impl Hub {
         }
     }
 
-    /// Publishes and waits for those who are full, up to `within`.
+    /// Publishes, and waits up to `within` for full receivers to accept the message.
     pub(crate) async fn publish_within(
         &self,
         slot: &Slot,
@@ -502,7 +502,7 @@ impl Hub {
         let mut refused = Refused::default();
         let mut published = self.publish(slot, publication, reach, skip, Some(&mut refused))?;
         let Some(message) = refused.message.take().filter(|_| published.full > 0) else {
-            // A publisher that never has to wait must still let others run.
+            // A publisher that never has to wait must still yield to other tasks.
             tokio::task::coop::consume_budget().await;
             return Ok(published);
         };
@@ -575,7 +575,8 @@ impl Hub {
 
     // Receiving.
 
-    /// Reads a message frame from `from`; `None` if nobody here wants it.
+    /// Decodes a message frame from `from`. Returns `None` if it is malformed or has no local
+    /// subscriber.
     pub(crate) fn accept(&self, from: &NodeId, frame: &[u8]) -> Option<Accepted> {
         self.totals.received.fetch_add(1, Ordering::Relaxed);
         let decoded = match wire::decode(frame) {
@@ -597,7 +598,7 @@ impl Hub {
         };
         let route = self.route(&slot);
         if slot.roster.is_empty() && route.patterns.is_empty() {
-            // An unsubscribe and this message met on the way.
+            // The peer sent this message before it learned of the unsubscribe.
             self.totals.unwanted.fetch_add(1, Ordering::Relaxed);
             return None;
         }
@@ -611,12 +612,13 @@ impl Hub {
         Some(Accepted { slot, message, pushes_back })
     }
 
-    /// What counts the messages of `from` per topic, if that node keeps to a window per topic.
+    /// Returns the per-topic accounting for `from`, if that node supports windows.
     pub(crate) fn intake(&self, from: &NodeId) -> Option<Arc<Intake>> {
         self.tables.read().peers.get(from)?.intake.clone()
     }
 
-    /// A peer did not send `missed` messages of a topic, for lack of room on the way or here.
+    /// Records that a peer skipped `missed` messages of a topic because its connection or window
+    /// was full.
     pub(crate) fn skip(&self, topic: &str, missed: u64) {
         let Some(slot) = self.registry.get(topic) else { return };
         let route = self.route(&slot);
@@ -633,8 +635,8 @@ impl Hub {
     /// Delivers messages of one topic and one peer that arrived together.
     pub(crate) fn deliver_arrived(&self, slot: &Slot, batch: &[Message], arrival: Arrival<'_>) {
         let Some(last) = batch.last() else { return };
-        // Only the newest matters to the clock. A message from a clock too far ahead is still a
-        // message; this node's clock does not follow it.
+        // The clock needs only the newest timestamp. If that is too far ahead, the clock ignores
+        // it, but the messages are still delivered.
         if self.hlc.observe(last.published_at(), self.clock.wall()).is_err() {
             self.totals.clock_ahead.fetch_add(1, Ordering::Relaxed);
         }
@@ -643,7 +645,7 @@ impl Hub {
         if let Some(intake) = arrival.intake {
             intake.arrived(&slot.topic, arrival.bytes);
         }
-        // Made for the first subscriber above its bound; mostly there is none.
+        // Create the hold lazily, because usually no subscriber is above its limit.
         let hold = OnceCell::new();
         let hold = || hold.get_or_init(|| arrival.hold(&slot.topic)).clone();
         let mut push = |inbox: &Arc<Inbox>| inbox.push_arrived(batch, &hold, &mut tally);
@@ -654,7 +656,7 @@ impl Hub {
     }
 
     fn malformed(&self, from: &NodeId, error: &dyn std::error::Error) {
-        // Logged once per doubling, so that a broken peer cannot fill the log.
+        // Log only at powers of two, so that a broken peer cannot flood the log.
         let count = self.totals.malformed.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
             tracing::warn!(peer = %from, count, %error, "dropped a malformed pubsub frame");
@@ -663,12 +665,12 @@ impl Hub {
 
     // Peers and interest.
 
-    /// A peer is connected, perhaps again: ask for its interest.
+    /// Handles a peer that connected or reconnected, and requests its interest.
     pub(crate) fn peer_up(&self, node: &NodeId, port: Box<dyn PeerPort>) {
         {
             let mut tables = self.tables.write();
             match tables.peers.get_mut(node) {
-                // It may have been away without notice, and its old port lead nowhere.
+                // The peer may have disconnected unnoticed, leaving its old port unusable.
                 Some(entry) => {
                     entry.link = Arc::new(entry.link.through(port));
                     entry.interest.doubt();
@@ -685,20 +687,20 @@ impl Hub {
         self.announce.notify_one();
     }
 
-    /// The connection to a peer was replaced. If the other side had lost the old one, it has
-    /// forgotten that we know its interest, and tells us of changes only when asked again.
+    /// Handles a replaced connection by requesting the peer's interest again. If the peer had lost
+    /// the old connection, it sends no interest changes until it is asked.
     pub(crate) fn peer_again(&self, node: &NodeId) {
         match self.tables.write().peers.get_mut(node) {
             Some(entry) => entry.interest.doubt(),
-            // It is being met for the first time.
+            // The peer is new, so `peer_up` handles it.
             None => return,
         }
         self.announcer.lock().resend(node, false);
         self.announce.notify_one();
     }
 
-    /// A peer is gone: nothing is sent to it, and its interest is forgotten. Unless it is back
-    /// already: then its first frames may have come before this news, and must not be undone.
+    /// Removes a disconnected peer and its interest. Does nothing if the peer has already
+    /// reconnected, because its first frames may have arrived before this event.
     pub(crate) fn peer_down(&self, node: &NodeId) {
         {
             let mut tables = self.tables.write();
@@ -714,7 +716,8 @@ impl Hub {
         self.settled.notify_waiters();
     }
 
-    /// Events about peers were missed: asks who is still up, and drops who is not.
+    /// Recovers from missed peer events. Requests the interest of connected peers again and removes
+    /// the others.
     pub(crate) fn look_at_peers(&self) {
         let mut gone = Vec::new();
         for (node, peer) in &mut self.tables.write().peers {
@@ -728,7 +731,7 @@ impl Hub {
         self.announce.notify_one();
     }
 
-    /// A frame of the interest protocol arrived.
+    /// Handles a frame of the interest protocol.
     pub(crate) fn on_interest(
         &self,
         from: &NodeId,
@@ -787,14 +790,14 @@ impl Hub {
                 let link = Arc::clone(&entry.link);
                 drop(tables);
                 if let Some(answer) = applied.answer {
-                    // Unsent answers are made up for: the announcer sends again, or we ask again.
+                    // If this send fails, the peer announces again or we ask again.
                     link.send_interest(&answer);
                 }
             }
         }
     }
 
-    /// `from` says how much more of `topic` it takes.
+    /// Applies an allowance: how many more bytes of `topic` the peer `from` accepts.
     fn allowed(&self, now: Instant, from: &NodeId, topic: &str, number: u64, bytes: Option<u64>) {
         let Ok(topic) = Topic::parse(topic) else {
             self.totals.malformed.fetch_add(1, Ordering::Relaxed);
@@ -823,7 +826,7 @@ impl Hub {
         }
     }
 
-    /// Sends the allowances that are due for topics whose subscribers here are behind.
+    /// Sends the pending allowances for topics whose local subscribers are behind.
     pub(crate) fn flush_allowances(&self) {
         let intakes: Vec<_> = {
             let tables = self.tables.read();
@@ -835,9 +838,9 @@ impl Hub {
         intakes.iter().for_each(|(link, intake)| send_due(link, intake));
     }
 
-    /// As [`Hub::flush_allowances`], to the peer whose messages were just delivered. The task that
-    /// does it otherwise may have to wait for the thread that reads them, and a fast peer sends many
-    /// MiB until then.
+    /// Like [`Hub::flush_allowances`], for the peer whose messages were just delivered. The
+    /// background task may not run until the reading thread yields, and a fast peer can send many
+    /// MiB in that time.
     pub(crate) fn flush_allowances_to(&self, node: &NodeId, intake: &Intake) {
         if !intake.has_due() {
             return;
@@ -848,8 +851,8 @@ impl Hub {
         }
     }
 
-    /// Renews the allowances given to peers, and drops those of peers that renew theirs no more.
-    /// To be called every second.
+    /// Renews the allowances given to peers, and drops received allowances that have expired. Call
+    /// it every second.
     pub(crate) fn renew_allowances(&self) {
         let now = self.clock.now();
         let mut intakes = Vec::new();
@@ -883,7 +886,7 @@ impl Hub {
         }
     }
 
-    /// Sends what the announcer has to say, and asks peers whose interest is not known.
+    /// Sends pending announcements, and requests the interest of peers for which it is unknown.
     pub(crate) fn flush_interest(&self) {
         let now = self.clock.now();
         let mut due = Vec::new();
@@ -902,12 +905,13 @@ impl Hub {
                 .extend(peer.interest.question(now).map(|frame| (Arc::clone(&peer.link), frame)));
         }
         for (link, frame) in questions {
-            // Asked again in a while if it does not arrive.
+            // A lost request is repeated later.
             link.send_interest(&frame);
         }
     }
 
-    /// Tells whom to wait for, beside those that are connected. To be called once, at the start.
+    /// Sets the source of the peers that `propagated` waits for besides connected ones. Call it
+    /// once at startup.
     pub(crate) fn expect(&self, expected: Box<dyn Expected>) {
         assert!(self.expected.set(expected).is_ok(), "a hub is started once");
     }
@@ -924,7 +928,7 @@ impl Hub {
                 if self.announcer.lock().is_known_everywhere(version, &expected) {
                     return;
                 }
-                // Nobody tells when a peer is given up that never was connected.
+                // Poll, because no event reports the removal of a peer that never connected.
                 drop(tokio::time::timeout(LOOK_AGAIN_AFTER, settled).await);
             }
         };
@@ -950,12 +954,12 @@ impl Hub {
         }
     }
 
-    /// Measures rates over the last `elapsed`. True while any topic is not quiet.
+    /// Measures rates over the last `elapsed`. Returns `true` while any topic is active.
     pub(crate) fn sample_rates(&self, elapsed: Duration) -> bool {
         self.registry.sample(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Grows with every message.
+    /// Returns the total number of messages published and received.
     pub(crate) fn activity(&self) -> u64 {
         self.totals.published.load(Ordering::Relaxed) + self.totals.received.load(Ordering::Relaxed)
     }
@@ -1017,14 +1021,14 @@ fn send_due(link: &PeerLink, intake: &Intake) {
     let mut due = Vec::new();
     intake.take_due(&mut due);
     for frame in due {
-        // One that is not sent is made up for by the next tick.
+        // If this send fails, the next tick renews the allowance.
         link.send_interest(&frame);
     }
 }
 
 impl Drop for Hub {
     fn drop(&mut self) {
-        // The announcing task waits for this, and finds the hub gone.
+        // Wake the announcing task, so that it finds the hub dropped and exits.
         self.announce.notify_one();
     }
 }

@@ -1,4 +1,4 @@
-//! A subscriber's queue with what concurrency adds: a lock, a waker, and publishers that wait.
+//! A subscriber's queue made thread-safe, with a lock, a waker and support for waiting publishers.
 //!
 //! A delivery is one short lock, one clone of a shared message, and a wake only if the subscriber
 //! is parked. A batch from the network takes the lock once for the whole batch.
@@ -25,7 +25,7 @@ use crate::{
 /// dropped.
 pub(crate) type Hold = Arc<dyn Any + Send + Sync>;
 
-/// What became of some deliveries.
+/// The numbers of queued and lost messages in a set of deliveries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     pub(crate) queued: u64,
@@ -84,7 +84,7 @@ impl Inbox {
         pushed
     }
 
-    /// Delivers a batch from the network; `hold` makes its credit, which is asked for only if this
+    /// Delivers a batch from the network. Calls `hold` for the batch's credit only if this
     /// subscriber has to keep it.
     pub(crate) fn push_arrived(
         &self,
@@ -110,17 +110,17 @@ impl Inbox {
         }
     }
 
-    /// Notes that `messages` for this subscriber were never sent here, or found no room.
+    /// Records that this subscriber missed `messages` that were never sent or found its queue full.
     pub(crate) fn skip(&self, messages: u64) {
         self.state.lock().queue.skip(messages);
     }
 
-    /// Delivers as [`Inbox::push`] does, but waits for room in a push-back queue.
+    /// Like [`Inbox::push`], but waits while a push-back queue is full.
     pub(crate) async fn push_when_room(&self, message: &Message) -> Pushed {
         loop {
             let room = self.room.notified();
             let mut room = std::pin::pin!(room);
-            // Registered before the attempt, so room made in between is not missed.
+            // Register before pushing, so that a notification in between is not missed.
             room.as_mut().enable();
             match self.push(message) {
                 Pushed::Full => room.await,
@@ -168,7 +168,7 @@ impl Inbox {
         Poll::Ready(Some(delivery(taken)))
     }
 
-    /// Takes a message if one waits.
+    /// Takes a message if one is queued.
     pub(crate) fn try_take(&self) -> Option<Delivery> {
         let mut released = Vec::new();
         let taken = self.state.lock().queue.take(&mut released)?;
@@ -176,8 +176,8 @@ impl Inbox {
         Some(delivery(taken))
     }
 
-    /// Credit that comes free is left in `released`: giving it back may write to a connection,
-    /// which must not happen under this lock.
+    /// Takes up to `max` messages. Freed credit goes to `released`, because returning it may write
+    /// to a connection, which must not happen under this lock.
     fn take_locked(
         state: &mut State,
         out: &mut Vec<Delivery>,
@@ -200,7 +200,7 @@ impl Inbox {
         }
     }
 
-    /// Ends the subscription; the subscriber still gets what waits.
+    /// Ends the subscription. Queued messages can still be received.
     pub(crate) fn close(&self, reason: Closed) {
         let waker = self.state.lock().close(reason);
         if let Some(waker) = waker {

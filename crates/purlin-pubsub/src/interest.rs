@@ -1,16 +1,17 @@
 //! Which nodes want which topics, as two pure state machines and the frames between them.
 //!
-//! Sending every message to every node makes the whole cluster pay for one subscriber. So each
-//! node *announces* its interest (the topics and patterns it has subscribers for) to its peers, and
-//! a publisher sends only where a match was announced. Frames travel in order on the `control`
-//! channel, and each carries the version it leads to, so a gap is noticed and healed by asking for
-//! a snapshot. A node that has announced nothing yet gets nothing: at most once stays true.
+//! Sending every message to every node wastes resources on nodes without subscribers. So each node
+//! *announces* its interest (the topics and patterns that it has subscribers for) to its peers, and
+//! a publisher sends only to nodes with a match. Frames are sent in order on the `control` channel
+//! and carry a version. A receiver that detects a gap requests a snapshot. A node receives no
+//! messages before its first announcement, which at-most-once delivery allows.
 //!
-//! [`Announcer`] is the announcing side, [`PeerInterest`] what the other side keeps per peer.
+//! [`Announcer`] is the sending side. [`PeerInterest`] is the receiver's state for one peer.
 //!
-//! Bounds: a node with more than [`InterestLimits::entries_max`] topics and patterns announces
-//! `**` instead, until half of the bound is left; a receiver whose own bound is lower does the same
-//! on its side. Both trade traffic for memory and lose no message.
+//! Bounds: a node with more than [`InterestLimits::entries_max`] topics and patterns announces `**`
+//! instead, until the count falls to half the limit. A receiver whose own limit is exceeded also
+//! treats the peer as wanting everything. Both save memory at the cost of traffic, and lose no
+//! messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -29,11 +30,11 @@ use crate::{
 /// The most bytes of topics and patterns in one frame.
 const FRAME_TEXT_BYTES_MAX: usize = 32 * 1024;
 
-/// The largest interest frame that is read: the text, and postcard's lengths around it.
+/// The size limit of a received interest frame: the text plus postcard's length prefixes.
 pub(crate) const FRAME_BYTES_MAX: usize = 128 * 1024;
 
-/// How long an announcement may stay unacknowledged before a snapshot replaces it, and a question
-/// unanswered before it is asked again. Three round trips of a bad network; a guess.
+/// The timeout after which an unacknowledged announcement is replaced by a snapshot, or an
+/// unanswered request is repeated. An estimate of three round trips on a poor network.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Bounds of interest tracking.
@@ -43,24 +44,25 @@ pub(crate) struct InterestLimits {
     pub(crate) entries_max: usize,
 }
 
-/// What travels on `control`.
+/// A frame on the `control` channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InterestFrame {
     /// One part of everything announced as of `version`; the parts of a version come in order.
     Snapshot { version: u64, part: u32, last: bool, entries: Vec<Arc<str>> },
     /// What changed from version `from` to `from + 1`.
     Delta { from: u64, added: Vec<Arc<str>>, removed: Vec<Arc<str>> },
-    /// Everything up to `version` is known here.
+    /// Acknowledges all announcements up to `version`.
     Known { version: u64 },
-    /// Please send a snapshot.
+    /// Requests a snapshot.
     Ask,
-    /// Subscribers here are behind with `topic`: from now on at most `bytes` of it may be sent;
-    /// `None` lifts the limit. The greatest `number` holds. Only for peers that understand it.
+    /// Allows at most `bytes` more of `topic`, because the sender's subscribers are behind. `None`
+    /// lifts the limit. The frame with the highest `number` wins. Sent only to peers that support
+    /// windows.
     Allow { topic: Arc<str>, number: u64, bytes: Option<u64> },
 }
 
-/// Follows an [`InterestFrame::Ask`] from nodes that understand [`InterestFrame::Allow`] and gaps
-/// among messages. Earlier releases ignore what follows a frame.
+/// A flag byte appended to [`InterestFrame::Ask`] by nodes that support [`InterestFrame::Allow`]
+/// and gap frames. Earlier releases ignore trailing bytes.
 const UNDERSTANDS_WINDOWS: u8 = 1;
 
 impl InterestFrame {
@@ -72,13 +74,13 @@ impl InterestFrame {
         frame
     }
 
-    /// Whether an encoded [`InterestFrame::Ask`] is from a node that understands windows.
+    /// Whether an encoded [`InterestFrame::Ask`] is from a node that supports windows.
     pub(crate) fn understands_windows(frame: &[u8]) -> bool {
         let rest = postcard::take_from_bytes::<Self>(frame).map(|(_, rest)| rest);
         rest.is_ok_and(|rest| rest.first().is_some_and(|bits| bits & UNDERSTANDS_WINDOWS != 0))
     }
 
-    /// Decodes a frame, refusing more than [`FRAME_BYTES_MAX`] before looking inside.
+    /// Decodes a frame. A frame larger than [`FRAME_BYTES_MAX`] is rejected without being parsed.
     pub(crate) fn decode(frame: &[u8]) -> Option<Self> {
         (frame.len() <= FRAME_BYTES_MAX).then_some(())?;
         postcard::from_bytes(frame).ok()
@@ -92,7 +94,7 @@ pub(crate) struct Send {
     pub(crate) frame: InterestFrame,
 }
 
-/// What this node announces, and how far each peer knows it.
+/// This node's announced interest, and the version that each peer has acknowledged.
 #[derive(Debug)]
 pub(crate) struct Announcer {
     limits: InterestLimits,
@@ -100,20 +102,20 @@ pub(crate) struct Announcer {
     wanted: BTreeMap<Arc<str>, usize>,
     announced: BTreeSet<Arc<str>>,
     touched: BTreeSet<Arc<str>>,
-    /// More is wanted than may be announced one by one.
+    /// The entry limit was exceeded, so this node announces `**`.
     coarse: bool,
-    /// Nothing is wanted any more, whatever is still subscribed.
+    /// This node announces an empty interest, regardless of remaining subscriptions.
     withdrawn: bool,
     version: u64,
     peers: BTreeMap<NodeId, Link>,
 }
 
-/// How far one peer is.
+/// The announcement state of one peer.
 #[derive(Debug, Default)]
 struct Link {
-    /// It asked, or may have missed something: a snapshot is due.
+    /// The peer needs a snapshot, because it requested one or may have missed a frame.
     stale: bool,
-    /// It has asked at least once, so deltas make sense to it.
+    /// The peer has requested a snapshot at least once, so it can apply deltas.
     asked: bool,
     known: u64,
     /// When the oldest unacknowledged announcement was sent.
@@ -129,20 +131,22 @@ impl Announcer {
             touched: BTreeSet::new(),
             coarse: false,
             withdrawn: false,
-            // The empty announcement is version 1: a peer that knows version 0 knows nothing.
+            // The empty announcement is version 1, so that 0 can mean that nothing was
+            // acknowledged.
             version: 1,
             peers: BTreeMap::new(),
         }
     }
 
-    /// A local subscription began. True if the peers must be told: call [`Announcer::flush`].
+    /// Records a new local subscription. If it returns `true`, call [`Announcer::flush`] to notify
+    /// the peers.
     pub(crate) fn subscribed(&mut self, pattern: &Pattern) -> bool {
         let count = self.wanted.entry(Arc::clone(pattern.text())).or_default();
         *count += 1;
         *count == 1 && self.touched.insert(Arc::clone(pattern.text()))
     }
 
-    /// A local subscription ended. True if the peers must be told.
+    /// Records the end of a local subscription. Returns `true` if the peers must be notified.
     pub(crate) fn unsubscribed(&mut self, pattern: &Pattern) -> bool {
         let count =
             self.wanted.get_mut(pattern.text()).expect("every unsubscribe follows its subscribe");
@@ -155,7 +159,7 @@ impl Announcer {
         true
     }
 
-    /// Announces from now on that nothing is wanted: this node stops.
+    /// Announces an empty interest from now on, because this node is stopping.
     pub(crate) fn withdraw(&mut self) {
         self.withdrawn = true;
         self.announced.clear();
@@ -171,7 +175,8 @@ impl Announcer {
         self.peers.remove(peer);
     }
 
-    /// `peer` asked, a frame to it could not be sent, or its control connection was replaced.
+    /// Schedules a snapshot for `peer` after a request, a failed send or a replaced control
+    /// connection.
     pub(crate) fn resend(&mut self, peer: &NodeId, asked: bool) {
         if let Some(link) = self.peers.get_mut(peer) {
             link.asked |= asked;
@@ -182,7 +187,7 @@ impl Announcer {
     /// `peer` has acknowledged `version`.
     pub(crate) fn known(&mut self, now: Instant, peer: &NodeId, version: u64) {
         let newest = self.version;
-        // A version this node never announced is junk: believing it would fake propagation.
+        // Ignore a version that was never announced, or propagation would be reported too early.
         if let Some(link) =
             self.peers.get_mut(peer).filter(|link| link.known <= version && version <= newest)
         {
@@ -196,7 +201,7 @@ impl Announcer {
         self.version
     }
 
-    /// Whether `expected`, and every peer that listens, have acknowledged `version`.
+    /// Whether all `expected` and all connected peers have acknowledged `version`.
     pub(crate) fn is_known_everywhere(&self, version: u64, expected: &[NodeId]) -> bool {
         self.version >= version
             && self.peers.values().all(|link| link.known >= version)
@@ -209,7 +214,7 @@ impl Announcer {
         self.peers.values().any(|link| link.stale || link.unanswered.is_some())
     }
 
-    /// Topics and patterns wanted here.
+    /// Returns the number of topics and patterns with local subscribers.
     pub(crate) fn entries(&self) -> usize {
         self.wanted.len()
     }
@@ -219,7 +224,7 @@ impl Announcer {
         self.coarse
     }
 
-    /// Says what to send now. To be called after changes and now and then.
+    /// Pushes the frames that are due to `out`. Call it after changes and periodically.
     pub(crate) fn flush(&mut self, now: Instant, out: &mut Vec<Send>) {
         for link in self.peers.values_mut() {
             if link.unanswered.is_some_and(|since| now.saturating_since(since) >= ANSWER_WITHIN) {
@@ -249,7 +254,8 @@ impl Announcer {
         }
         let touched = std::mem::take(&mut self.touched);
         if self.coarse {
-            // `**` already says it. The version moves so that waiting for it makes sense.
+            // `**` already covers the change. Advance the version anyway, because callers wait for
+            // it.
             self.delta(now, Vec::new(), Vec::new(), out);
             return;
         }
@@ -274,7 +280,8 @@ impl Announcer {
         }
     }
 
-    /// Goes to announcing `**` or back. True if it did: everybody then needs a snapshot.
+    /// Switches between announcing `**` and individual entries. Returns `true` if it switched, in
+    /// which case all peers need a snapshot.
     fn switch_coarseness(&mut self) -> bool {
         if !self.coarse && self.wanted.len() > self.limits.entries_max {
             self.coarse = true;
@@ -302,7 +309,7 @@ impl Announcer {
         });
         let from = self.version;
         self.version += 1;
-        // Who never asked has nothing to build on; who is stale gets a snapshot anyway.
+        // Skip peers that have no snapshot to apply the delta to, or are about to get a new one.
         for (peer, link) in self.peers.iter_mut().filter(|(_, link)| link.asked && !link.stale) {
             let frame =
                 InterestFrame::Delta { from, added: added.clone(), removed: removed.clone() };
@@ -346,7 +353,7 @@ pub(crate) struct PeerInterest {
     version: Option<u64>,
     topics: HashSet<Topic>,
     patterns: PatternTree<()>,
-    /// Above the bound: treated as wanting everything until the next snapshot.
+    /// The entry limit was exceeded, so the peer is sent every topic until the next snapshot.
     coarse: bool,
     staging: Option<Staging>,
     asked_at: Option<Instant>,
@@ -361,7 +368,7 @@ struct Staging {
     coarse: bool,
 }
 
-/// What an applied frame changed here, and what to answer.
+/// The routes that a frame invalidated, and the reply to send.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub(crate) struct Applied {
     /// Routes of these topics are out of date.
@@ -369,7 +376,7 @@ pub(crate) struct Applied {
     /// All routes are out of date.
     pub(crate) patterns: bool,
     pub(crate) answer: Option<InterestFrame>,
-    /// Entries that were no topics or patterns: the peer sent junk.
+    /// The number of entries that were not valid topics or patterns.
     pub(crate) malformed: usize,
 }
 
@@ -396,17 +403,17 @@ impl PeerInterest {
         self.topics.len() + self.patterns.len()
     }
 
-    /// Whether it is treated as wanting everything.
+    /// Whether the peer is sent every topic.
     pub(crate) fn is_coarse(&self) -> bool {
         self.coarse || self.patterns.get(&Pattern::everything()).is_some()
     }
 
-    /// Whether its interest is known yet.
+    /// Whether the peer's current interest is known.
     pub(crate) fn is_known(&self) -> bool {
         self.version.is_some()
     }
 
-    /// The question to send, if a snapshot is due and none is on its way.
+    /// Returns a snapshot request if one is needed and no recent request is pending.
     pub(crate) fn question(&mut self, now: Instant) -> Option<InterestFrame> {
         let due = self.version.is_none()
             && self.asked_at.is_none_or(|at| now.saturating_since(at) >= ANSWER_WITHIN);
@@ -416,7 +423,8 @@ impl PeerInterest {
         })
     }
 
-    /// Something may have been lost on the way: ask again, and keep what is known until then.
+    /// Schedules a new snapshot request because frames may have been lost. The known interest
+    /// applies until the snapshot arrives.
     pub(crate) fn doubt(&mut self) {
         self.version = None;
         self.asked_at = None;
@@ -496,7 +504,8 @@ impl PeerInterest {
         added: &[Arc<str>],
         removed: &[Arc<str>],
     ) -> Applied {
-        // During a snapshot the delta comes too early; the snapshot that answers is newer.
+        // A delta cannot be applied during a snapshot. The snapshot requested instead will include
+        // it.
         if self.version != Some(from) || self.staging.is_some() {
             return self.lost_track(now);
         }

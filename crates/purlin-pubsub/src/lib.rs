@@ -1,19 +1,19 @@
 //! Publish and subscribe across the nodes of a cluster.
 //!
-//! The easy answer, one process per topic that sends everything to every node, has two costs that
-//! only show under load: the whole cluster pays for one subscriber, and a hot topic runs at the
-//! speed of one task. Here, each node tells its peers which topics it has subscribers for
-//! (`interest`), so a message goes once to each node that wants it, and there it is handed to all
-//! subscribers by whoever brought it: the publisher's own thread or the connection's reader, with
-//! no task in between and one shared copy of the bytes.
+//! One process per topic that sends everything to every node has two costs under load: every node
+//! receives the traffic of a single subscriber, and one task limits the throughput of a hot topic.
+//! Here each node announces the topics that it has subscribers for (`interest`), so a message is
+//! sent once to each interested node. The publisher's thread or the connection's reader delivers it
+//! directly to all local subscribers, which share one copy of the bytes.
 //!
-//! Delivery is at most once, in order per publisher while connected. A subscriber that cannot keep
-//! up is bounded, and what happens at the bound is its own choice ([`Overflow`]).
+//! Delivery is at most once, and in order per publisher while connected. Each subscriber has a
+//! bounded queue and chooses what happens when it is full ([`Overflow`]).
 //!
-//! In reading order: [`topic`] and [`pattern`] (names), [`message`], `queue` (the bound of a
-//! subscriber, pure) and `inbox` (its lock and waker), `roster` and `registry` (who gets what),
-//! `interest` (which node wants what, pure), `window` (credit per topic between two nodes), `hub`
-//! (publishing, delivering, peers' frames), `wire`, `transport` and `driver` (the shells), [`typed`].
+//! In reading order: [`topic`] and [`pattern`] (names), [`message`], `queue` (a subscriber's
+//! bounded queue, pure) and `inbox` (its lock and waker), `roster` and `registry` (subscriber lists
+//! and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow control
+//! between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport` and
+//! `driver` (the I/O shells), [`typed`].
 
 mod driver;
 mod error;

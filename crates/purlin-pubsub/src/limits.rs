@@ -2,26 +2,27 @@
 
 use std::num::NonZeroUsize;
 
-/// Everything that can grow, and how far. The defaults suit a node with 1 GiB of memory.
+/// The resource limits of pubsub. The defaults suit a node with 1 GiB of memory.
 ///
 /// Per node: peers may have other limits. A message above a receiver's limit for the `stream`
 /// channel is refused by the sender's transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest payload. At most the `stream` channel's largest message less 2 KiB, which
-    /// [`crate::PubSub::start`] checks. Larger messages hold up what is behind them. Default
-    /// 1 MiB (guess).
+    /// The maximum payload size. [`crate::PubSub::start`] checks that it fits the `stream`
+    /// channel's message limit together with the topic and headers, for which 2 KiB is enough.
+    /// Large messages delay the messages behind them. Default 1 MiB (an estimate).
     pub message_bytes_max: NonZeroUsize,
-    /// Subscriptions on this node; above it, subscribing is refused. About 1 KiB each while empty.
-    /// Default 100,000 (guess).
+    /// The maximum number of subscriptions on this node. Further ones are refused. An empty
+    /// subscription uses about 1 KiB. Default 100,000 (an estimate).
     pub subscriptions_max: NonZeroUsize,
-    /// Topics and patterns a node announces one by one, and keeps per peer. Above it a node is
-    /// sent everything and sorts it out itself: memory is traded for traffic. About 100 bytes per
-    /// entry and peer. Default 50,000 (guess).
+    /// The maximum number of topics and patterns that a node announces individually and stores per
+    /// peer. A node above the limit is sent all messages and filters them locally, which saves
+    /// memory but adds traffic. An entry uses about 100 bytes per peer. Default 50,000 (an
+    /// estimate).
     pub interest_max: NonZeroUsize,
-    /// Topics without a subscriber here whose counts and route are remembered; about 500 bytes
-    /// each. Above it, idle ones are forgotten and their counts start again from zero. Default
-    /// 4,096 (guess).
+    /// The maximum number of topics without local subscribers whose counters and route are kept, at
+    /// about 500 bytes each. Above the limit, idle topics are evicted and their counters restart
+    /// from zero. Default 4,096 (an estimate).
     pub idle_topics_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What is published, and what a subscriber gets.
+//! Publications, their headers, and the messages that subscribers receive.
 
 use std::{fmt, sync::Arc};
 
@@ -10,18 +10,20 @@ use crate::topic::Topic;
 /// The most headers one message may carry.
 pub const HEADERS_MAX: usize = 16;
 
-/// The most bytes all headers of a message may have, names and values with three bytes for each.
+/// The maximum total size of a message's headers: names, values and three bytes of overhead per
+/// header.
 ///
-/// Headers are for routing and decoding, not for content: that is what the payload is for.
+/// Use headers for routing and decoding. Put content in the payload.
 pub const HEADERS_BYTES_MAX: usize = 1024;
 
 /// The header that says how to decode the payload.
 pub const CONTENT_TYPE: &str = "content-type";
 
-/// The header a conflating subscription keeps the newest message of.
+/// The header that holds the conflation key. A conflating subscription keeps only the newest
+/// message per key.
 pub const KEY: &str = "key";
 
-/// Something to publish: a payload and, if wanted, a few small headers.
+/// A message to publish: a payload and, optionally, a few small headers.
 ///
 /// Anything that turns into [`Bytes`] turns into a publication without headers. The payload is
 /// not copied for local subscribers.
@@ -44,7 +46,7 @@ impl Publication {
         Self { payload: payload.into(), headers: Headers::default() }
     }
 
-    /// Says how to decode the payload, such as `application/json`.
+    /// Sets the payload's content type, such as `application/json`.
     #[must_use]
     pub fn content_type(self, content_type: &str) -> Self {
         self.header(CONTENT_TYPE, content_type)
@@ -87,9 +89,10 @@ impl<T: Into<Bytes>> From<T> for Publication {
     }
 }
 
-/// Small named texts beside the payload: at most [`HEADERS_MAX`] and [`HEADERS_BYTES_MAX`].
+/// Small name-value pairs that accompany a payload, limited by [`HEADERS_MAX`] and
+/// [`HEADERS_BYTES_MAX`].
 ///
-/// Names compare byte for byte; by custom they are lower case.
+/// Names are compared byte for byte and are lower case by convention.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Headers(Vec<(Box<str>, Box<str>)>);
 
@@ -111,13 +114,13 @@ impl Headers {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no headers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Their size as [`HEADERS_BYTES_MAX`] counts it.
+    /// Returns the size that counts against [`HEADERS_BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.iter().map(|(name, value)| name.len() + value.len() + 3).sum()
@@ -153,20 +156,20 @@ impl fmt::Debug for Headers {
     }
 }
 
-/// Why headers were refused. The publisher made them; nothing was sent; shorten them.
+/// Why the publisher's headers were refused. Nothing was sent. Shorten the headers and retry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HeadersError {
-    /// More than [`HEADERS_MAX`].
+    /// There are more than [`HEADERS_MAX`] headers.
     #[error("{headers} headers exceed limit {HEADERS_MAX}")]
     TooMany {
-        /// How many there were.
+        /// The number of headers.
         headers: usize,
     },
-    /// Together above [`HEADERS_BYTES_MAX`].
+    /// The total size exceeds [`HEADERS_BYTES_MAX`].
     #[error("headers of {bytes} bytes exceed limit {HEADERS_BYTES_MAX}")]
     TooLarge {
-        /// Their size as the limit counts it.
+        /// The total size in bytes, including overhead.
         bytes: usize,
     },
     /// A name that is empty or above 255 bytes.
@@ -206,19 +209,19 @@ impl Message {
         &self.0.topic
     }
 
-    /// What was published.
+    /// Returns the payload.
     #[must_use]
     pub fn payload(&self) -> &Bytes {
         &self.0.payload
     }
 
-    /// The headers that came with it.
+    /// Returns the headers.
     #[must_use]
     pub fn headers(&self) -> &Headers {
         &self.0.headers
     }
 
-    /// How to decode the payload, if the publisher said.
+    /// Returns the payload's content type, if the publisher set one.
     #[must_use]
     pub fn content_type(&self) -> Option<&str> {
         self.headers().get(CONTENT_TYPE)
@@ -236,14 +239,15 @@ impl Message {
         &self.0.publisher
     }
 
-    /// When it was published, on the publisher's hybrid logical clock: later messages of one
-    /// publisher have later timestamps, and so has an answer compared with its question.
+    /// Returns the publish time on the publisher's hybrid logical clock. One publisher's timestamps
+    /// increase, and a reply has a later timestamp than the message that it answers.
     #[must_use]
     pub fn published_at(&self) -> HlcTimestamp {
         self.0.published_at
     }
 
-    /// What it counts against a subscription's byte bound: payload and headers.
+    /// Returns the size of the payload and headers, which counts against a subscription's byte
+    /// limit.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.payload.len() + self.0.headers.bytes()

@@ -1,5 +1,5 @@
-//! Counts as metrics. Reported from the totals once a second: a counter of the metrics facade per
-//! message would cost more than the message.
+//! Exports the totals as metrics once a second. Updating a metrics counter for each message would
+//! cost more than delivering the message.
 
 use crate::stats::Stats;
 

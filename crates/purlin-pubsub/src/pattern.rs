@@ -1,18 +1,18 @@
 //! Patterns over topics, and the tree that finds every pattern matching a topic.
 //!
-//! Asking each of 10,000 patterns in turn would make one publish cost 10,000 comparisons. The tree
-//! shares their prefixes: a publish walks one node per level and live wildcard instead. It is pure
-//! and ordered, so the same insertions give the same walk.
+//! Testing 10,000 patterns in turn would cost 10,000 comparisons per publish. The tree shares
+//! common prefixes, so a publish visits one node per level and matching wildcard. It is pure and
+//! ordered, so the same insertions give the same traversal.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, sync::Arc};
 
 use crate::topic::{Topic, TopicError, check_shape};
 
-/// What a subscription listens to: a topic, or a topic with wildcards.
+/// Selects the topics of a subscription: a topic name, optionally with wildcards.
 ///
-/// `*` stands for exactly one level; `**`, only as the last level, for any number of levels, none
-/// included: `a/**` matches `a`, `a/b` and `a/b/c`; `**` matches everything. A wildcard fills its
-/// whole level. The bounds of [`Topic`] apply.
+/// `*` matches exactly one level. `**` matches zero or more levels and must come last: `a/**`
+/// matches `a`, `a/b` and `a/b/c`, and `**` matches everything. A wildcard must be a whole level.
+/// The limits of [`Topic`] apply.
 ///
 /// ```
 /// use purlin_pubsub::Pattern;
@@ -22,7 +22,7 @@ use crate::topic::{Topic, TopicError, check_shape};
 /// ```
 ///
 /// # Source
-/// MQTT 5.0 §4.7 (`+` and `#`), with a shell's spelling.
+/// MQTT 5.0 §4.7 (`+` and `#`), with shell glob syntax.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pattern(Arc<str>);
 
@@ -66,7 +66,7 @@ impl Pattern {
         (!self.0.contains('*')).then(|| Topic::from_checked(Arc::clone(&self.0)))
     }
 
-    /// Whether `topic` matches. For one pattern; many are asked through [`PatternTree`].
+    /// Whether `topic` matches. To test many patterns, use a [`PatternTree`].
     #[must_use]
     pub fn matches(&self, topic: &str) -> bool {
         let mut levels = topic.split('/');
@@ -154,7 +154,7 @@ impl<V> PatternTree<V> {
         old
     }
 
-    /// Takes the value of `pattern` out, with every node only it needed.
+    /// Removes and returns the value of `pattern`, pruning tree nodes that become empty.
     pub fn remove(&mut self, pattern: &Pattern) -> Option<V> {
         let old = self.root.remove(Some(pattern.as_str()));
         self.len -= usize::from(old.is_some());
@@ -352,7 +352,7 @@ mod tests {
         })
     }
 
-    /// The definition, written as slowly and plainly as possible.
+    /// A naive reference implementation of pattern matching.
     fn naive(pattern: &[&str], topic: &[&str]) -> bool {
         match (pattern, topic) {
             ([], []) | (["**"], _) => true,

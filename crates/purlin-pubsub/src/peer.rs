@@ -1,4 +1,4 @@
-//! One peer as pubsub sees it: a port to send through, and counts of what was sent.
+//! The sending side of pubsub for one peer: its port and its send counters.
 
 use std::{
     collections::HashMap,
@@ -16,24 +16,25 @@ use purlin_core::NodeId;
 
 use crate::{interest::InterestFrame, topic::Topic, window::SendWindow, wire};
 
-/// Topics whose gaps are remembered for one peer until the next message of the topic.
+/// The maximum number of topics per peer with an unreported gap. A gap is reported with the topic's
+/// next message.
 const GAPS_MAX: usize = 4_096;
 
-/// Why something was not sent. Nothing of it left this node.
+/// Why a frame was not sent. No part of it left this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unsent {
-    /// The peer's credit or the backlog is used up.
+    /// The peer's credit is exhausted or the backlog is full.
     Full,
-    /// There is no connection, or it ended, or the peer takes no message as large as this.
+    /// The peer is not connected, or the message exceeds its size limit.
     Unreachable,
 }
 
-/// The way to one peer: the transport in a node, a queue in tests.
+/// Sends frames to one peer. Implemented by the transport, and by a queue in tests.
 pub(crate) trait PeerPort: Send + Sync + fmt::Debug {
     /// Sends a message as one frame of `head` and `payload`, in order with all others.
     fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), Unsent>;
 
-    /// As [`PeerPort::send_message`], but waits for room up to `within`.
+    /// Like [`PeerPort::send_message`], but waits up to `within` if the connection is full.
     fn send_message_within<'a>(
         &'a self,
         head: &'a [u8],
@@ -48,13 +49,13 @@ pub(crate) trait PeerPort: Send + Sync + fmt::Debug {
     fn is_up(&self) -> bool;
 }
 
-/// Who is to be connected: the transport in a node.
+/// Lists the peers that should be connected. Implemented by the transport.
 pub(crate) trait Expected: Send + Sync + fmt::Debug {
     /// The peers that are connected, or about to be.
     fn peers(&self) -> Vec<NodeId>;
 }
 
-/// See the module.
+/// A peer's port, send counters and unreported gaps.
 #[derive(Debug)]
 pub(crate) struct PeerLink {
     pub(crate) node: NodeId,
@@ -68,24 +69,25 @@ struct LinkCounts {
     sent_bytes: AtomicU64,
     full: AtomicU64,
     unreachable: AtomicU64,
-    /// The peer reads frames about gaps and sends allowances.
+    /// Whether the peer supports gap frames and allowances.
     understands_windows: AtomicBool,
-    /// Messages the peer was not sent for lack of room, since the last one of their topic.
+    /// Per topic, the messages skipped since the last one sent because the peer was full.
     gaps: Mutex<HashMap<Topic, u64>>,
-    /// As many as `gaps`: a publish asks this first, and almost always finds none.
+    /// The length of `gaps`, almost always zero. Lets a publish skip the lock.
     gaps_count: AtomicUsize,
 }
 
-/// A peer that wants a topic, as the route of the topic knows it.
+/// An interested peer in a topic's route.
 #[derive(Debug, Clone)]
 pub(crate) struct Destination {
     pub(crate) link: Arc<PeerLink>,
-    /// Subscribers there are behind, and the peer says how much more they take.
+    /// The peer's allowance for the topic. Present when the peer limits it because subscribers are
+    /// behind.
     pub(crate) window: Option<Arc<SendWindow>>,
 }
 
 impl Destination {
-    /// Sends a message of `topic` if there is room for it.
+    /// Sends a message of `topic` unless the window or the connection is full.
     pub(crate) fn send(&self, topic: &Topic, head: &[u8], payload: &[u8]) -> Result<(), Unsent> {
         let Some(window) = &self.window else {
             return self.link.send_message(topic, head, payload);
@@ -99,7 +101,8 @@ impl Destination {
         Ok(())
     }
 
-    /// As [`Destination::send`], but waits for room up to `within`.
+    /// Like [`Destination::send`], but waits up to `within` if the window or the connection is
+    /// full.
     pub(crate) async fn send_within(
         &self,
         topic: &Topic,
@@ -129,7 +132,7 @@ impl PeerLink {
         Self { node, port, counts: Arc::default() }
     }
 
-    /// The same peer through another port.
+    /// Returns a link with the same peer and counters that uses another port.
     pub(crate) fn through(&self, port: Box<dyn PeerPort>) -> Self {
         Self { node: self.node.clone(), port, counts: Arc::clone(&self.counts) }
     }
@@ -163,13 +166,13 @@ impl PeerLink {
         result
     }
 
-    /// The peer reads frames about gaps and sends allowances.
+    /// Records that the peer supports gap frames and allowances.
     pub(crate) fn understands_windows(&self) {
         self.counts.understands_windows.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the peer was not sent a message of `topic` for lack of room: its subscribers
-    /// are told with the next one.
+    /// Records that a message of `topic` was skipped because the peer was full. The gap is reported
+    /// to its subscribers with the next message.
     pub(crate) fn skipped(&self, topic: &Topic) {
         if !self.counts.understands_windows.load(Ordering::Relaxed) {
             return;
@@ -186,7 +189,7 @@ impl PeerLink {
 
     #[cold]
     fn report_gap(&self, topic: &Topic) {
-        // Under the lock, so that no message of another publisher overtakes it.
+        // Send under the lock, so that another publisher's message cannot overtake the gap frame.
         let mut gaps = self.counts.gaps.lock();
         let Some(&missed) = gaps.get(topic) else { return };
         if self.port.send_message(&wire::encode_gap(topic.as_str(), missed), &[]).is_ok() {
@@ -195,7 +198,8 @@ impl PeerLink {
         }
     }
 
-    /// True if the connection took it. Interest heals by itself, so nobody needs to know why not.
+    /// Returns whether the connection accepted the frame. The interest protocol retries, so callers
+    /// do not need the error.
     pub(crate) fn send_interest(&self, frame: &InterestFrame) -> bool {
         self.port.send_interest(&frame.encode()).is_ok()
     }

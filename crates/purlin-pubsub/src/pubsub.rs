@@ -1,4 +1,4 @@
-//! What users hold: the node's pubsub, and a topic resolved once.
+//! The public handles for a node's pubsub and for a resolved topic.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,8 +21,9 @@ use crate::{
 
 /// Publish and subscribe by topic, on this node and across the cluster. Cheap to clone.
 ///
-/// For telling many, now: feeds, notifications, cache invalidations. Not for work that must be
-/// done: nothing is stored, and who is not connected misses it.
+/// Use it to broadcast live events, such as feeds, notifications and cache invalidations. Do not
+/// use it for work that must not be lost. Messages are not stored, and a disconnected node misses
+/// them.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
@@ -39,23 +40,23 @@ use crate::{
 /// ```
 ///
 /// # Guarantees
-/// Healthy: each subscriber gets each message at most once; those of one publisher in the order
-/// they were published. Only nodes with subscribers are sent anything. A message is lost to a
-/// subscriber only by its own overflow policy, and then counted; to a node only when its
-/// connection is full or breaks, and then the publisher is told ([`Published`]).
-/// Partitioned: each side goes on by itself; messages do not cross, and are not kept for later.
-/// Restarted: subscriptions and counts end with the process.
+/// Healthy: each subscriber receives each message at most once, in publish order per publisher.
+/// Messages are sent only to nodes with subscribers. A subscriber loses a message only through its
+/// own overflow policy, and the loss is counted. A node loses one only if its connection is full or
+/// breaks, and a failed send is reported to the publisher ([`Published`]). Partitioned: each side
+/// continues independently. Messages do not cross the partition and are not stored for later.
+/// Restarted: subscriptions and counters are lost with the process.
 #[derive(Debug, Clone)]
 pub struct PubSub {
     hub: Arc<Hub>,
 }
 
 impl PubSub {
-    /// Pubsub without a network, for tests and programs of a single node. The same code later
-    /// runs on a cluster.
+    /// Creates a pubsub without a network, for tests and single-node programs. Code that uses it
+    /// runs unchanged on a cluster.
     ///
-    /// Inside a Tokio runtime a small task measures rates and ends stalled subscriptions; outside
-    /// of one, nobody does.
+    /// Inside a Tokio runtime, a background task measures rates and ends stalled subscriptions.
+    /// Outside a runtime, neither happens.
     #[must_use]
     pub fn on_one_node(node: NodeId, limits: Limits, clock: Arc<dyn Clock>) -> Self {
         let hub = Arc::new(Hub::new(node, limits, clock));
@@ -69,8 +70,8 @@ impl PubSub {
         Self { hub }
     }
 
-    /// Subscribes to a topic or pattern with the default options: 4,096 messages or 8 MiB may
-    /// wait, then the oldest make room.
+    /// Subscribes to a topic or pattern with the default options. The queue holds up to 4,096
+    /// messages or 8 MiB, and drops the oldest when full.
     ///
     /// Other nodes learn of it within a round trip; [`Subscription::propagated`] waits for that.
     ///
@@ -95,14 +96,14 @@ impl PubSub {
     /// Resolves `topic` once, for publishing to it many times.
     ///
     /// # Errors
-    /// [`TopicError`] when it is no topic.
+    /// [`TopicError`] if `topic` is invalid.
     pub fn topic(&self, topic: &str) -> Result<TopicHandle, TopicError> {
         let slot = self.hub.slot(&Topic::parse(topic)?);
         Ok(TopicHandle { hub: Arc::clone(&self.hub), slot })
     }
 
-    /// Publishes to all subscribers of the cluster. Never waits: who is full does not get it, and
-    /// is counted in [`Published::full`].
+    /// Publishes to all subscribers in the cluster without waiting. Full receivers miss the message
+    /// and are counted in [`Published::full`].
     ///
     /// # Units and limits
     /// Payloads up to [`Limits::message_bytes_max`], headers up to
@@ -112,8 +113,8 @@ impl PubSub {
     /// [`PublishError`]; nothing was sent.
     ///
     /// # Guarantees
-    /// See [`PubSub`]. Returning says that local subscribers have it and connections took it, not
-    /// that other nodes have received it.
+    /// See [`PubSub`]. On return, the message has been passed to local subscribers and connections.
+    /// Other nodes may not have received it yet.
     #[doc(alias = "broadcast")]
     pub fn publish(
         &self,
@@ -123,7 +124,7 @@ impl PubSub {
         self.topic(topic)?.publish(publication)
     }
 
-    /// Publishes to all subscribers of the cluster but `from`.
+    /// Publishes to all subscribers in the cluster except `from`.
     ///
     /// # Errors
     /// As [`PubSub::publish`].
@@ -170,11 +171,12 @@ impl PubSub {
     /// these, push-back subscribers miss nothing while they are connected.
     ///
     /// # Errors
-    /// As [`PubSub::publish`], and [`PublishError::Full`] when some stayed full: the others have
-    /// the message.
+    /// As [`PubSub::publish`], and [`PublishError::Full`] if some receivers stayed full. The others
+    /// have the message.
     ///
     /// # Cancel safety
-    /// Not safe: when dropped while waiting, some have the message and some do not.
+    /// Not cancel safe. If the future is dropped while waiting, only some receivers have the
+    /// message.
     pub async fn publish_within(
         &self,
         topic: &str,
@@ -190,13 +192,13 @@ impl PubSub {
         self.hub.node()
     }
 
-    /// The bounds it runs with.
+    /// Returns the configured limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         self.hub.limits()
     }
 
-    /// Counts since the start, and what is known of the peers.
+    /// Returns the counters since startup and the status of each peer.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.hub.stats()
@@ -217,20 +219,20 @@ impl PubSub {
     /// The other nodes that would be sent a message of `topic` now.
     ///
     /// # Errors
-    /// [`TopicError`] when it is no topic.
+    /// [`TopicError`] if `topic` is invalid.
     pub fn interested(&self, topic: &str) -> Result<Vec<NodeId>, TopicError> {
         Ok(self.hub.interested(&Topic::parse(topic)?))
     }
 
-    /// Ends every subscription with [`crate::Closed::ShutDown`], refuses new ones and publishes,
-    /// and tells the peers that nothing is wanted here any more. What waits can still be received.
-    /// For a node that leaves.
+    /// Shuts pubsub down on a node that is leaving. Ends every subscription with
+    /// [`crate::Closed::ShutDown`], refuses new subscriptions and publishes, and announces an empty
+    /// interest to the peers. Queued messages can still be received.
     pub fn shut_down(&self) {
         self.hub.shut_down();
     }
 }
 
-/// A topic resolved once: publishing through it looks nothing up. Cheap to clone.
+/// A resolved topic. Publishing through it avoids the topic lookup. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct TopicHandle {
     hub: Arc<Hub>,
@@ -302,7 +304,8 @@ impl TopicHandle {
         self.hub.publish_within(&self.slot, publication.into(), Reach::Cluster, None, within).await
     }
 
-    /// Publishes to the subscribers on this node only, and waits up to `within` for those that are full.
+    /// Publishes to the subscribers on this node only, and waits up to `within` for those that are
+    /// full.
     ///
     /// # Errors
     /// As [`PubSub::publish_within`].

@@ -1,8 +1,8 @@
 //! The bounded queue in front of one subscriber, as a pure state machine.
 //!
-//! A subscriber that falls behind must not take memory without end, and must not slow the others
-//! without having asked for it. So every queue has a bound in messages and in bytes, and one stated
-//! behaviour at the bound. What was lost is counted and reported in the place where it is missing.
+//! A slow subscriber must not use unbounded memory, and must not slow others down unless it opts
+//! in. So every queue has a limit in messages and in bytes, and an overflow policy. Lost messages
+//! are counted and reported at their position in the stream.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,27 +17,28 @@ use crate::message::Message;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Overflow {
-    /// The oldest waiting message makes room. For feeds where fresh beats complete.
+    /// Drops the oldest queued message. Use it for feeds where freshness matters more than
+    /// completeness.
     DropOldest,
-    /// A message replaces the waiting one with the same [`crate::message::KEY`] header (without one: of the same
-    /// topic), at the place in the queue that one had, so a busy key cannot starve the others.
-    /// At the bound, the oldest makes room. For states, prices, positions.
+    /// A message replaces the queued one that has the same [`crate::message::KEY`] header, or the
+    /// same topic if it has no key. It keeps that message's position, so a busy key cannot starve
+    /// the others. A full queue drops its oldest message. Use it for states, prices or positions.
     ConflateByKey,
-    /// The subscription ends; what was queued can still be received. For consumers that would
-    /// rather start over than miss one.
+    /// Ends the subscription. Queued messages can still be received. Use it for consumers that
+    /// would rather restart than miss a message.
     Disconnect,
-    /// Nothing is lost: publishers are slowed down. A local publisher that never waits is told,
-    /// one that waits does; a remote node may have some MiB of a topic above the bound here and
-    /// then waits, too. That holds up what is published on this topic, and no other topic.
+    /// Slows publishers down instead of dropping queued messages. A local publisher waits, or gets
+    /// a `full` count if it publishes without waiting. A remote node can exceed the limit by a few
+    /// MiB per topic before it has to wait too. Other topics are unaffected.
     PushBack {
-        /// How long a full queue may go without the subscriber receiving anything before the
-        /// subscription is ended. Default 10 s (a guess); sane from 1 s to a minute.
+        /// The subscription ends if its queue stays full this long without the subscriber receiving
+        /// anything. Default 10 s (an estimate). Sensible values range from 1 s to a minute.
         stall_max: Duration,
     },
 }
 
 impl Overflow {
-    /// [`Overflow::PushBack`] with the default patience.
+    /// Returns [`Overflow::PushBack`] with the default stall timeout.
     #[must_use]
     pub fn push_back() -> Self {
         Self::PushBack { stall_max: Duration::from_secs(10) }
@@ -67,7 +68,7 @@ pub enum Closed {
     Overflow {
         /// Messages waiting at that moment.
         messages: usize,
-        /// Their bytes.
+        /// The size of those messages in bytes.
         bytes: usize,
     },
     /// An [`Overflow::PushBack`] subscriber received nothing for too long with a full queue.
@@ -78,18 +79,18 @@ pub enum Closed {
     ShutDown,
 }
 
-/// What became of a pushed message.
+/// The result of pushing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It waits. `lost` older messages made room or were replaced.
+    /// The message was queued. `lost` older messages were dropped or replaced.
     Queued { lost: u64 },
-    /// There is no room, and this queue loses nothing: try again after a receive.
+    /// The push-back queue is full. Retry after the subscriber receives a message.
     Full,
-    /// The subscription has ended, perhaps by this very push.
+    /// The subscription has ended, possibly because of this push.
     Closed,
 }
 
-/// One message as the subscriber takes it.
+/// A dequeued message and the number of messages missed directly before it.
 #[derive(Debug)]
 pub(crate) struct Taken {
     pub(crate) message: Message,
@@ -104,7 +105,7 @@ struct Entry<H> {
     hold: Option<H>,
 }
 
-/// See the module. `H` is the sender's credit for a message; tests put a counter there.
+/// A subscriber's bounded queue. `H` is the sender's credit for a message, or a counter in tests.
 #[derive(Debug)]
 pub(crate) struct Queue<H> {
     overflow: Overflow,
@@ -115,17 +116,17 @@ pub(crate) struct Queue<H> {
     /// Push-back only: how many entries at the back came when the queue was full, and their bytes.
     above: usize,
     above_bytes: usize,
-    /// Place of the front entry in the endless sequence of all entries ever queued.
+    /// The sequence number of the front entry among all entries ever queued.
     front: u64,
-    /// Conflation only: the place of each waiting key.
+    /// Conflation only: the sequence number of each queued key.
     places: HashMap<Box<str>, u64>,
-    /// Dropped in front of the front entry since the last take.
+    /// The number of messages dropped from the front since the last take.
     gap: u64,
-    /// Missing behind the last entry.
+    /// The number of messages missed after the last entry.
     skipped: u64,
     lagged: u64,
     takes: u64,
-    /// Since when the queue was seen full, and the takes at that time.
+    /// When the queue was first observed full, and the value of `takes` at that time.
     full_since: Option<(Instant, u64)>,
     closed: Option<Closed>,
 }
@@ -155,14 +156,14 @@ impl<H> Queue<H> {
         }
     }
 
-    /// Adds a message from a publisher that can be told to wait.
+    /// Adds a message from a local publisher. A full push-back queue refuses it.
     pub(crate) fn push(&mut self, message: &Message) -> Pushed {
         self.admit(message, None::<fn() -> Option<H>>)
     }
 
-    /// Adds a message that has already crossed the network. A push-back queue takes it even above
-    /// its bound, and then asks for its `hold`: the sender's credit is what bounds it. It is given
-    /// back when enough older messages were taken that this one is within the bound.
+    /// Adds a message from the network. A push-back queue accepts it even above its limit, and then
+    /// calls `hold` to keep the sender's credit, which bounds the excess. The credit is released
+    /// once enough older messages are taken that this one is within the limit.
     pub(crate) fn push_held(
         &mut self,
         message: &Message,
@@ -223,14 +224,14 @@ impl<H> Queue<H> {
         Pushed::Queued { lost }
     }
 
-    /// Notes that `messages` for this subscriber never came, at this place.
+    /// Records a gap of `messages` at the current end of the queue.
     pub(crate) fn skip(&mut self, messages: u64) {
         self.skipped = self.skipped.saturating_add(messages);
         self.lagged = self.lagged.saturating_add(messages);
     }
 
-    /// Takes the oldest message, with the number lost directly before it. Credit that comes free
-    /// goes to `released`.
+    /// Takes the oldest message, with the number lost directly before it. Freed credit is pushed to
+    /// `released`.
     pub(crate) fn take(&mut self, released: &mut Vec<H>) -> Option<Taken> {
         let entry = self.pop_front()?;
         self.takes += 1;
@@ -241,8 +242,7 @@ impl<H> Queue<H> {
         Some(Taken { message: entry.message, missed })
     }
 
-    /// Gives back the credit of messages that came above the bound and are within it since older
-    /// ones were taken.
+    /// Releases the credit of messages that arrived above the limit and are now within it.
     fn release(&mut self, released: &mut Vec<H>) {
         while self.above > 0 {
             let at = self.entries.len() - self.above;
@@ -262,12 +262,12 @@ impl<H> Queue<H> {
         self.closed.get_or_insert(reason);
     }
 
-    /// Ends a push-back subscription whose queue was full, with nothing taken, for its whole
-    /// patience. True if this call ended it. To be called now and then: time is measured between
-    /// calls, so a late call only makes the patience longer.
+    /// Ends a push-back subscription whose queue has been full, with nothing taken, for
+    /// `stall_max`. Returns `true` if this call ended it. Call it periodically. Time is measured
+    /// between calls, so a late call only extends the timeout.
     ///
-    /// Credit held for waiting messages comes back with `released`: the messages stay, within the
-    /// bound that the credit already gave them.
+    /// The credit of queued messages is pushed to `released`. The messages stay queued, and their
+    /// size was already bounded by that credit.
     pub(crate) fn close_if_stalled(&mut self, now: Instant, released: &mut Vec<H>) -> bool {
         let Overflow::PushBack { stall_max } = self.overflow else { return false };
         if self.closed.is_some() || !self.is_full() {
@@ -311,12 +311,13 @@ impl<H> Queue<H> {
         self.overflow
     }
 
-    /// Whether not even an empty message would be within the bound.
+    /// Whether the queue has reached its message limit or its byte limit.
     pub(crate) fn is_full(&self) -> bool {
         self.entries.len() >= self.messages_max || self.bytes >= self.bytes_max
     }
 
-    /// An empty queue takes any message, even one above `bytes_max`: it could never come otherwise.
+    /// An empty queue accepts any message. Otherwise one larger than `bytes_max` could never be
+    /// delivered.
     fn is_full_for(&self, bytes: usize) -> bool {
         !self.entries.is_empty()
             && (self.entries.len() >= self.messages_max || self.bytes + bytes > self.bytes_max)

@@ -1,12 +1,12 @@
-//! Who gets the messages of a topic, kept so that publishing takes no lock others wait for.
+//! The subscribers and routes of each topic, stored so that publishers do not block each other.
 //!
 //! Each topic in use has a [`Slot`] with its own subscribers and a cached [`Route`]: the patterns
 //! that match it and the peers that want it. Slots live in shards by hash of the topic; a publisher
 //! takes one shard's read lock to find its slot, or none when it holds a handle on the slot. The
 //! route is computed once and again only after a change of patterns or of a peer's interest.
 //!
-//! A hot topic is thus worked on by all of its publishers at once, each on its own thread; there is
-//! no task per topic to queue up behind.
+//! All publishers of a hot topic therefore run in parallel on their own threads. There is no
+//! per-topic task that could become a bottleneck.
 
 use std::{
     collections::HashMap,
@@ -25,16 +25,16 @@ use crate::{peer::Destination, roster::Roster, topic::Topic};
 /// A power of two, well above the number of cores that publish at once.
 const SHARDS: usize = 64;
 
-/// Where messages of one topic go, beside the topic's own subscribers.
+/// The pattern subscribers and peers that receive a topic's messages.
 #[derive(Debug)]
 pub(crate) struct Route {
-    /// Valid while the hub's generation is this one.
+    /// The route is valid while this equals the hub's generation.
     pub(crate) generation: u64,
     pub(crate) patterns: Vec<Arc<Roster>>,
     pub(crate) peers: Vec<Destination>,
 }
 
-/// What has happened on one topic since its slot was made.
+/// A topic's counters since its slot was created.
 #[derive(Debug, Default)]
 pub(crate) struct TopicCounts {
     pub(crate) published: AtomicU64,
@@ -48,7 +48,8 @@ pub(crate) struct TopicCounts {
 }
 
 impl TopicCounts {
-    /// Turns what was counted since the last call into a rate. True if the topic is not quiet.
+    /// Updates the rate from the messages counted since the last call. Returns `true` if the new or
+    /// the previous rate is nonzero.
     fn sample(&self, elapsed_millis: u64) -> bool {
         let total = self.published.load(Ordering::Relaxed) + self.received.load(Ordering::Relaxed);
         let fresh = total - self.sampled.swap(total, Ordering::Relaxed);
@@ -57,7 +58,7 @@ impl TopicCounts {
     }
 }
 
-/// See the module.
+/// A topic's subscribers, cached route and counters.
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) topic: Topic,
@@ -80,12 +81,12 @@ impl Slot {
 #[derive(Debug)]
 struct Shard {
     slots: HashMap<Topic, Arc<Slot>>,
-    /// How many slots there may be before idle ones are looked for.
+    /// The slot count that triggers the next eviction of idle slots.
     evict_at: usize,
 }
 
-/// All slots. At most `idle_max` of them (rounded up to the shards) belong to topics nobody here
-/// holds on to; above that, idle slots and their counts are forgotten.
+/// All topic slots. At most `idle_max` of them (rounded up to a multiple of the shard count) are
+/// idle. Above that, idle slots are evicted with their counters.
 #[derive(Debug)]
 pub(crate) struct Registry {
     hasher: RandomState,
@@ -128,22 +129,22 @@ impl Registry {
         )
     }
 
-    /// Measures rates. True while any topic is not quiet: a quiet registry need not be asked again
-    /// before something is published.
+    /// Measures rates. Returns `true` while any topic is active. After `false`, sampling can pause
+    /// until the next message.
     pub(crate) fn sample(&self, elapsed_millis: u64) -> bool {
         let mut busy = false;
         self.for_each(|slot| busy |= slot.counts.sample(elapsed_millis));
         busy
     }
 
-    /// In any order.
+    /// Visits all slots in unspecified order.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Slot>)) {
         for shard in &self.shards {
             shard.read().slots.values().for_each(&mut visit);
         }
     }
 
-    /// All slots, by topic: for what must happen in one order, whatever the hashes are.
+    /// Returns all slots sorted by topic, for operations that need a deterministic order.
     pub(crate) fn sorted(&self) -> Vec<Arc<Slot>> {
         let mut slots = Vec::new();
         self.for_each(|slot| slots.push(Arc::clone(slot)));
@@ -157,11 +158,11 @@ impl Registry {
 }
 
 impl Shard {
-    /// Forgets slots that only this map knows: no subscriber, no handle, no publish under way.
-    /// New clones are made only under this shard's lock, so a count of one stays one.
+    /// Evicts slots that have no subscriber, handle or publish in progress. An unshared slot can be
+    /// cloned only under this shard's lock, so its reference count cannot change during the check.
     fn evict_idle(&mut self, idle_max: usize) {
         self.slots.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.roster.is_empty());
-        // Looking again at each new topic would cost more than the memory: wait for as many again.
+        // Scanning for every new topic would be too slow, so wait for `idle_max` more topics.
         self.evict_at = self.slots.len() + idle_max.max(1);
     }
 }

@@ -19,7 +19,7 @@ const CHUNK: usize = 64;
 
 type Chunk = Arc<[Arc<Inbox>]>;
 
-/// See the module.
+/// A copy-on-write list of the subscribers of one topic or pattern.
 #[derive(Debug, Default)]
 pub(crate) struct Roster {
     chunks: ArcSwap<Vec<Chunk>>,
@@ -40,7 +40,7 @@ impl Roster {
         self.pushing_back.fetch_add(pushing_back, Ordering::Relaxed);
     }
 
-    /// Takes `inbox` out. Its place goes to the last subscriber: a roster has no order.
+    /// Removes `inbox` and moves the last subscriber into its position. A roster is unordered.
     pub(crate) fn remove(&self, inbox: &Arc<Inbox>) {
         let _editing = self.editing.lock();
         let mut chunks = Vec::clone(&self.chunks.load());
@@ -67,7 +67,7 @@ impl Roster {
         self.pushing_back.fetch_sub(usize::from(inbox.pushes_back()), Ordering::Relaxed);
     }
 
-    /// Calls `visit` for each subscriber of this moment.
+    /// Calls `visit` for each current subscriber.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Inbox>)) {
         let chunks = self.chunks.load();
         chunks.iter().flat_map(|chunk| chunk.iter()).for_each(&mut visit);
@@ -81,8 +81,8 @@ impl Roster {
         self.chunks.load().iter().map(|chunk| chunk.len()).sum()
     }
 
-    /// Whether any subscriber may hold on to the credit of a message. Kept as a count: asking
-    /// each subscriber for each message would double the cost of a delivery.
+    /// Whether any subscriber may hold a message's credit. Uses a counter, because checking each
+    /// subscriber for each message would double the cost of a delivery.
     pub(crate) fn pushes_back(&self) -> bool {
         self.pushing_back.load(Ordering::Relaxed) > 0
     }

@@ -9,7 +9,7 @@ use crate::{
     topic::Topic,
 };
 
-/// One node's pubsub since it started.
+/// The statistics of one node's pubsub since startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -21,53 +21,54 @@ pub struct Stats {
     pub delivered: u64,
     /// Messages dropped or replaced in subscribers' queues, or refused by ended subscriptions.
     pub lost: u64,
-    /// Messages from other nodes that nobody here wanted any more.
+    /// Messages from other nodes that had no local subscriber on arrival.
     pub unwanted: u64,
-    /// Frames, topics and interest entries from other nodes that broke a rule.
+    /// Invalid frames, topics and interest entries received from other nodes.
     pub malformed: u64,
     /// Push-back subscriptions ended because they received nothing with a full queue.
     pub stalled: u64,
-    /// Batches of messages whose publisher's clock was further ahead than is believed.
+    /// Message batches whose timestamp was further ahead than the allowed clock drift.
     pub clock_ahead: u64,
-    /// Subscriptions now.
+    /// The current number of subscriptions.
     pub subscriptions: usize,
-    /// Topics whose counts are kept now.
+    /// The number of topics whose counters are currently tracked.
     pub topics_tracked: usize,
     /// Topics and patterns with subscribers here.
     pub interest_entries: usize,
-    /// Whether they are too many, so that peers are asked for everything.
+    /// Whether the interest limit was exceeded, so that peers send this node every topic.
     pub interest_coarse: bool,
     /// Connected peers, in order of their names.
     pub peers: Vec<PeerStats>,
 }
 
-/// What this node knows of one peer, and has sent to it.
+/// One peer's interest and the traffic sent to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerStats {
-    /// Which peer.
+    /// The peer.
     pub node: NodeId,
-    /// Messages its connection took. Zero as long as it has no subscriber for what is published.
+    /// Messages that the peer's connection accepted. Stays zero while the peer subscribes to none
+    /// of the published topics.
     pub messages_sent: u64,
-    /// Their bytes, topic and headers included.
+    /// The size of the sent messages in bytes, including topics and headers.
     pub bytes_sent: u64,
-    /// Messages not sent because its credit or the backlog was used up.
+    /// Messages not sent because the peer's credit was exhausted or the backlog was full.
     pub full: u64,
     /// Messages not sent because there was no connection.
     pub unreachable: u64,
-    /// Whether it has said what it wants.
+    /// Whether the peer's current interest is known.
     pub interest_known: bool,
-    /// Topics and patterns it wants.
+    /// The number of topics and patterns that the peer announced.
     pub interest_entries: usize,
-    /// Whether it is sent everything.
+    /// Whether the peer is sent every topic.
     pub interest_coarse: bool,
 }
 
-/// What has happened on one topic on this node while it was tracked.
+/// One topic's statistics on this node since tracking began.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicStats {
-    /// Which topic.
+    /// The topic.
     pub topic: Topic,
     /// Subscribers here of exactly this topic; those of patterns are not counted.
     pub subscribers: usize,
@@ -110,7 +111,7 @@ impl TopicStats {
         }
     }
 
-    /// What listings sort by, busiest first.
+    /// Returns the sort key for listings, which show the busiest topics first.
     pub(crate) fn busyness(&self) -> (u64, u64, usize) {
         (self.rate, self.published + self.received, self.subscribers)
     }
@@ -120,19 +121,19 @@ impl TopicStats {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubscriptionStats {
-    /// Which subscription.
+    /// The subscription's id.
     pub id: SubscriptionId,
-    /// What it listens to.
+    /// The subscribed topic or pattern.
     pub pattern: Pattern,
     /// The note given when subscribing.
     pub metadata: String,
-    /// What it does when it is full.
+    /// The policy for a full queue.
     pub overflow: Overflow,
     /// Messages waiting.
     pub waiting: usize,
-    /// Their bytes.
+    /// The size of the waiting messages in bytes.
     pub waiting_bytes: usize,
-    /// Messages it has lost.
+    /// The number of messages that the subscription has lost.
     pub lagged: u64,
 }
 

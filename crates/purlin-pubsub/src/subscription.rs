@@ -1,4 +1,4 @@
-//! The receiving end: options, the handle a subscriber reads from, and what it reads.
+//! The subscriber's API: options, the subscription handle and deliveries.
 
 use std::{
     fmt,
@@ -24,7 +24,7 @@ use crate::{
 /// The most bytes of metadata on one subscription.
 pub const METADATA_BYTES_MAX: usize = 256;
 
-/// Names one subscription on its node, for as long as the node runs.
+/// Identifies a subscription on its node. Unique until the node restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriptionId(pub u64);
 
@@ -43,31 +43,33 @@ impl fmt::Display for SubscriptionId {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscribeOptions {
-    /// What happens at the bound.
+    /// The policy for a full queue.
     pub overflow: Overflow,
-    /// How many messages may wait. Default 4,096: a tenth of a second of a busy topic (guess).
+    /// The maximum number of queued messages. Default 4,096, an estimate of a tenth of a second on
+    /// a busy topic.
     pub messages_max: NonZeroUsize,
-    /// How many bytes of payload and headers may wait; one larger message still fits into an empty
-    /// queue. Default 8 MiB (guess). A message waits once per node, however many queues it is in.
+    /// The maximum size of queued payloads and headers in bytes. An empty queue still accepts one
+    /// larger message. Default 8 MiB (an estimate). All queues on a node share one copy of a
+    /// message.
     pub bytes_max: NonZeroUsize,
     /// A note for listings, such as who subscribes; at most [`METADATA_BYTES_MAX`] bytes.
     pub metadata: String,
 }
 
 impl SubscribeOptions {
-    /// The default bounds, with `overflow` at the bound.
+    /// Creates options with the default limits and the policy `overflow`.
     #[must_use]
     pub fn new(overflow: Overflow) -> Self {
         Self { overflow, ..Self::default() }
     }
 
-    /// Sets how many messages may wait; zero counts as one.
+    /// Sets the maximum number of queued messages. Zero counts as one.
     #[must_use]
     pub fn messages_max(self, messages: usize) -> Self {
         Self { messages_max: NonZeroUsize::new(messages).unwrap_or(NonZeroUsize::MIN), ..self }
     }
 
-    /// Sets how many bytes may wait; zero counts as one.
+    /// Sets the maximum number of queued bytes. Zero counts as one.
     #[must_use]
     pub fn bytes_max(self, bytes: usize) -> Self {
         Self { bytes_max: NonZeroUsize::new(bytes).unwrap_or(NonZeroUsize::MIN), ..self }
@@ -101,14 +103,14 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// How many messages of this subscription are missing directly before this one: dropped or
-    /// replaced here, or given up by a publisher that found no room here in its time.
+    /// Returns how many messages the subscription missed directly before this one. They were
+    /// dropped or replaced in its queue, or skipped by a publisher because the receiver was full.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed
     }
 
-    /// The message, to keep.
+    /// Converts the delivery into its message.
     #[must_use]
     pub fn into_message(self) -> Message {
         self.message
@@ -132,16 +134,14 @@ impl fmt::Debug for Delivery {
     }
 }
 
-/// A subscription on this node. Dropping it unsubscribes; what waits in it is dropped, too.
+/// A subscription on this node. Dropping it unsubscribes and discards its queued messages.
 ///
-/// Not shared: one reader at a time. Two readers want two subscriptions.
+/// A subscription has one reader at a time. For two readers, create two subscriptions.
 ///
 /// # Guarantees
-/// Healthy: messages of one publisher to this subscription arrive in the order they were
-/// published, each at most once.
-/// Partitioned: messages from the other side are missing, without notice here: watch the
-/// membership to know. Nothing is replayed after healing.
-/// Restarted: a subscription ends with its node.
+/// Healthy: one publisher's messages arrive in publish order, each at most once. Partitioned:
+/// messages from the other side are lost without notification. Watch the membership to detect a
+/// partition. Nothing is replayed after the heal. Restarted: a subscription ends with its node.
 pub struct Subscription {
     inbox: Arc<Inbox>,
     hub: Arc<Hub>,
@@ -153,8 +153,8 @@ impl Subscription {
         Self { inbox, hub, place }
     }
 
-    /// Waits for the next message; `None` once the subscription has ended and nothing waits
-    /// ([`Subscription::closed`] then says why).
+    /// Waits for the next message. Returns `None` once the subscription has ended and its queue is
+    /// empty. [`Subscription::closed`] then returns the reason.
     ///
     /// # Cancel safety
     /// A message is taken only when it is returned: dropping the future loses none.
@@ -165,7 +165,7 @@ impl Subscription {
     /// Waits until at least one message is there, then appends up to `max` of them to `out` and
     /// returns how many. Zero means that the subscription has ended (or `max` is zero).
     ///
-    /// For busy topics: one lock and one turn of the scheduler for many messages.
+    /// Use it for busy topics: a whole batch costs one lock and one scheduler turn.
     ///
     /// # Cancel safety
     /// Messages are taken only when they are returned: dropping the future loses none.
@@ -173,18 +173,19 @@ impl Subscription {
         coop::cooperative(std::future::poll_fn(|cx| self.inbox.poll_take(cx, out, max))).await
     }
 
-    /// The next message, if one waits.
+    /// Returns the next queued message, if any, without waiting.
     pub fn try_recv(&mut self) -> Option<Delivery> {
         self.inbox.try_take()
     }
 
-    /// Names this subscription in listings and for [`crate::PubSub::publish_from`].
+    /// Returns the id that identifies this subscription in listings and for
+    /// [`crate::PubSub::publish_from`].
     #[must_use]
     pub fn id(&self) -> SubscriptionId {
         self.inbox.id
     }
 
-    /// What it listens to.
+    /// Returns the subscribed topic or pattern.
     #[must_use]
     pub fn pattern(&self) -> &Pattern {
         &self.inbox.pattern
@@ -196,20 +197,20 @@ impl Subscription {
         &self.inbox.metadata
     }
 
-    /// How many messages this subscription has lost so far: dropped, replaced by a newer one of
-    /// their key, or given up by their publisher. [`Delivery::missed`] says where.
+    /// Returns how many messages this subscription has lost so far: dropped, replaced by a newer
+    /// one with the same key, or skipped by their publisher. [`Delivery::missed`] locates the gaps.
     #[must_use]
     pub fn lagged(&self) -> u64 {
         self.inbox.load().2
     }
 
-    /// How many messages wait.
+    /// Returns the number of queued messages.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.inbox.load().0
     }
 
-    /// Why it ended, if it has; messages may still wait.
+    /// Returns why the subscription ended, if it has. Messages may still be queued.
     #[must_use]
     pub fn closed(&self) -> Option<Closed> {
         self.inbox.closed()
@@ -219,8 +220,8 @@ impl Subscription {
     /// on arrives here. True if they do, false if `within` passed first.
     ///
     /// # Guarantees
-    /// Covers the peers that are connected or about to be: a peer that cannot be reached is waited
-    /// for until the cluster gives it up. A node that joins later learns of it when it connects.
+    /// Covers peers that are connected or connecting. The call waits for an unreachable peer until
+    /// the cluster removes it. A node that joins later learns of the subscription when it connects.
     ///
     /// # Cancel safety
     /// Safe: it only waits.

@@ -1,7 +1,7 @@
-//! Names of topics: `/`-separated levels, checked once at the edge.
+//! Topic names: `/`-separated levels, validated once on entry.
 //!
-//! Everything behind the edge (wire, registry, interest) relies on the bounds here, so a topic from
-//! a peer goes through the same parser as one from a caller.
+//! The wire format, the registry and interest tracking rely on these limits, so topics from peers
+//! and from callers use the same parser.
 
 use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
 
@@ -13,9 +13,9 @@ pub const TOPIC_LEVELS_MAX: usize = 16;
 
 /// The name messages are published under, such as `orders/eu/created`.
 ///
-/// One to [`TOPIC_LEVELS_MAX`] non-empty levels separated by `/`, at most [`TOPIC_BYTES_MAX`] bytes.
-/// A level holds any characters but whitespace, control characters, `/` and `*`; case matters.
-/// Cloning is cheap: clones share one allocation.
+/// One to [`TOPIC_LEVELS_MAX`] non-empty levels separated by `/`, at most [`TOPIC_BYTES_MAX`]
+/// bytes. A level can contain any character except whitespace, control characters, `/` and `*`.
+/// Topics are case-sensitive. Cloning is cheap: clones share one allocation.
 ///
 /// ```
 /// use purlin_pubsub::Topic;
@@ -91,11 +91,11 @@ impl fmt::Debug for Topic {
     }
 }
 
-/// Why a text is no topic or no pattern. The caller made it; nothing was done; correct the text.
+/// Why the caller's text is not a valid topic or pattern. Nothing was done. Correct the text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// There is no text at all.
+    /// The text is empty.
     #[error("topic is empty: it needs 1 to {TOPIC_BYTES_MAX} bytes")]
     Empty,
     /// Longer than [`TOPIC_BYTES_MAX`].
@@ -112,7 +112,7 @@ pub enum TopicError {
         /// How many levels it has.
         levels: usize,
     },
-    /// Two separators touch, or one stands at an end.
+    /// The text has consecutive separators, or begins or ends with one.
     #[error(
         "topic {topic:?} has an empty level at position {level}: every level needs a character"
     )]
@@ -134,7 +134,7 @@ pub enum TopicError {
         /// Its offset in bytes.
         at: usize,
     },
-    /// A `*` in a place where only a concrete topic may stand, such as a publish.
+    /// The text contains `*` where a concrete topic is required, such as in a publish.
     #[error("topic {topic:?} holds '*': wildcards are for subscriptions")]
     Wildcard {
         /// The offending text.
@@ -147,7 +147,7 @@ pub enum TopicError {
     PartialWildcard {
         /// The offending text.
         pattern: String,
-        /// Which level, counted from 1.
+        /// The offending level, counted from 1.
         level: usize,
     },
     /// `**` before the last level.
@@ -155,7 +155,7 @@ pub enum TopicError {
     RestNotLast {
         /// The offending text.
         pattern: String,
-        /// Which level, counted from 1.
+        /// The offending level, counted from 1.
         level: usize,
     },
 }

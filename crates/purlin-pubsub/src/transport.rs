@@ -1,4 +1,4 @@
-//! Pubsub on the transport: frames in, frames out, peers that come and go.
+//! Connects pubsub to the transport: sends and receives frames and follows peer events.
 
 use std::{
     cell::RefCell,
@@ -26,17 +26,18 @@ use crate::{
     wire,
 };
 
-/// Messages come on `stream`, interest on `control`.
+/// Pubsub's service id. Messages use the `stream` channel, and interest frames use `control`.
 const SERVICE: ServiceId = ServiceId(3);
 
-/// One key for everything: a publisher's messages stay in order even across topics.
+/// All frames share one partition key, so a publisher's messages stay in order even across topics.
 const KEY: PartitionKey = PartitionKey::ZERO;
 
 /// The most messages gathered before they are delivered, whatever the size of a read.
 const BATCH_MAX: usize = 1_024;
 
-/// The most bytes of one topic that a subscriber holds as a whole. Smaller means more locks for a
-/// busy topic, larger that a slow subscriber gives room back in larger steps.
+/// The size at which a run of one topic's messages ends. A run's credit is held and released as a
+/// unit. Smaller runs need more locking on a busy topic, and larger runs release credit in coarser
+/// steps.
 const RUN_BYTES_MAX: u64 = 128 << 10;
 
 /// Why pubsub cannot start. Correct the configuration.
@@ -48,9 +49,9 @@ pub enum StartError {
         "message_bytes_max of {bytes} with {head} for topic and headers exceeds the stream channel's limit {limit}"
     )]
     MessageTooLarge {
-        /// What the limits allow.
+        /// The configured maximum payload size.
         bytes: usize,
-        /// Room for topic and headers.
+        /// The bytes reserved for the topic and headers.
         head: usize,
         /// The channel's largest message.
         limit: usize,
@@ -81,7 +82,8 @@ impl PubSub {
         let credit = transport.credit_bytes(ChannelId::STREAM).unwrap_or_default();
         let hub = Hub::new(transport.node().clone(), limits, Arc::clone(&clock));
         let hub = Arc::new(hub.with_credit(credit.into()));
-        // Events first: a peer that comes up between the two steps is then seen twice, not never.
+        // Subscribe to events before listing peers, so that a peer connecting in between is not
+        // missed. It may be seen twice.
         let events = transport.events();
         hub.expect(Box::new(transport.downgrade()));
         transport.register(SERVICE, Arc::new(Frames { hub: Arc::clone(&hub) }));
@@ -95,18 +97,18 @@ impl PubSub {
     }
 }
 
-/// Tells the hub which peers are up. Ends with the hub or the transport.
+/// Forwards peer events to the hub. Exits when the hub or the transport is gone.
 async fn follow(mut events: broadcast::Receiver<PeerEvent>, hub: Weak<Hub>) {
     loop {
         let event = events.recv().await;
         let Some(hub) = hub.upgrade() else { return };
         match event {
             Ok(PeerEvent::Up { peer }) => hub.peer_up(peer.node(), port(&peer, hub.clock())),
-            // Without a `Down` before it: for us the peer was there all the time.
+            // The connection may have been replaced without a `Down` event on this side.
             Ok(PeerEvent::ChannelUp { peer, channel: ChannelId::CONTROL }) => hub.peer_again(&peer),
             Ok(PeerEvent::Down { peer, .. }) => hub.peer_down(&peer),
             Ok(_) => {}
-            // Who is up asks us, so only those we know need another look.
+            // New peers request our interest themselves, so only known peers need rechecking.
             Err(RecvError::Lagged(_)) => hub.look_at_peers(),
             Err(RecvError::Closed) => return,
         }
@@ -167,33 +169,33 @@ impl PeerPort for TransportPort {
 fn unsent(error: &SendError) -> Unsent {
     match error {
         SendError::Full { .. } | SendError::Deadline { .. } => Unsent::Full,
-        // A peer with a smaller limit for messages is as good as out of reach for this one.
+        // This includes a message that exceeds the peer's size limit.
         _ => Unsent::Unreachable,
     }
 }
 
 thread_local! {
-    /// Messages of the read that is being handed out on this thread, until its end.
+    /// Collects the messages of the network read that this thread is currently dispatching.
     static BATCH: RefCell<Batch> = RefCell::default();
 }
 
 /// Messages of one connection in order of arrival, as runs of one topic.
 #[derive(Default)]
 struct Batch {
-    /// Whose they are. One process may run several nodes.
+    /// The hub that the messages belong to. One process may run several nodes.
     owner: Option<Arc<Hub>>,
     messages: Vec<Message>,
     runs: Vec<Run>,
-    /// The sender's credit for those that push-back subscribers get. One token for the batch: a
-    /// token for each message would cost more than the message.
+    /// The sender's credit for messages that go to push-back subscribers. The batch shares one
+    /// token, because a token per message would cost more than the delivery.
     credit: Option<Credit>,
 }
 
 struct Run {
     slot: Arc<Slot>,
-    /// Where it ends among the batch's messages.
+    /// The exclusive end index of the run in the batch's messages.
     end: usize,
-    /// Of the frames, as their sender counts them.
+    /// The size of the run's frames, as their sender counts it.
     bytes: u64,
 }
 
@@ -215,7 +217,7 @@ impl Batch {
         }
     }
 
-    /// Adds credit of the same connection; hands back that of another.
+    /// Merges `credit` into the batch, or returns it if it belongs to another connection.
     fn absorb(&mut self, credit: Credit) -> Result<(), Credit> {
         match &mut self.credit {
             Some(held) => held.absorb(credit),
@@ -246,7 +248,8 @@ impl Batch {
 
 /// Delivers what was gathered on this thread.
 fn deliver_batch() {
-    // Taken out meanwhile: giving back credit may end a connection, which comes back to here.
+    // Move the batch out, because returning credit may close a connection and re-enter this
+    // function.
     let mut batch = BATCH.take();
     batch.deliver();
     BATCH.replace(batch);
@@ -266,7 +269,7 @@ impl Service for Frames {
         }
         let bytes = frame.payload().len() as u64;
         if let Some((topic, missed)) = wire::decode_gap(frame.payload()) {
-            // Behind the messages that came before it.
+            // Deliver earlier messages first, so that the gap is recorded in order.
             deliver_batch();
             self.hub.skip(topic, missed);
             return;
@@ -282,7 +285,7 @@ impl Service for Frames {
         if pushes_back
             && let Err(credit) = BATCH.with_borrow_mut(|batch| batch.absorb(frame.take_credit()))
         {
-            // What is gathered came on another connection, which ended in the middle of a read.
+            // The pending batch came from another connection, which closed in the middle of a read.
             deliver_batch();
             BATCH.with_borrow_mut(|batch| batch.credit = Some(credit));
         }
@@ -294,7 +297,7 @@ impl Service for Frames {
     }
 
     fn on_close(&self, _path: &ReturnPath, _was_open: bool, _cause: &Cause) {
-        // A read whose last frame is a goodbye may end without the end of its batch.
+        // A read that ends with a goodbye frame may not be followed by `on_batch_end`.
         deliver_batch();
     }
 }

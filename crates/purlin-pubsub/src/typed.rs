@@ -18,9 +18,9 @@ pub const POSTCARD: &str = "application/postcard";
 
 /// A topic that carries values of `T`, encoded with postcard.
 ///
-/// Both ends must agree on `T`: postcard has no field names, so an added or reordered field is
-/// another type. For values that must outlive a release, or that other languages read, publish
-/// JSON bytes.
+/// Publisher and subscriber must agree on `T`. Postcard encodes no field names, so adding or
+/// reordering a field breaks compatibility. Publish JSON bytes if other releases or languages must
+/// read the values.
 pub struct TypedTopic<T> {
     topic: TopicHandle,
     value: PhantomData<fn() -> T>,
@@ -37,7 +37,7 @@ impl<T: Serialize + DeserializeOwned> TypedTopic<T> {
         &self.topic
     }
 
-    /// `value` as a publication, to add headers such as a conflation key.
+    /// Encodes `value` as a publication, so that headers such as a conflation key can be added.
     ///
     /// # Errors
     /// [`PublishError::Encode`].
@@ -80,7 +80,7 @@ impl<T: Serialize + DeserializeOwned> TypedTopic<T> {
         self.subscribe_with(SubscribeOptions::default())
     }
 
-    /// Subscribes.
+    /// Subscribes with the given options.
     ///
     /// # Errors
     /// [`SubscribeError`]; nothing was changed.
@@ -113,13 +113,14 @@ pub struct TypedSubscription<T> {
     value: PhantomData<fn() -> T>,
 }
 
-/// A payload that is no `T`: the publisher has another idea of the type. The message is consumed.
+/// A payload cannot be decoded as `T`, because the publisher used another type. The message is
+/// consumed.
 #[derive(Debug, thiserror::Error)]
 #[error("message on topic {} is no {expected}: {reason}", delivery.topic())]
 pub struct NotA {
     /// The type that was expected.
     pub expected: &'static str,
-    /// What the decoder says.
+    /// The decoder's error message.
     pub reason: String,
     /// The message.
     pub delivery: Delivery,
@@ -130,7 +131,8 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
     /// ended.
     ///
     /// # Errors
-    /// [`NotA`] for a payload that is no `T`; the next call goes on with the next message.
+    /// [`NotA`] if the payload cannot be decoded as `T`. The next call continues with the next
+    /// message.
     ///
     /// # Cancel safety
     /// Dropping the future loses no message.
@@ -152,7 +154,7 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
         &self.subscription
     }
 
-    /// Why it ended, if it has.
+    /// Returns why the subscription ended, if it has.
     #[must_use]
     pub fn closed(&self) -> Option<Closed> {
         self.subscription.closed()

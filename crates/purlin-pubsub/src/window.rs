@@ -1,15 +1,15 @@
-//! Credit per topic between two nodes, so that a slow subscriber holds up its own topic only.
+//! Per-topic flow control between two nodes, so that a slow subscriber blocks only its own topic.
 //!
-//! The transport gives a sender one credit for everything that it sends to a peer. If subscribers
-//! held that credit for the messages above their bound, one slow subscriber would use it up and
-//! stop every other topic. So the receiver gives the transport's credit back at once and counts the
-//! bytes per topic instead. When subscribers hold half a window of one topic, the receiver limits
-//! that topic: it sends an *allowance* on `control`, the number of bytes that the peer may still
-//! send, and a new one whenever subscribers have taken enough. Topics that nobody is slow on are
-//! never limited and cost nothing.
+//! The transport gives a sender one pool of credit per peer. If subscribers held that credit for
+//! messages above their queue limit, one slow subscriber would exhaust it and block every topic. So
+//! the receiver returns the transport's credit immediately and counts the bytes per topic instead.
+//! When subscribers hold half a window of a topic, the receiver limits that topic by sending an
+//! *allowance* on `control`: the number of bytes that the peer may still send. It sends a new one
+//! whenever subscribers have consumed enough. Topics without slow subscribers are never limited and
+//! have no overhead.
 //!
-//! An allowance replaces the one before it, and the receiver repeats it every second. A lost one is
-//! thus made up for, and a sender that receives none for [`EXPIRES_AFTER`] limits itself no more.
+//! Each allowance replaces the previous one. The receiver repeats it every second in case one is
+//! lost. A sender that receives none for [`EXPIRES_AFTER`] lifts the limit.
 //!
 //! [`Account`] is the receiver's side (pure), [`Intake`] its lock per peer, [`SendWindow`] the
 //! sender's side.
@@ -29,51 +29,55 @@ use tokio::sync::Notify;
 
 use crate::{inbox::Hold, interest::InterestFrame, topic::Topic};
 
-/// Which part of the transport's credit subscribers may hold of one topic above their own bounds,
-/// per sending peer. 2 MiB by default: a fast subscriber never waits for a round trip (guess).
+/// The transport's credit divided by this is the largest window per topic and sending peer. That is
+/// 2 MiB by default, estimated to be enough that a fast subscriber never waits for a round trip.
+/// The window counts bytes above the subscribers' own limits.
 const TOPIC_SHARE: u64 = 4;
 
-/// The smallest share, when a peer has many slow topics at once.
+/// The divisor for the smallest window, used when a peer has many slow topics at once.
 const TOPIC_SHARE_MIN: u64 = 128;
 
-/// How many times the transport's credit subscribers may hold of one peer, all topics together,
-/// before they hold that credit too. It is divided among the topics that are held, so only what is
-/// on its way when topics become slow can reach it, or more than 256 slow topics.
+/// The total that subscribers may hold of one peer's messages, as a multiple of the transport's
+/// credit. Beyond it, they also hold the transport's credit. The total is divided among the slow
+/// topics, so it is reached only by messages already in flight or with more than 256 slow topics.
 const CREDITS_HELD_MAX: u64 = 2;
 
-/// How many quiet ticks lift a limit. Until then a topic that is slow now and then keeps its
-/// window, instead of sending a whole credit's worth each time before it can be limited.
+/// The number of consecutive ticks with little backlog after which a limit is lifted. The delay
+/// keeps an intermittently slow topic limited, instead of letting it send the full credit each
+/// time.
 const CALM_TICKS: u32 = 5;
 
-/// How long a sender keeps to an allowance that is not repeated. Ten times the receiver's tick.
+/// How long a sender obeys an allowance that is not renewed. Ten times the receiver's tick.
 pub(crate) const EXPIRES_AFTER: Duration = Duration::from_secs(10);
 
-/// Topics limited at once, per peer. A receiver with more falls back to the transport's credit.
+/// The maximum number of limited topics per peer. Beyond it, the receiver falls back to the
+/// transport's credit.
 pub(crate) const LIMITED_TOPICS_MAX: usize = 10_000;
 
-/// What the receiver tells the sender about one topic.
+/// The receiver's limit on one topic of a sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Allowance {
-    /// From receipt on, so many bytes may be sent.
+    /// The sender may send this many bytes after receiving the allowance.
     Bytes(u64),
-    /// The topic is limited no more.
+    /// The topic is no longer limited.
     Unlimited,
 }
 
-/// What subscribers of this node hold of one topic of one peer, and what that peer may still send.
+/// For one topic and peer, the bytes that local subscribers hold and the peer's remaining
+/// allowance.
 #[derive(Debug, Default)]
 struct Account {
     held: u64,
     grant: Option<Grant>,
-    /// To be sent. A later allowance takes the place of one that was not sent yet.
+    /// The next allowance to send. A newer one replaces an unsent one.
     due: Option<Allowance>,
 }
 
 #[derive(Debug)]
 struct Grant {
-    /// What the peer may still send, as far as is known here. Bytes that were on their way when it
-    /// received the allowance are counted here and not there, so this is never the larger number
-    /// for long, and the peer never waits for a receiver that waits for it.
+    /// The receiver's estimate of the peer's remaining allowance. Bytes that were in flight when
+    /// the peer received the allowance are deducted here but not by the peer. So the estimate never
+    /// exceeds the peer's count for long, and the two cannot deadlock.
     left: u64,
     calm_ticks: u32,
 }
@@ -98,7 +102,8 @@ impl Account {
         self.renew(window);
     }
 
-    /// Grants more once the peer has used most of its allowance and a good part is free again.
+    /// Renews the allowance once at most a quarter of the window is left and at least another
+    /// quarter can be granted.
     fn renew(&mut self, window: u64) {
         let Some(grant) = &self.grant else { return };
         let free = window.saturating_sub(self.held);
@@ -113,8 +118,8 @@ impl Account {
         self.due = Some(Allowance::Bytes(left));
     }
 
-    /// Lifts the limit of a topic that has been quick for a while, and renews all others, so that
-    /// the reader of a few bytes a second keeps its publisher going, too.
+    /// Lifts the limit if the backlog has stayed small, and otherwise renews the allowance. This
+    /// lets the publisher progress even if the subscriber reads only a few bytes per second.
     fn tick(&mut self, window: u64) {
         let Some(grant) = &mut self.grant else { return };
         grant.calm_ticks = if self.held < window / 8 { grant.calm_ticks + 1 } else { 0 };
@@ -123,7 +128,7 @@ impl Account {
             self.due = Some(Allowance::Unlimited);
             return;
         }
-        // Whatever is believed to be left: messages may have been lost with a connection.
+        // Renew regardless of `left`, because messages may have been lost with a connection.
         self.allow(window);
     }
 
@@ -139,20 +144,20 @@ struct ReceiveWindow {
     account: Mutex<Account>,
 }
 
-/// What subscribers of this node hold of one peer.
+/// The per-topic receive windows for one peer.
 pub(crate) struct Intake {
     /// Wakes the task that sends allowances.
     announce: Arc<Notify>,
     /// The transport's credit for the peer.
     credit_bytes: u64,
-    /// Bytes of all topics.
+    /// The bytes that subscribers hold across all topics.
     held: AtomicU64,
-    /// As many as `windows`: a delivery asks this first, and almost always finds none.
+    /// The length of `windows`, almost always zero. Lets a delivery skip the lock.
     count: AtomicUsize,
     windows: Mutex<HashMap<Topic, Arc<ReceiveWindow>>>,
     due: Mutex<Vec<Arc<ReceiveWindow>>>,
-    /// Numbers allowances of this node's whole life: a window that is forgotten and made again
-    /// must not begin with numbers that the peer has already seen.
+    /// The sequence counter for all allowances to this peer. It is shared, so that a recreated
+    /// window does not reuse numbers that the peer has already seen.
     numbers: AtomicU64,
 }
 
@@ -201,7 +206,7 @@ impl Intake {
                 Arc::new(ReceiveWindow { topic: topic.clone(), account: Mutex::default() })
             });
             let window = Arc::clone(window);
-            // Under the lock, so that a tick does not forget the window in between.
+            // Update under the lock, so that a concurrent tick cannot remove the window as idle.
             window.account.lock().held += bytes;
             self.count.store(windows.len(), Ordering::Relaxed);
             window
@@ -223,7 +228,7 @@ impl Intake {
         }
     }
 
-    /// Renews allowances and forgets windows that nobody needs. To be called every second.
+    /// Renews allowances and removes idle windows. Call it every second.
     pub(crate) fn tick(&self) {
         if self.count.load(Ordering::Relaxed) == 0 {
             return;
@@ -287,7 +292,7 @@ impl Drop for Held {
     }
 }
 
-/// What this node may still send of one topic to one peer that limits it.
+/// This node's remaining allowance for one topic on one peer.
 #[derive(Debug)]
 pub(crate) struct SendWindow {
     left: AtomicI64,
@@ -306,13 +311,13 @@ impl SendWindow {
         }
     }
 
-    /// The topic is limited no more, or the peer is gone: whoever waits goes on.
+    /// Removes the limit and wakes waiting publishers. Also used when the peer disconnects.
     pub(crate) fn lift(&self) {
         self.allow(u64::MAX);
     }
 
-    /// Whether one more message may be sent. The last one may exceed what is left: an allowance
-    /// smaller than a message would stop it for ever.
+    /// Whether another message may be sent. The last message may exceed the remaining allowance.
+    /// Otherwise a message larger than the allowance could never be sent.
     pub(crate) fn is_open(&self) -> bool {
         self.left.load(Ordering::Acquire) > 0
     }
@@ -334,7 +339,7 @@ impl SendWindow {
 }
 
 fn signed(bytes: u64) -> i64 {
-    // Half of the range, so that what is sent without a limit cannot overflow it.
+    // Cap at half the range, so that sending on an unlimited window cannot overflow the counter.
     i64::try_from(bytes).unwrap_or(i64::MAX).min(i64::MAX / 2)
 }
 

@@ -1,4 +1,4 @@
-//! How a message looks inside a frame of the `stream` channel.
+//! The encoding of a message in a frame of the `stream` channel.
 //!
 //! ```text
 //! 1  version (high four bits, 1) and flags (bit 0: headers follow the topic)
@@ -10,8 +10,8 @@
 //!
 //! The head is built once per publish; every receiving node gets the same bytes.
 //!
-//! A frame of version 2 says that messages are missing at this place, because there was no room for
-//! them here or on the way. Only nodes that understand it are sent one.
+//! A version 2 frame marks a gap: messages were skipped at this position because the window or the
+//! connection was full. It is sent only to nodes that support it.
 //!
 //! ```text
 //! 1  version 2 in the high four bits
@@ -30,7 +30,7 @@ const GAP: u8 = 2 << 4;
 /// The largest head: version, time, topic and headers.
 pub(crate) const HEAD_BYTES_MAX: usize = 10 + crate::TOPIC_BYTES_MAX + 1 + HEADERS_BYTES_MAX;
 
-/// Appends everything of a message but its payload. `headers` must have passed its check.
+/// Appends the message head, which is everything except the payload. `headers` must be validated.
 pub(crate) fn encode_head(
     topic: &str,
     published_at: HlcTimestamp,
@@ -60,22 +60,22 @@ pub(crate) fn encode_head(
     }
 }
 
-/// Says that `missed` messages of `topic` were not sent.
+/// Encodes a gap frame, which reports that `missed` messages of `topic` were not sent.
 pub(crate) fn encode_gap(topic: &str, missed: u64) -> Vec<u8> {
     [&[GAP], missed.to_be_bytes().as_slice(), topic.as_bytes()].concat()
 }
 
-/// The topic and the number of messages missing, if `frame` is about a gap.
+/// Returns the topic and the number of missed messages if `frame` is a gap frame.
 pub(crate) fn decode_gap(frame: &[u8]) -> Option<(&str, u64)> {
     let (&GAP, rest) = frame.split_first()? else { return None };
     let (missed, topic) = rest.split_first_chunk()?;
     Some((std::str::from_utf8(topic).ok()?, u64::from_be_bytes(*missed)))
 }
 
-/// A message as it lies in a frame.
+/// A decoded message head that borrows from its frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Decoded<'a> {
-    /// Not yet checked against the rules of topics.
+    /// The topic name, not yet validated.
     pub(crate) topic: &'a str,
     time: [u8; 8],
     pub(crate) headers: Headers,
@@ -92,7 +92,7 @@ impl Decoded<'_> {
     }
 }
 
-/// Why a frame is no message. The peer sent junk; the frame is dropped and counted.
+/// Why a peer's frame is not a valid message. The frame is dropped and counted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
     #[error("message of version {0}, this node reads version {VERSION}")]

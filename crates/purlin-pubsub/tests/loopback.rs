@@ -219,7 +219,7 @@ async fn interest_is_known_again_after_a_peer_was_away_and_after_it_restarted() 
     let n2_addr = n2.transport.local_addr();
 
     until("both have forgotten the other", || {
-        // Again and again: while one forgets, the other may be dialling.
+        // Remove repeatedly, because one node may be redialling while the other removes it.
         n2.transport.remove_peer(n1.id());
         n1.transport.remove_peer(n2.id());
         [&n1, &n2].into_iter().all(|node| node.pubsub.stats().peers.is_empty())

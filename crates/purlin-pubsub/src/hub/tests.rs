@@ -81,7 +81,7 @@ impl PeerPort for PipePort {
     }
 }
 
-/// A few nodes in one thread, joined by pipes that move only when told to.
+/// A few nodes in one thread, connected by pipes that deliver frames only on request.
 struct World {
     hubs: BTreeMap<NodeId, Arc<Hub>>,
     pipe: Pipes,
@@ -133,7 +133,7 @@ impl World {
         PubSub::new(Arc::clone(&self.hubs[&node(name)]))
     }
 
-    /// Delivers what is on the way.
+    /// Delivers all frames in flight.
     fn deliver(&self) {
         while let Some((from, to, frame)) = { self.pipe.lock().frames.pop_front() } {
             let hub = &self.hubs[&to];
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// Lets interest spread everywhere.
+    /// Propagates interest to all nodes.
     fn settle(&self) {
         for _ in 0..3 {
             self.hubs.values().for_each(|hub| hub.flush_interest());
@@ -567,7 +567,7 @@ async fn a_single_node_measures_rates_and_ends_stalled_subscriptions() {
     assert_eq!(slow.closed(), Some(Closed::Stalled(Duration::from_millis(500))));
 }
 
-/// A peer that the transport has been told of and has not reached yet.
+/// A peer that was added to the transport but is not connected yet.
 #[derive(Debug)]
 struct About(NodeId);
 
@@ -600,7 +600,7 @@ async fn a_peer_that_is_about_to_be_connected_is_waited_for() {
     assert!(tokio::join!(feed.propagated(within), known).0);
 }
 
-/// Publishes `messages` of 1,000 bytes and returns how many were taken.
+/// Publishes `messages` of 1,000 bytes and returns how many were accepted.
 fn flood(world: &World, topic: &str, messages: usize) -> usize {
     let pubsub = world.pubsub("a");
     (0..messages)
@@ -627,7 +627,7 @@ fn a_slow_subscriber_holds_up_its_own_topic_and_no_other() {
     assert_eq!(flood(&world, "quick", 5), 5);
     assert_eq!(bodies(&mut quick).len(), 5);
 
-    // A reader of a few messages a second keeps its publisher going.
+    // Even a subscriber that reads only a few messages per second lets its publisher progress.
     slow.try_recv().unwrap();
     world.hubs.values().for_each(|hub| hub.renew_allowances());
     world.deliver();

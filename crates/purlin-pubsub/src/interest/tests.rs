@@ -248,7 +248,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// Junk from a peer costs a refusal, not a panic and not memory.
+    /// Malformed frames from a peer cause neither a panic nor unbounded memory use.
     #[test]
     fn junk_frames_are_refused_or_applied_within_bounds(frames in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..20)) {
         let mut listener = PeerInterest::new(LIMITS);
@@ -260,7 +260,8 @@ proptest! {
         }
     }
 
-    /// Whatever is lost on the way, once frames arrive again the listener knows what is wanted.
+    /// After any loss of frames, the listener converges on the announced interest once delivery
+    /// resumes.
     #[test]
     fn interest_converges_after_losses(steps in steps()) {
         let mut pair = Pair::connected();

@@ -181,7 +181,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// Whatever happens: within bounds, in order, and every message is either taken or counted.
+    /// The queue always stays within its limits and in order, and every message is either taken or
+    /// counted.
     #[test]
     fn nothing_vanishes_uncounted(
         steps in steps(),

@@ -61,8 +61,8 @@ fn windows_of_topics_that_nobody_holds_are_forgotten() {
 }
 
 proptest! {
-    /// A sender, the frames to and from it, and a subscriber that takes what it holds: however they
-    /// take turns, and whatever is lost with a connection, little is held and the sender goes on.
+    /// Interleaves a sender, its frames and a subscriber arbitrarily, with lost connections. The
+    /// held bytes stay bounded, and the sender can always resume.
     #[test]
     fn a_limited_sender_never_exceeds_twice_the_window_and_never_stops(
         steps in proptest::collection::vec((0_u8..6, 1_u64..200), 0..300),
