@@ -1,4 +1,4 @@
-//! One cache as programs use it: typed, and as bytes.
+//! The public cache handles, for typed values and for raw bytes.
 
 use std::{
     error::Error,
@@ -42,11 +42,12 @@ pub(crate) struct Core {
     pub(crate) counts: Arc<Counts>,
     pub(crate) place: Place,
     pub(crate) flights: Arc<Flights>,
-    /// Whether this program opened it, and not only another node.
+    /// Whether local code opened the cache, as opposed to only a request from another node.
     pub(crate) is_ours: AtomicBool,
-    /// Partitioned: copies of what other nodes hold.
+    /// Partitioned only: near copies of entries that other nodes own.
     pub(crate) copies: OnceLock<Copies>,
-    /// Partitioned: somebody keeps copies, and is told of writes.
+    /// Partitioned only: whether any node keeps near copies, so that writes must send
+    /// invalidations.
     pub(crate) is_copied: AtomicBool,
 }
 
@@ -89,15 +90,15 @@ impl Core {
     }
 }
 
-/// How long a value counts.
+/// The time to live of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Ttl {
-    /// As [`CacheConfig::ttl`] says, shortened at random.
+    /// The configured [`CacheConfig::ttl`], shortened by random jitter.
     #[default]
     Usual,
-    /// Exactly so long.
+    /// Exactly this duration.
     For(Duration),
-    /// Until it is pushed out or removed.
+    /// No expiry. The value stays until it is evicted or removed.
     Unlimited,
 }
 
@@ -109,7 +110,7 @@ impl From<Duration> for Ttl {
 
 /// A cache of bytes. Clones are the same cache.
 ///
-/// For those who encode themselves, like the HTTP API; programs use [`Cache`].
+/// Use it if you encode values yourself, as the HTTP API does. Otherwise use [`Cache`].
 #[derive(Clone)]
 pub struct RawCache {
     pub(crate) node: Arc<Inner>,
@@ -126,10 +127,10 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What becomes of an entry, and what the caller is told.
+/// The entry to store, if any, and the result for the caller.
 type Decided = (Option<Entry>, Answer);
 
-/// What a reader finds.
+/// The result of a lookup.
 enum Found {
     Fresh(Option<Bytes>),
     Stale(Bytes),
@@ -154,19 +155,19 @@ impl RawCache {
         Cache { raw: self, values: PhantomData }
     }
 
-    /// Its name.
+    /// Returns the cache's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.core.name
     }
 
-    /// Where its values are.
+    /// Returns the cache's kind.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.core.config.read().kind
     }
 
-    /// What it did and holds on this node.
+    /// Returns the cache's statistics on this node.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
         self.core.stats()
@@ -192,7 +193,8 @@ impl RawCache {
         Life { ttl, stale_for: config.stale_for }
     }
 
-    /// Refuses on a node that is leaving what no other node would hear of.
+    /// Refuses writes to a distributed cache while this node is leaving, because they would reach
+    /// no other node.
     fn check_open(&self) -> Result<(), CacheError> {
         match (self.kind(), self.node.peers()) {
             (Kind::Local, _) | (_, None) => Ok(()),
@@ -211,7 +213,7 @@ impl RawCache {
         Ok(Entry::new(self.node.stamp()?, held, self.node.now(), self.life(ttl)))
     }
 
-    /// What is kept under `key`: stale, known to be absent or removed included.
+    /// Looks up `key`, including stale entries, negative entries and tombstones.
     async fn look(&self, key: &Bytes) -> Result<Option<Arc<Entry>>, CacheError> {
         let found = match self.kind() {
             Kind::Local | Kind::Near | Kind::Replicated => self.look_here(key),
@@ -220,7 +222,7 @@ impl RawCache {
         Ok(found.filter(|entry| entry.is_live(self.node.now())))
     }
 
-    /// What this node knows by itself.
+    /// Looks up `key` on this node only.
     fn look_here(&self, key: &[u8]) -> Option<Arc<Entry>> {
         let now = self.node.now();
         match &self.core.place {
@@ -256,11 +258,11 @@ impl RawCache {
     /// The value under `key`, if it is within its TTL.
     ///
     /// # Errors
-    /// [`CacheError::Key`]; for a partitioned cache [`CacheError::Unreachable`] when none of those
-    /// who should hold it answered.
+    /// [`CacheError::Key`]. A partitioned cache returns [`CacheError::Unreachable`] if none of the
+    /// key's owners responded.
     ///
     /// # Guarantees
-    /// See the table of the crate for how stale it may be.
+    /// The table in the crate documentation states how stale the value can be.
     ///
     /// # Cancel safety
     /// Safe.
@@ -275,7 +277,7 @@ impl RawCache {
         Ok(value)
     }
 
-    /// Counts a read, and tells of it.
+    /// Counts a hit or miss and emits its event.
     fn saw(&self, key: &Bytes, is_hit: bool) {
         let counts = &self.core.counts;
         let counter = if is_hit { &counts.hits } else { &counts.misses };
@@ -286,18 +288,19 @@ impl RawCache {
         });
     }
 
-    /// What happens from now on: reads through this node, and entries this node pushes out or
-    /// sweeps. A watcher more than [`EVENTS_KEPT`](crate::events::EVENTS_KEPT) behind is told how
-    /// many it missed.
+    /// Subscribes to this node's future hit, miss, eviction and expiry events. A watcher that falls
+    /// more than [`EVENTS_KEPT`](crate::events::EVENTS_KEPT) events behind receives the number that
+    /// it missed.
     #[must_use]
     pub fn watch(&self) -> Receiver<CacheEvent> {
         self.core.counts.events.watch()
     }
 
-    /// Several at once, in the order of the keys; each as [`RawCache::get`].
+    /// Reads several keys concurrently with [`RawCache::get`] and returns the values in the order
+    /// of `keys`.
     ///
     /// # Errors
-    /// The first error among them.
+    /// The error of the first key whose read failed.
     ///
     /// # Cancel safety
     /// Safe.
@@ -308,7 +311,8 @@ impl RawCache {
         join_all(keys.iter().map(|key| self.get(key))).await.into_iter().collect()
     }
 
-    /// How long the value under `key` still counts: `Some(None)` for no end, `None` for no value.
+    /// Returns the remaining TTL of `key`: `Some(None)` if the value never expires, `None` if there
+    /// is no value.
     ///
     /// # Errors
     /// As [`RawCache::get`].
@@ -325,19 +329,20 @@ impl RawCache {
     /// Writes `value`.
     ///
     /// # Units and limits
-    /// At most [`CacheConfig::value_bytes_max`]. What is used least makes room.
+    /// The value can be at most [`CacheConfig::value_bytes_max`] bytes. A full cache evicts its
+    /// least used entries, or its oldest if it is replicated.
     ///
     /// # Errors
-    /// [`CacheError`]; [`CacheError::outcome`] says whether it may have been done. Doing it again
+    /// [`CacheError`]. [`CacheError::outcome`] says whether the write may have been done. Retrying
     /// is always safe.
     ///
     /// # Guarantees
-    /// Healthy: on every node that should hold it when this returns; the others stop giving out an
-    /// older one. Partitioned: each side goes on; after the heal the later write holds, by hybrid
-    /// time. Restarted: see [`Kind`].
+    /// Healthy: when this returns, the value is on every node that should hold it, and other nodes
+    /// stop serving older values. Partitioned: each side continues independently. After the heal,
+    /// the later write by hybrid logical time wins. Restarted: see [`Kind`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -373,19 +378,19 @@ impl RawCache {
         self.node.tell(Invalidation { cache, key: key.cloned(), version: entry.version })
     }
 
-    /// Writes only where there is no value; whether it did.
+    /// Writes `value` only if `key` has no value. Returns whether it was written.
     ///
     /// # Errors
     /// As [`RawCache::put`].
     ///
     /// # Guarantees
-    /// Decided on one node: for a partitioned cache by the key's first owner, otherwise by this
-    /// one. Two nodes may both succeed on a near or replicated cache, on the sides of a cut, and
-    /// while the members change: until all have heard of it, two nodes take themselves for the
-    /// first owner.
+    /// One node checks the condition: the key's first owner for a partitioned cache, and otherwise
+    /// this node. Calls on two nodes can both succeed on a near or replicated cache, during a
+    /// partition, or while a membership change propagates and two nodes each consider themselves
+    /// the first owner.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn put_new(
         &self,
         key: impl AsRef<[u8]>,
@@ -398,7 +403,7 @@ impl RawCache {
         Ok(self.change(key.as_ref(), change).await?.done)
     }
 
-    /// Writes only where there is a value; whether it did.
+    /// Writes `value` only if `key` already has a value. Returns whether it was written.
     ///
     /// # Errors
     /// As [`RawCache::put`]. Guarantees and cancel safety as [`RawCache::put_new`].
@@ -414,7 +419,7 @@ impl RawCache {
         Ok(self.change(key.as_ref(), change).await?.done)
     }
 
-    /// Removes the value and gives it.
+    /// Removes and returns the value under `key`.
     ///
     /// # Errors
     /// As [`RawCache::put`]. Guarantees and cancel safety as [`RawCache::put_new`].
@@ -423,7 +428,7 @@ impl RawCache {
         Ok(self.change(key.as_ref(), Change::Take).await?.value)
     }
 
-    /// Gives the value under `key` a new TTL from now; whether there is one.
+    /// Sets a new TTL for the value under `key`, starting now. Returns whether there is a value.
     ///
     /// # Errors
     /// As [`RawCache::put`]. Guarantees and cancel safety as [`RawCache::put_new`].
@@ -438,12 +443,12 @@ impl RawCache {
         Ok(self.change(key.as_ref(), change).await?.done)
     }
 
-    /// Adds `by` to the number under `key`, decimal text, and gives the sum. Nothing there is 0, and
-    /// then `ttl` counts from now; a number that is there keeps its own.
+    /// Adds `by` to the number stored as decimal text under `key`, and returns the sum. A missing
+    /// value counts as 0 and gets `ttl`. An existing value keeps its TTL.
     ///
     /// # Errors
-    /// [`CacheError::NotANumber`], [`CacheError::Overflow`]; otherwise as [`RawCache::put`], but
-    /// after [`Outcome::Unknown`] doing it again may count twice. Guarantees and cancel safety as
+    /// [`CacheError::NotANumber`], [`CacheError::Overflow`]; otherwise as [`RawCache::put`], except
+    /// that a retry after [`Outcome::Unknown`] may add twice. Guarantees and cancel safety as
     /// [`RawCache::put_new`].
     pub async fn incr(
         &self,
@@ -463,9 +468,9 @@ impl RawCache {
         }
     }
 
-    /// What becomes of `existing`, twice: for the store, and with the answer for the caller. To be
-    /// called while nobody else changes the key: of two changes the second must have the later
-    /// version, or the first would replace it elsewhere.
+    /// Applies `change` to `existing`. Returns the new entry for the store, and a copy of it with
+    /// the caller's result. Call it with the key locked, so that versions follow the order of
+    /// changes. Otherwise an earlier change could overwrite a later one on other nodes.
     pub(crate) fn decide_now(
         &self,
         change: &Change,
@@ -502,7 +507,7 @@ impl RawCache {
         if changed.is_some() {
             self.core.flights.spoil(&key);
         }
-        // A longer life here is nobody else's concern.
+        // A touch changes only the local TTL, so it needs no invalidation.
         if kind == Kind::Near
             && !is_touch
             && let Some(entry) = changed
@@ -518,10 +523,10 @@ impl RawCache {
     /// As [`RawCache::put`].
     ///
     /// # Guarantees
-    /// A load that is under way does not bring it back, nor does an older copy on its way.
+    /// Neither a load in progress nor an older copy in flight can restore the value.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         let key = Self::key(key.as_ref())?;
         count(&self.core.counts.removes);
@@ -533,13 +538,13 @@ impl RawCache {
         self.write(key, removed).await
     }
 
-    /// Removes everything, on all nodes that can be reached (a local cache: here).
+    /// Removes all entries on all reachable nodes. A local cache is cleared on this node only.
     ///
     /// # Errors
     /// [`CacheError::Unknown`] when a reachable node did not confirm.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it unknown.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn clear(&self) -> Result<(), CacheError> {
         count(&self.core.counts.removes);
         let Some(store) = self.store() else { return self.clear_replicated() };
@@ -558,7 +563,7 @@ impl RawCache {
         }
     }
 
-    /// Forgets what is here now.
+    /// Clears this node's entries and near copies.
     pub(crate) fn clear_here(&self) -> Result<(), CacheError> {
         let version = self.node.stamp()?;
         if let Some(copies) = self.core.copies.get() {
@@ -568,8 +573,8 @@ impl RawCache {
         self.write_telling(None, version, || (store.clear(version), true))
     }
 
-    /// Changes what is held here of a partitioned cache, and tells those who keep copies if there
-    /// are any and `change` says that it was news.
+    /// Runs `change` on this node's part of a partitioned cache. If it reports a modification and
+    /// any node keeps near copies, sends an invalidation.
     pub(crate) fn write_telling<R>(
         &self,
         key: Option<&Bytes>,
@@ -605,24 +610,25 @@ impl RawCache {
         Err(CacheError::Unknown { copies, wanted, why })
     }
 
-    /// The value under `key`; if there is none, what `load` finds, kept from then on.
+    /// Returns the value under `key`. On a miss, calls `load` and caches its result.
     ///
-    /// On this node one load per key runs at a time, in a task of its own: who comes meanwhile
-    /// waits for it and gets the same end, error and panic included. A value past its TTL but
-    /// within [`CacheConfig::stale_for`] is returned at once while it is loaded anew.
+    /// Each node runs at most one load per key at a time, in a separate task. Concurrent callers
+    /// wait for it and get the same result, including an error or a panic. A value past its TTL but
+    /// within [`CacheConfig::stale_for`] is returned immediately and reloaded in the background.
     ///
     /// # Units and limits
-    /// A load may take [`CacheConfig::load_within`]. A value over the limit is an error for all
-    /// who wait.
+    /// A load times out after [`CacheConfig::load_within`]. If the loaded value exceeds the size
+    /// limit, all waiting callers get an error.
     ///
     /// # Errors
-    /// [`LoadError`]. That the cache cannot be reached is none: then it is loaded and counted.
+    /// [`LoadError`]. An unreachable cache is not an error: the read counts as a miss and the value
+    /// is loaded.
     ///
     /// # Guarantees
-    /// What was written or removed while the load ran is not overwritten by what it found.
+    /// A loaded value never overwrites a write or removal made during the load.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop the load; the others get its end.
+    /// Dropping the future does not stop the load. Other callers still get its result.
     pub async fn get_or_load<F, Fut, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -672,13 +678,14 @@ impl RawCache {
         let (cache, for_key) = (self.clone(), key.clone());
         let seen = seen.map(|entry| entry.version);
         self.core.flights.join(key, move |spoiled| {
-            // Read before the loader can: what changes from here on is later than what it finds.
+            // Capture these before the loader starts, so that any later change wins over its
+            // result.
             let known_at = cache.node.now();
             let here = cache.look_here(&for_key);
             let began = cache.node.stamp();
             let in_set = cache.replicated_version(&for_key);
             async move {
-                // Somebody's load may have ended between our look and our flight.
+                // Another load may have finished between our lookup and the start of this one.
                 if let Found::Fresh(value) = cache.judge(here.as_deref()) {
                     return Ok(value);
                 }
@@ -738,11 +745,12 @@ impl RawCache {
 
 /// A cache of values of type `V`, kept as JSON. Clones are the same cache.
 ///
-/// Not a store: an entry may be pushed out at any time. Kept across a restart of this node:
-/// nothing of a local or near cache; a partitioned or replicated one lives on with the others.
+/// A cache is not a database: any entry can be evicted at any time. A local or near cache is empty
+/// after this node restarts. The entries of a partitioned or replicated cache survive on the other
+/// nodes.
 ///
-/// The operations are those of [`RawCache`], which documents them; a value that is not what `V`
-/// expects counts as missing, so that two releases may disagree.
+/// The operations are documented on [`RawCache`]. A value that cannot be decoded as `V` is reported
+/// as missing, so two releases can use different types.
 pub struct Cache<V> {
     raw: RawCache,
     values: PhantomData<fn(V) -> V>,
@@ -767,7 +775,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
         &self.raw
     }
 
-    /// What it did and holds on this node.
+    /// Returns the cache's statistics on this node.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
         self.raw.stats()
@@ -789,7 +797,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::get`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::get`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, CacheError> {
         Ok(self.decode(self.raw.get(key).await?))
     }
@@ -797,7 +805,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::get_all`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::get_all`.
     pub async fn get_all<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<V>>, CacheError> {
         let found = self.raw.get_all(keys).await?;
         Ok(found.into_iter().map(|json| self.decode(json)).collect())
@@ -806,15 +814,15 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::ttl`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::ttl`.
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Option<Duration>>, CacheError> {
         self.raw.ttl(key).await
     }
 
-    /// See [`RawCache::put`], with the usual TTL.
+    /// See [`RawCache::put`]. Uses the configured TTL.
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::put`.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), CacheError> {
         self.raw.put(key, Self::encode(value)?, Ttl::Usual).await
     }
@@ -822,7 +830,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::put`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::put`.
     pub async fn put_for(
         &self,
         key: impl AsRef<[u8]>,
@@ -835,7 +843,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::put_new`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::put_new`.
     pub async fn put_new(&self, key: impl AsRef<[u8]>, value: &V) -> Result<bool, CacheError> {
         self.raw.put_new(key, Self::encode(value)?, Ttl::Usual).await
     }
@@ -843,7 +851,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::replace`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::replace`.
     pub async fn replace(&self, key: impl AsRef<[u8]>, value: &V) -> Result<bool, CacheError> {
         self.raw.replace(key, Self::encode(value)?, Ttl::Usual).await
     }
@@ -851,7 +859,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::take`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::take`.
     pub async fn take(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, CacheError> {
         Ok(self.decode(self.raw.take(key).await?))
     }
@@ -859,7 +867,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::touch`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::touch`.
     pub async fn touch(
         &self,
         key: impl AsRef<[u8]>,
@@ -871,7 +879,7 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::remove`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::remove`.
     pub async fn remove(&self, key: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.raw.remove(key).await
     }
@@ -879,15 +887,15 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
     /// See [`RawCache::clear`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::clear`.
     pub async fn clear(&self) -> Result<(), CacheError> {
         self.raw.clear().await
     }
 
-    /// See [`RawCache::get_or_load`]. `load` finds a value, or that there is none.
+    /// See [`RawCache::get_or_load`]. `load` returns `None` if the value does not exist.
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::get_or_load`.
     pub async fn get_or_load<F, Fut, E>(
         &self,
         key: impl AsRef<[u8]>,
@@ -910,17 +918,17 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
 }
 
 impl Cache<i64> {
-    /// See [`RawCache::incr`], with the usual TTL.
+    /// See [`RawCache::incr`]. Uses the configured TTL.
     ///
     /// # Errors
-    /// As there.
+    /// The same as `RawCache::incr`.
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, CacheError> {
         self.raw.incr(key, by, Ttl::Usual).await
     }
 }
 
 impl LoadError {
-    /// Always "not done": the cache is as it was.
+    /// Always returns "not done", because a failed load leaves the cache unchanged.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         Outcome::NotDone

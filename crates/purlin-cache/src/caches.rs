@@ -1,4 +1,5 @@
-//! All caches of a node: opening them, serving other nodes, following the members.
+//! A node's cache registry, which opens caches, serves other nodes' requests and follows the
+//! membership.
 
 use std::{
     collections::BTreeMap,
@@ -35,10 +36,10 @@ use crate::{
     wire::{self, Spec},
 };
 
-/// The most caches of one node.
+/// The maximum number of caches per node.
 pub const CACHES_MAX: usize = 1_024;
 
-/// How long a look at the members may be old when nothing seems to happen.
+/// How often the membership task wakes without a change, to check whether the caches were dropped.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// All caches of a node. Cheap to clone.
@@ -55,7 +56,7 @@ impl fmt::Debug for Caches {
 
 pub(crate) struct Inner {
     me: NodeId,
-    /// `None` on a node that stands alone.
+    /// `None` on a node without a cluster.
     peers: Option<Peers>,
     pub(crate) hlc: Arc<Hlc>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -64,12 +65,12 @@ pub(crate) struct Inner {
     /// The epoch of the view behind `placement`, plus one.
     looked: AtomicU64,
     pub(crate) neighbours: Neighbours,
-    /// Rings whenever the members that hold entries are others.
+    /// Notified when the set of members that hold entries changes.
     pub(crate) rehoused: Notify,
     pub(crate) open: RwLock<BTreeMap<String, Arc<Core>>>,
 }
 
-/// The other members, and what is shared with them.
+/// The cluster services that distributed caches use.
 pub(crate) struct Peers {
     pub(crate) cluster: Cluster,
     pub(crate) rpc: MembersRpc,
@@ -77,8 +78,8 @@ pub(crate) struct Peers {
 }
 
 impl Caches {
-    /// Caches of a node without a cluster: every kind is kept here, so that the same program runs
-    /// later among others.
+    /// Creates the caches of a node without a cluster. Every kind is stored locally, so the same
+    /// program can later run in a cluster.
     #[must_use]
     pub fn on_one_node(me: NodeId, hlc: Arc<Hlc>, clock: Arc<dyn Clock>, rng: Rng) -> Self {
         let alone = Host { node: me.clone(), zone: None };
@@ -88,11 +89,12 @@ impl Caches {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Caches among the members of `cluster`. `state` is a replica set of their own, for
-    /// replicated caches. Once per node, before it is told to others; inside its runtime.
+    /// Starts the caches of a member of `cluster`. `state` is a replica set dedicated to replicated
+    /// caches. Call this once per node, inside its runtime and before the node is announced to
+    /// others.
     ///
     /// # Errors
-    /// [`ServeError`] when this was done before on the same `rpc`.
+    /// [`ServeError`] if caches were already started on the same `rpc`.
     pub fn start(
         cluster: Cluster,
         rpc: MembersRpc,
@@ -102,7 +104,7 @@ impl Caches {
         rng: Rng,
     ) -> Result<Self, ServeError> {
         let me = cluster.node().clone();
-        // Before the first look: what changes between the two would never be heard of.
+        // Subscribe before reading the first view, so that no change in between is missed.
         let (views, changes) = (cluster.watch(), state.watch());
         let peers = Peers { cluster: cluster.clone(), rpc: rpc.clone(), state };
         let inner = Arc::new(Inner::new(me, Some(peers), hlc, clock, rng));
@@ -119,8 +121,8 @@ impl Caches {
 
     /// The cache `name`, with values of type `V`; opened now if it is not open yet.
     ///
-    /// Values travel and are kept as JSON, so that a release that adds a field reads what the one
-    /// before wrote, and other languages read them over HTTP.
+    /// Values are sent and stored as JSON. A release that adds a field can therefore read older
+    /// values, and other languages can read them over HTTP.
     ///
     /// # Errors
     /// [`CacheError::Differs`] when it is open with another configuration,
@@ -150,8 +152,8 @@ impl Caches {
         Some(RawCache::new(Arc::clone(&self.inner), core))
     }
 
-    /// The cache `name` as [`Caches::get`]; if it is not open here, a way to what other nodes hold
-    /// of it, if it is partitioned. Opens nothing here.
+    /// Like [`Caches::get`], but if the cache is not open here, returns a handle that reads it from
+    /// other nodes as a partitioned cache. Does not open the cache on this node.
     ///
     /// # Errors
     /// [`CacheError::Name`].
@@ -165,19 +167,21 @@ impl Caches {
         Ok(RawCache::new(Arc::clone(&self.inner), Arc::new(core)))
     }
 
-    /// Who may hold entries, as this node sees it: the reachable members that do not leave.
+    /// Returns the members that can hold entries in this node's view: those that are reachable and
+    /// not draining.
     #[must_use]
     pub fn hosts(&self) -> Vec<NodeId> {
         self.inner.placement().present().map(|host| host.node.clone()).collect()
     }
 
-    /// All caches open here, by name.
+    /// Returns the statistics of all caches open on this node, sorted by name.
     #[must_use]
     pub fn stats(&self) -> Vec<CacheStats> {
         stats_of(&self.inner)
     }
 
-    /// All caches of all members that answer `within`, this node's included, by node.
+    /// Collects cache statistics from all members, including this one, sorted by node. Waits up to
+    /// `within` for responses.
     pub async fn stats_everywhere(
         &self,
         within: Duration,
@@ -191,8 +195,8 @@ impl Caches {
         all
     }
 
-    /// Publishes the counts of all caches as metrics; call it now and then, for instance at every
-    /// scrape.
+    /// Publishes the statistics of all caches as metrics. Call it periodically, for example on
+    /// every scrape.
     pub fn publish_metrics(&self) {
         for stats in self.stats() {
             stats.publish();
@@ -226,17 +230,16 @@ impl Inner {
         &self.me
     }
 
-    /// The other members, if this node has any.
+    /// Returns the cluster services, or `None` on a node without a cluster.
     pub(crate) fn peers(&self) -> Option<&Peers> {
         self.peers.as_ref()
     }
 
-    /// Calls to the other members.
     pub(crate) fn rpc(&self) -> &MembersRpc {
         &self.peers.as_ref().expect("a node alone places and tells nothing elsewhere").rpc
     }
 
-    /// The set of replicated caches.
+    /// Returns the replica set that stores replicated caches.
     pub(crate) fn state(&self) -> &ReplicaSet {
         &self.peers.as_ref().expect("a node alone keeps replicated caches in a store").state
     }
@@ -253,8 +256,8 @@ impl Inner {
         Ok(self.hlc.now(self.clock.wall())?)
     }
 
-    /// Opens `name`. `is_ours` is whether this program asked; what another node opened here has
-    /// only the settings that matter for holding entries, so our own may complete them.
+    /// Opens `name`. `is_ours` is `true` if local code asked. A cache opened by another node's
+    /// request has only the storage settings, so a later local open can supply the rest.
     fn open(
         &self,
         name: &str,
@@ -318,7 +321,7 @@ impl Inner {
         }
     }
 
-    /// The partitioned cache another node asks for, if it is open here.
+    /// Returns the partitioned cache that `spec` names, if it is open here.
     fn asked_for(self: &Arc<Self>, spec: &Spec) -> Option<RawCache> {
         let core = self.open.read().get(&spec.name).cloned()?;
         let cache = RawCache::new(Arc::clone(self), core);
@@ -326,7 +329,7 @@ impl Inner {
         (cache.kind() == Kind::Partitioned).then_some(cache)
     }
 
-    /// The partitioned cache another node means; opened now if it is not open yet.
+    /// Returns the partitioned cache that `spec` names, opening it if necessary.
     fn meant(self: &Arc<Self>, spec: &Spec) -> Result<RawCache, Rejection> {
         let core = self
             .open(&spec.name, spec.to_config(), false)
@@ -339,19 +342,19 @@ impl Inner {
         Ok(cache)
     }
 
-    /// Takes in who the members are now.
+    /// Updates the placement and the set of writers from a membership view.
     fn look(&self, view: &View) {
         let mut placement = self.placement.write();
         let seen = view.epoch.0 + 1;
-        // Of two who look at once the later view holds.
+        // A concurrent call may already have applied a newer view.
         if self.looked.load(Ordering::Relaxed) > seen {
             return;
         }
         let hosts = view.members.iter().filter(|m| m.is_reachable() && !m.meta.draining);
         let hosts = hosts.map(|m| Host { node: m.id.clone(), zone: m.meta.zone.clone() }).collect();
         let is_rehoused = placement.hosts(hosts, self.now());
-        // A silent member may be writing on its side of a cut; one whose address refuses
-        // connections is no more.
+        // A member that stopped responding may still be writing on the other side of a partition. A
+        // member whose address refuses connections has stopped.
         let writers = view.members.iter().filter(|m| {
             m.id != *self.me()
                 && (m.is_reachable()
@@ -365,13 +368,13 @@ impl Inner {
         }
     }
 
-    /// Everything here is where it belongs, as of the `turn` of the members.
+    /// Records that this node's entries were rebalanced for the membership version `turn`.
     pub(crate) fn settle(&self, turn: u64) {
         self.placement.write().settle(turn);
     }
 
-    /// Who holds what, by the latest view: an operation that begins after this node has learnt of
-    /// a member asks that member, whatever task has run meanwhile.
+    /// Returns the placement for the latest view. An operation therefore uses a new member as soon
+    /// as this node knows of it, even if the membership task has not run yet.
     pub(crate) fn placement(&self) -> RwLockReadGuard<'_, Placement> {
         if let Some(peers) = &self.peers {
             let view = peers.cluster.view();
@@ -382,7 +385,7 @@ impl Inner {
         self.placement.read()
     }
 
-    /// A timestamp from elsewhere: later ones here are later than it.
+    /// Advances the local clock past a timestamp from another node.
     pub(crate) fn observe(&self, version: HlcTimestamp) -> Result<(), Rejection> {
         self.hlc
             .observe(version, self.clock.wall())
@@ -481,7 +484,7 @@ async fn follow_members(inner: Weak<Inner>, mut watch: Watch) {
     }
 }
 
-/// Gives the entries of partitioned caches to those who hold them from now on.
+/// The drain hook that hands off partitioned entries to their new owners.
 struct HandOver(Weak<Inner>);
 
 impl DrainHook for HandOver {
@@ -504,7 +507,7 @@ impl DrainHook for HandOver {
     }
 }
 
-/// Lets the others hear everything this node wrote to near caches before it goes.
+/// The drain hook that waits until readers have received this node's last invalidations.
 struct Farewell(Weak<Inner>);
 
 impl DrainHook for Farewell {

@@ -1,14 +1,14 @@
-//! Whether an entry of a near cache may still be given out. Pure.
+//! Decides whether a near cache entry can still be served. Does no I/O.
 //!
-//! Other nodes tell us what they write. When a connection is lost nobody tells us anything, and
-//! the easy answer, to go on until it is back, serves the past for as long as the cut lasts. So an
-//! entry is trusted while it is younger than a lease, or while **every** other writer was heard
-//! within a lease: heard means that it answered a question of ours with everything we had missed,
-//! counted from when we asked. Then no write older than a lease can be unknown to us.
+//! Other nodes push an invalidation for each write. None arrives during a partition, so a cache
+//! that relied on them alone would serve stale data until the heal. An entry is therefore trusted
+//! only while it is younger than the lease, or while **every** other writer has answered a poll
+//! sent within the last lease. The response to a poll lists all missed invalidations. So no write
+//! older than the lease can go unnoticed.
 //!
 //! # Source
-//! Gray and Cheriton 1989 (leases), turned around: the reader asks, so the writer keeps no promise
-//! and never waits.
+//! Gray and Cheriton 1989 (leases), inverted: the reader polls, so the writer grants nothing and
+//! never waits.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,11 +16,11 @@ use purlin_core::{Instant, NodeId};
 
 use crate::invalidation::{Catchup, Invalidation, Position};
 
-/// What this node knows of the other writers.
+/// This node's progress in the invalidation logs of the other writers.
 #[derive(Debug, Default)]
 pub struct Coherence {
     writers: BTreeMap<NodeId, Writer>,
-    /// Entries known before this may miss a write that nobody remembers.
+    /// Entries from before this time may have missed an invalidation that is no longer available.
     distrusted_before: Option<Instant>,
 }
 
@@ -28,23 +28,25 @@ pub struct Coherence {
 struct Writer {
     applied: Option<Position>,
     heard_at: Option<Instant>,
-    /// It said that it writes no more, and we have all it wrote.
+    /// The writer has stopped writing, and we have all its invalidations.
     is_final: bool,
 }
 
-/// What readers need, small enough to be copied to where they look.
+/// A small, copyable summary of the coherence state for the read path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trust {
-    /// Entries known before this are not given out.
+    /// Entries known before this time are not served.
     pub distrusted_before: Option<Instant>,
-    /// The writer heard longest ago; `None` when one was never heard.
+    /// The oldest of the writers' last successful poll times. `None` if any writer has never
+    /// responded.
     pub all_heard_at: Option<Instant>,
-    /// Whether there is nobody else.
+    /// Whether there are no other writers.
     pub is_alone: bool,
 }
 
 impl Trust {
-    /// Whether an entry known since `known_at` misses no write older than `lease` at `now`.
+    /// Whether, at `now`, an entry known since `known_at` is certain to reflect all writes older
+    /// than `lease`.
     #[must_use]
     pub fn covers(&self, known_at: Instant, lease: Duration, now: Instant) -> bool {
         if self.distrusted_before.is_some_and(|before| known_at < before) {
@@ -56,11 +58,13 @@ impl Trust {
 }
 
 impl Coherence {
-    /// Sets who may write: all members but those that left, were replaced, or whose process is
-    /// known to be gone. One that is merely silent stays: it may be writing on its side of a cut.
+    /// Sets the possible writers: all members except those that left, were replaced or are known to
+    /// have stopped. An unresponsive member remains, because it may be writing on the other side of
+    /// a partition.
     ///
-    /// Who goes without having said that it writes no more may have written last what nobody
-    /// heard: then everything known before is distrusted. A drain costs nothing, a crash does.
+    /// If a writer is removed without having finished its log, its last invalidations may be lost,
+    /// so all earlier entries are distrusted. A crash therefore invalidates the cache, but a drain
+    /// does not.
     pub fn writers(&mut self, ids: impl IntoIterator<Item = NodeId>, now: Instant) {
         let mut before = std::mem::take(&mut self.writers);
         self.writers = ids
@@ -79,13 +83,13 @@ impl Coherence {
         self.distrusted_before = Some(self.distrusted_before.map_or(at, |old| old.max(at)));
     }
 
-    /// Whom to ask, and after which position.
+    /// Returns each writer to poll, with the last position applied from its log.
     pub fn questions(&self) -> impl Iterator<Item = (&NodeId, Option<Position>)> {
         self.writers.iter().map(|(node, writer)| (node, writer.applied))
     }
 
-    /// A writer told of a write by itself. To be applied in any case; that nothing before it was
-    /// missed is only known when its number is the next.
+    /// Records a pushed invalidation, which the caller must always apply. The position advances
+    /// only if it is the next in sequence, because otherwise earlier ones were missed.
     pub fn told(&mut self, by: &NodeId, at: Position) {
         if let Some(writer) = self.writers.get_mut(by)
             && let Some(applied) = &mut writer.applied
@@ -96,7 +100,8 @@ impl Coherence {
         }
     }
 
-    /// A writer answered the question of `asked_at`. Returns what is to be applied.
+    /// Handles a writer's response to the poll sent at `asked_at`. Returns the invalidations to
+    /// apply.
     pub fn answered(
         &mut self,
         by: &NodeId,
@@ -104,7 +109,7 @@ impl Coherence {
         catchup: Catchup,
     ) -> Vec<Invalidation> {
         let Some(writer) = self.writers.get_mut(by) else { return Vec::new() };
-        // An answer that was overtaken by a later one knows less than we do.
+        // The response to a later poll has already arrived, so keep the writer's state.
         if writer.heard_at.is_some_and(|heard| heard > asked_at) {
             return catchup.missed.unwrap_or_default();
         }
@@ -117,13 +122,14 @@ impl Coherence {
             writer.applied = Some(catchup.now);
         }
         catchup.missed.unwrap_or_else(|| {
-            // What was missed is forgotten, so everything we knew before asking may be the past.
+            // The writer discarded the missed invalidations, so any entry from before the poll may
+            // be stale.
             self.distrust_before(asked_at);
             Vec::new()
         })
     }
 
-    /// For readers.
+    /// Returns the summary that reads use to check entries.
     #[must_use]
     pub fn trust(&self) -> Trust {
         let unheard = self.writers.values().any(|writer| writer.heard_at.is_none());
@@ -242,7 +248,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is lost or delayed, no entry is trusted that misses a write older than the
+        /// Despite lost or delayed messages, a trusted entry never misses a write older than the
         /// lease.
         #[test]
         fn no_trusted_entry_misses_a_write_older_than_the_lease(
@@ -254,7 +260,7 @@ mod tests {
             let mut reader = Coherence::default();
             let ids = |lives: &[u64; 3]| (0..3).map(|n| node(n, lives[n])).collect::<Vec<_>>();
             reader.writers(ids(&lives), at(now));
-            // key -> when our copy was known; and when the key was written last.
+            // Per key: when our copy was loaded, and when the key was written.
             let mut copies: BTreeMap<u8, u64> = BTreeMap::new();
             let mut written: BTreeMap<u8, BTreeSet<u64>> = BTreeMap::new();
             let key_of = |write: &Invalidation| write.key.as_ref().unwrap()[0];
@@ -286,7 +292,7 @@ mod tests {
                         let answer = logs[writer].since(applied);
                         if arrives {
                             for write in reader.answered(&id, at(asked), answer) {
-                                // Only copies older than the write are the past.
+                                // Only copies older than the write are stale.
                                 let key = key_of(&write);
                                 let when = write.version.millis().as_millis();
                                 copies.retain(|k, known| *k != key || *known >= when);

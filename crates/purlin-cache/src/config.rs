@@ -1,23 +1,23 @@
-//! What a cache is told to be.
+//! Cache configuration.
 
 use std::{num::NonZeroUsize, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-/// The largest value any cache takes: it must fit one message with room for its head.
+/// The upper limit on the value size of any cache. A value must fit in one message with its header.
 pub const VALUE_BYTES_LIMIT: usize = 1 << 20;
-/// The longest key.
+/// The maximum length of a key in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
-/// The longest name of a cache.
+/// The maximum length of a cache name in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Where the values of a cache are.
+/// Where a cache stores its values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// On this node only; others are not told of writes.
+    /// On this node only. Other nodes are not notified of writes.
     Local,
-    /// On this node; writes anywhere end the copies everywhere.
+    /// On this node. A write on any node invalidates the copies on all others.
     Near,
     /// On a few nodes, chosen by the key.
     Partitioned,
@@ -25,50 +25,51 @@ pub enum Kind {
     Replicated,
 }
 
-/// The bounds and habits of one cache. All nodes should give one name the same.
+/// The limits and behaviour of a cache. All nodes should use the same configuration for a given
+/// name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheConfig {
-    /// Where its values are.
+    /// Where the cache stores its values.
     pub kind: Kind,
-    /// The most bytes it holds on each node, keys and [`crate::store::ENTRY_BYTES`] per entry
-    /// included. What is used least leaves first; nothing is refused for lack of room. A
-    /// replicated cache exceeds it for the moment between the arrival of another node's write and
-    /// the removal of the oldest. Default 64 MiB (guess).
+    /// The byte budget per node, including keys and [`crate::store::ENTRY_BYTES`] per entry. A full
+    /// cache evicts its least used entries instead of refusing writes. A replicated cache evicts
+    /// its oldest entries, and can briefly exceed the budget when another node's write arrives.
+    /// Default 64 MiB (an estimate).
     pub bytes_max: u64,
-    /// The largest value, refused beyond. At most [`VALUE_BYTES_LIMIT`], the default.
+    /// The maximum value size. Larger values are refused. At most [`VALUE_BYTES_LIMIT`], which is
+    /// the default.
     pub value_bytes_max: usize,
-    /// How long a value counts unless its writer says otherwise; `None` until it is pushed out.
+    /// The TTL of values written without their own. With `None`, they stay until they are evicted.
     pub ttl: Option<Duration>,
-    /// By how many per cent at most the TTL is shortened at random, so that values loaded together
-    /// do not end together. Not applied to a TTL that a writer gave. Default 10, at most 90.
+    /// The maximum percentage by which the TTL is randomly shortened, so that values loaded
+    /// together do not expire together. Not applied to an explicit TTL. Default 10, at most 90.
     pub ttl_jitter_percent: u8,
-    /// How long after its TTL a value may still be given out by
-    /// [`get_or_load`](crate::Cache::get_or_load) while one task loads it anew. Default 0.
+    /// How long after its TTL [`get_or_load`](crate::Cache::get_or_load) can still serve a value
+    /// while one task reloads it. Default 0.
     pub stale_for: Duration,
-    /// How long it is remembered that a load found nothing; `None` asks every time. Default
-    /// `None`.
+    /// How long to cache that a load found no value. `None`, the default, disables negative
+    /// caching.
     pub absent_for: Option<Duration>,
-    /// How long a load may take before its waiters are told so. Default 30 s; below
-    /// [`crate::entry::REMOVED_FOR`].
+    /// The timeout for a load. Default 30 s. Must be less than [`crate::entry::REMOVED_FOR`].
     pub load_within: Duration,
-    /// Partitioned: on how many nodes a value is. Default 2.
+    /// Partitioned: the number of nodes that store each value. Default 2.
     pub replicas: NonZeroUsize,
     /// Partitioned: how long a read or write may take, retries at other replicas included.
     /// Default 2 s.
     pub within: Duration,
-    /// Partitioned: how long one replica may take to answer a read before the next is asked too.
-    /// Default 5 ms (guess: ten round trips of a LAN).
+    /// Partitioned: how long a read waits for one replica before also asking the next. Default 5
+    /// ms, an estimate of ten LAN round trips.
     pub hedge_after: Duration,
-    /// Partitioned: how many bytes a second a node sends when the members change. A drain does
-    /// not wait for it. Default 64 MiB.
+    /// Partitioned: a node's rate limit for rebalancing after a membership change, in bytes per
+    /// second. A drain ignores it. Default 64 MiB.
     pub move_bytes_per_second: u64,
-    /// Partitioned: how many bytes of copies a node keeps of values that others hold, in front of
-    /// them: a second read is local. 0, the default, for none. Such a copy may be as stale as in a
-    /// near cache.
+    /// Partitioned: the byte budget per node for near copies, which are local copies of values that
+    /// other nodes own. They make repeated reads local, but can be as stale as a near cache. The
+    /// default, 0, disables them.
     pub near_bytes_max: u64,
-    /// Near, and copies in front of a partitioned cache: how long another node's write may stay
-    /// unseen here when nothing gets through. Shorter costs small calls: every node asks every
-    /// other four times per lease. Default 2 s, at least 200 ms.
+    /// Near caches and near copies: how long another node's write can go unnoticed during a
+    /// partition. A shorter lease costs more small calls, because every node polls every other four
+    /// times per lease. Default 2 s, at least 200 ms.
     pub lease: Duration,
 }
 
@@ -126,35 +127,35 @@ impl CacheConfig {
         Self::new(Kind::Replicated)
     }
 
-    /// With this TTL.
+    /// Sets the default TTL.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// With this budget per node.
+    /// Sets the byte budget per node.
     #[must_use]
     pub fn bytes_max(mut self, bytes: u64) -> Self {
         self.bytes_max = bytes;
         self
     }
 
-    /// With values on so many nodes.
+    /// Sets the number of nodes that store each value.
     #[must_use]
     pub fn replicas(mut self, replicas: NonZeroUsize) -> Self {
         self.replicas = replicas;
         self
     }
 
-    /// With so many bytes of copies on each node, in front of a partitioned cache.
+    /// Sets the byte budget per node for near copies of a partitioned cache.
     #[must_use]
     pub fn near_bytes_max(mut self, bytes: u64) -> Self {
         self.near_bytes_max = bytes;
         self
     }
 
-    /// Whether copies are kept in front of it.
+    /// Whether this is a partitioned cache with near copies.
     #[must_use]
     pub fn has_copies(&self) -> bool {
         self.kind == Kind::Partitioned && self.near_bytes_max > 0

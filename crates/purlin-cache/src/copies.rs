@@ -1,9 +1,9 @@
-//! Copies that a node keeps of values which other nodes hold, in front of a partitioned cache.
+//! Near copies: local copies of partitioned cache entries that other nodes own.
 //!
-//! A copy is read from its owner while somebody may be changing the key. If the word of the change
-//! comes before the copy, the copy is the past and nobody will say so again. So who reads notes
-//! how many changes there were, and keeps the copy only when there was none since: no memory of
-//! changes is needed, which a full cache might push out.
+//! A key can change while its copy is being fetched. If the invalidation arrives first, the copy is
+//! stale and no further invalidation will remove it. So a reader records a change counter before
+//! fetching, and keeps the copy only if the counter is unchanged. This needs no tombstones, which a
+//! full cache could evict.
 
 use std::{
     fmt,
@@ -19,8 +19,8 @@ use purlin_ring::key_hash;
 
 use crate::{entry::Entry, store::Store};
 
-/// Changes are counted in so many groups of keys; two keys of one group disturb each other's reads,
-/// which then are just not kept.
+/// The number of change counters. Keys share counters, so a change to one key can keep a concurrent
+/// read of another from being cached.
 const GROUPS: usize = 256;
 
 /// The copies of one cache on one node.
@@ -29,7 +29,7 @@ pub(crate) struct Copies {
     changes: [AtomicU64; GROUPS],
 }
 
-/// How many changes there were when a read began.
+/// The value of a change counter when a read began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Noted(u64);
 
@@ -53,30 +53,31 @@ impl Copies {
         self.store.get(key, now).filter(|copy| copy.has_fresh_value(now))
     }
 
-    /// To be called before the owner is asked.
+    /// Reads the change counter for `key`. Call it before fetching from the owner.
     pub(crate) fn note(&self, key: &[u8]) -> Noted {
         Noted(self.group(key).load(Ordering::SeqCst))
     }
 
-    /// Keeps what the owner said, unless the key may have changed since `noted`.
+    /// Stores a fetched copy, unless the key may have changed since `noted`.
     pub(crate) fn keep(&self, key: &Bytes, copy: Entry, noted: Noted) {
         if self.note(key) != noted {
             return;
         }
         self.store.set(key.clone(), copy);
-        // Who changes counts first and removes then: one of us two sees the other.
+        // `change` increments before it removes, so either it removes this copy or we see the
+        // increment.
         if self.note(key) != noted {
             self.store.remove(key);
         }
     }
 
-    /// The key changes: its copy is the past, and so are those being read.
+    /// Invalidates the key's stored copy and any fetches of it in progress.
     pub(crate) fn change(&self, key: &[u8]) {
         self.group(key).fetch_add(1, Ordering::SeqCst);
         self.store.remove(key);
     }
 
-    /// All keys change.
+    /// Invalidates all copies and all fetches in progress.
     pub(crate) fn change_all(&self) {
         for group in &self.changes {
             group.fetch_add(1, Ordering::SeqCst);

@@ -1,12 +1,12 @@
-//! What `#[cache_put]` and `#[cache_evict]` do once the function is done.
+//! The cache operations that `#[cache_put]` and `#[cache_evict]` run after the function returns.
 //!
-//! The work cannot be taken back then, so nothing here fails: what could not be told is logged.
+//! The function's work cannot be undone at that point, so errors are logged instead of returned.
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::Cache;
 
-/// Puts `value`; if that cannot be, removes what is there.
+/// Caches `value`. If that fails, removes the old value.
 ///
 /// # Cancel safety
 /// Dropping the future may leave the old value until its TTL ends.
@@ -20,7 +20,7 @@ pub async fn put<V: Serialize + DeserializeOwned>(
     evict(cache, key).await;
 }
 
-/// Removes what is under `key`.
+/// Removes the entry under `key`.
 ///
 /// # Cancel safety
 /// As [`put`].

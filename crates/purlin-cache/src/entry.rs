@@ -1,4 +1,4 @@
-//! What is kept under a key, and what changes do to it. Pure.
+//! Cache entries and the conditional changes that apply to them. Does no I/O.
 
 use std::time::Duration;
 
@@ -6,47 +6,48 @@ use bytes::Bytes;
 use purlin_core::{HlcTimestamp, Instant};
 use serde::{Deserialize, Serialize};
 
-/// How long it is remembered that a key was removed, so that a copy on its way from another node,
-/// or a load that began earlier, cannot bring the old value back.
+/// How long the tombstone of a removed key is kept. It stops a copy in flight or an earlier load
+/// from restoring the old value.
 pub const REMOVED_FOR: Duration = Duration::from_secs(300);
 
-/// What a key stands for.
+/// The contents of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
     /// A value.
     Value(Bytes),
-    /// A load found nothing.
+    /// A negative entry: a load found no value.
     Absent,
-    /// It was removed, and older copies must not come back.
+    /// A tombstone, which stops older copies from restoring a removed value.
     Removed,
 }
 
-/// What is kept under a key on one node. Times are this node's own.
+/// A cache entry on one node. Its instants are on that node's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The later one holds, on every node.
+    /// The entry's version. The later version wins on every node.
     pub version: HlcTimestamp,
-    /// What it is.
+    /// The entry's contents.
     pub held: Held,
-    /// When it was written here, or its load began: it may miss what others wrote since.
+    /// When the entry was written on this node, or when its load began. It may not reflect later
+    /// writes on other nodes.
     pub known_at: Instant,
-    /// From when on it is stale.
+    /// When the entry becomes stale.
     pub stale_at: Option<Instant>,
-    /// From when on it is gone.
+    /// When the entry expires and can no longer be served, even as stale.
     pub ends_at: Option<Instant>,
 }
 
-/// How long something is kept.
+/// The lifetime of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Life {
-    /// Until it is stale; `None` for never.
+    /// The time until the entry becomes stale, or `None` if it never does.
     pub ttl: Option<Duration>,
-    /// How long it stays after that.
+    /// How long the entry is kept after it becomes stale.
     pub stale_for: Duration,
 }
 
-/// An entry between nodes: durations instead of times, because nodes share no clock. Time on the
-/// way is added to its life.
+/// The wire form of an entry. It uses durations instead of instants, because nodes share no clock.
+/// Time in transit extends the entry's lifetime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packed {
     version: HlcTimestamp,
@@ -56,13 +57,13 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// Its version.
+    /// Returns the entry's version.
     #[must_use]
     pub fn version(&self) -> HlcTimestamp {
         self.version
     }
 
-    /// The size of its value.
+    /// Returns the size of the value in bytes.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match &self.held {
@@ -71,10 +72,10 @@ impl Packed {
         }
     }
 
-    /// The entry it is on a node where it is `now`.
+    /// Converts to a local entry whose remaining lifetime starts at `now`.
     #[must_use]
     pub fn unpack(self, now: Instant) -> Entry {
-        // A hostile duration must not overflow the clock: a year is for ever for a cache.
+        // Cap at a year, ample for a cache, so that a hostile duration cannot overflow the clock.
         let year = 365 * 24 * 3600 * 1000;
         let at = |ms: u64| now + Duration::from_millis(ms.min(year));
         Entry {
@@ -88,7 +89,7 @@ impl Packed {
 }
 
 impl Entry {
-    /// `held` from `now` on, for as long as `life` says.
+    /// Creates an entry whose lifetime `life` starts at `now`.
     #[must_use]
     pub fn new(version: HlcTimestamp, held: Held, now: Instant, life: Life) -> Self {
         let stale_at = life.ttl.map(|ttl| now + ttl);
@@ -96,14 +97,14 @@ impl Entry {
         Self { version, held, known_at: now, stale_at, ends_at }
     }
 
-    /// The memory of a removal.
+    /// Creates a tombstone.
     #[must_use]
     pub fn removed(version: HlcTimestamp, now: Instant) -> Self {
         let life = Life { ttl: Some(REMOVED_FOR), stale_for: Duration::ZERO };
         Self::new(version, Held::Removed, now, life)
     }
 
-    /// As it travels.
+    /// Converts the entry to its wire form.
     #[must_use]
     pub fn pack(&self, now: Instant) -> Packed {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -116,7 +117,7 @@ impl Entry {
         }
     }
 
-    /// Its value, while it has one.
+    /// Returns the value, or `None` for a negative entry or a tombstone.
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         match &self.held {
@@ -125,69 +126,71 @@ impl Entry {
         }
     }
 
-    /// Whether it counts at all at `now`.
+    /// Whether the entry is unexpired at `now`. A live entry may be stale.
     #[must_use]
     pub fn is_live(&self, now: Instant) -> bool {
         self.ends_at.is_none_or(|at| now < at)
     }
 
-    /// Whether it is within its TTL at `now`.
+    /// Whether the entry is within its TTL at `now`.
     #[must_use]
     pub fn is_fresh(&self, now: Instant) -> bool {
         self.stale_at.is_none_or(|at| now < at)
     }
 
-    /// Whether a reader who accepts nothing stale finds a value here at `now`.
+    /// Whether the entry holds a value that is within its TTL at `now`.
     #[must_use]
     pub fn has_fresh_value(&self, now: Instant) -> bool {
         self.value().is_some() && self.is_fresh(now)
     }
 }
 
-/// A write that depends on what is there.
+/// A write that depends on the current value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Writes only where there is no value.
+    /// Writes only if there is no value.
     PutNew(Packed),
-    /// Writes only where there is a value.
+    /// Writes only if there is a value.
     Replace(Packed),
-    /// Removes and gives the value.
+    /// Removes and returns the value.
     Take,
-    /// Gives the value a new TTL in milliseconds; `None` for no end.
+    /// Sets a new TTL for the value.
     Touch {
-        /// Until stale.
+        /// The new TTL in milliseconds, or `None` for no expiry.
         ttl_ms: Option<u64>,
-        /// After that.
+        /// How long the value is kept after its TTL, in milliseconds.
         stale_ms: u64,
     },
-    /// Adds to the number under the key, decimal text; nothing there is 0.
+    /// Adds to a number stored as decimal text. A missing value counts as 0.
     Add {
-        /// What is added.
+        /// The increment.
         by: i64,
-        /// If there was nothing: milliseconds until stale; `None` for no end.
+        /// The TTL in milliseconds if the value is new, or `None` for no expiry.
         ttl_ms: Option<u64>,
-        /// After that.
+        /// How long a new value is kept after its TTL, in milliseconds.
         stale_ms: u64,
     },
 }
 
-/// The number that a value is, if it is decimal text.
+/// Parses a value as a decimal number.
 #[must_use]
 pub fn number(value: &[u8]) -> Option<i64> {
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
-/// What a [`Change`] did.
+/// The result of a [`Change`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// Whether the condition held and the change was made.
     pub done: bool,
-    /// The value taken; of an addition the sum, or what it could not be added to.
+    /// For `Take`, the removed value. For `Add`, the sum, or the existing value if the addition
+    /// failed.
     pub value: Option<Bytes>,
 }
 
 impl Change {
-    /// What becomes of `existing`, with `version` being later than it. `None` leaves it.
+    /// Applies the change to `existing`, whose version must be earlier than `version`. Returns the
+    /// new entry, or `None` to leave it unchanged, and the result.
     #[must_use]
     pub fn decide(
         &self,
@@ -225,7 +228,7 @@ impl Change {
                 let value = Bytes::from(sum.to_string());
                 let held = Held::Value(value.clone());
                 let counted = match present {
-                    // Counting is no reason to live longer.
+                    // An increment does not extend the TTL.
                     Some(entry) => Entry { version, held, ..entry.clone() },
                     None => Entry::new(version, held, now, life(ttl_ms, stale_ms)),
                 };

@@ -1,4 +1,4 @@
-//! What may go wrong with a cache.
+//! Errors of cache operations and loads.
 
 use std::{error::Error, sync::Arc};
 
@@ -18,60 +18,61 @@ pub enum CacheError {
     /// `_` and `-`. Nothing was done.
     #[error("{0:?} cannot name a cache: 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-'")]
     Name(String),
-    /// The value exceeds [`crate::CacheConfig::value_bytes_max`]. Nothing was done; counted.
+    /// The value exceeds [`crate::CacheConfig::value_bytes_max`]. Nothing was written, and the
+    /// refusal is counted in the statistics.
     #[error("value of {bytes} bytes exceeds limit {max}")]
     TooLarge {
-        /// Its size.
+        /// The value's size in bytes.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
     /// A setting is out of bounds. Nothing was opened.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A cache of this name is open here as something else. Nothing was opened.
+    /// A cache with this name is already open with a different configuration. Nothing was opened.
     #[error("cache {0} is open already with another configuration")]
     Differs(String),
-    /// This node has as many caches as it may. Nothing was opened.
+    /// This node has reached its limit of caches. Nothing was opened.
     #[error("{caches} caches reach limit {max}")]
     TooManyCaches {
-        /// How many there are.
+        /// The number of open caches.
         caches: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// The value under the key is no number in decimal text. Nothing was done.
+    /// The value under the key is not a decimal number. Nothing was done.
     #[error("the value of {bytes} bytes is no decimal number of 64 bits")]
     NotANumber {
-        /// Its size.
+        /// The value's size in bytes.
         bytes: usize,
     },
     /// The sum does not fit 64 bits. Nothing was done.
     #[error("{number} plus {by} exceeds 64 bits")]
     Overflow {
-        /// What is there.
+        /// The current value.
         number: i64,
-        /// What was to be added.
+        /// The requested increment.
         by: i64,
     },
-    /// The node's clock refuses to stamp the write. Nothing was done.
+    /// The node's clock cannot issue a timestamp for the write. Nothing was done.
     #[error(transparent)]
     Clock(#[from] HlcError),
     /// The value cannot be written as JSON. Nothing was done.
     #[error("value cannot be encoded: {0}")]
     Encode(String),
-    /// No node that should hold the key could be asked. Nothing was done.
+    /// None of the key's owners could be reached, or this node is draining. Nothing was done.
     #[error("nothing done: {0}")]
     Unreachable(String),
-    /// The write reached some of the nodes that should hold it, or may have. Writing again is
-    /// safe: the later write holds everywhere.
+    /// The write may have reached some of the nodes that should hold it. Writing again is safe,
+    /// because the later write wins everywhere.
     #[error("on {copies} of {wanted} nodes for certain: {why}")]
     Unknown {
-        /// Nodes that confirmed it.
+        /// The number of nodes that confirmed the write.
         copies: usize,
-        /// Nodes that should hold it.
+        /// The number of nodes that should hold the write.
         wanted: usize,
-        /// What happened at the others.
+        /// Why the other nodes did not confirm.
         why: String,
     },
     /// The replicated state refused the write. Nothing was done.
@@ -80,7 +81,7 @@ pub enum CacheError {
 }
 
 impl CacheError {
-    /// Whether it may have been done.
+    /// Returns whether the operation was not done or has an unknown outcome.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -100,7 +101,7 @@ impl CacheError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do about the error.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -119,12 +120,12 @@ impl CacheError {
     }
 }
 
-/// Why [`get_or_load`](crate::Cache::get_or_load) has no answer. All who waited for the same load
-/// get the same.
+/// Why [`get_or_load`](crate::Cache::get_or_load) failed. All callers that waited for the same load
+/// get the same error.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoadError {
-    /// The loader said so.
+    /// The loader returned this error.
     #[error("load failed: {0}")]
     Failed(Arc<dyn Error + Send + Sync>),
     /// The loader panicked.
@@ -133,7 +134,7 @@ pub enum LoadError {
     /// The loader was still running after [`crate::CacheConfig::load_within`] and was dropped.
     #[error("load took longer than {0:?}")]
     Deadline(std::time::Duration),
-    /// The node ends.
+    /// The node stopped before the load finished.
     #[error("the node ended before the load did")]
     Abandoned,
     /// The key or the loaded value is out of bounds.
@@ -142,9 +143,9 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// That a loader failed with `error`.
+    /// Wraps the error that a loader returned.
     pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        // One that a loader got from another cache says what it says, not that it was said.
+        // Pass a `LoadError` from a nested cache through instead of wrapping it again.
         match error.into().downcast::<Self>() {
             Ok(same) => *same,
             Err(other) => Self::Failed(Arc::from(other)),

@@ -1,29 +1,30 @@
-//! What happens to the entries of a cache, for those who watch.
+//! Cache events for watchers.
 
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, Receiver, Sender};
 
-/// Events kept for watchers that are behind; of more the oldest go and the watcher is told how
-/// many it missed.
+/// The number of events buffered for a slow watcher. Beyond it, the oldest are dropped and the
+/// watcher receives the number that it missed.
 pub const EVENTS_KEPT: usize = 1_024;
 
-/// What happened on this node.
+/// A cache event on this node, with the affected key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CacheEvent {
     /// A read found a value.
     Hit(Bytes),
-    /// A read found none.
+    /// A read found no value.
     Miss(Bytes),
-    /// An entry was pushed out for lack of room.
+    /// An entry was evicted because the cache was full.
     Evicted(Bytes),
-    /// An entry's time was over, and it was swept.
+    /// An entry expired and was removed.
     Expired(Bytes),
 }
 
-/// The events of one cache; costs one load each while nobody watches.
+/// The event channel of one cache. Until the first watcher subscribes, an event costs one atomic
+/// load.
 #[derive(Debug, Default)]
 pub(crate) struct Events(OnceLock<Sender<CacheEvent>>);
 
@@ -36,7 +37,7 @@ impl Events {
         if let Some(watchers) = self.0.get()
             && watchers.receiver_count() > 0
         {
-            // The last one may just have gone: then nobody wants it.
+            // The send fails only if the last watcher was just dropped, which is harmless.
             drop(watchers.send(event()));
         }
     }

@@ -1,8 +1,8 @@
-//! One load per key: who comes while it runs shares what it finds.
+//! Single-flight loading: concurrent callers for a key share one load.
 //!
-//! When a popular entry ends, a thousand requests miss at once and all ask the database. Here the
-//! first starts the load in a task of its own and everybody waits for that task, so it matters
-//! neither who gives up nor who came first.
+//! When a popular entry expires, many requests miss at once and would all query the database. Here
+//! the first caller starts the load in a separate task, and all callers wait for that task. Any
+//! caller, including the first, can cancel without affecting the others.
 
 use std::{
     any::Any,
@@ -22,7 +22,7 @@ use purlin_core::watch;
 
 use crate::error::LoadError;
 
-/// How a load ended: the value found, or that there is none.
+/// The result of a load: a value, no value, or an error.
 pub type Landed = Result<Option<Bytes>, LoadError>;
 
 /// The loads of one cache that are under way.
@@ -37,24 +37,24 @@ struct Flight {
     spoiled: Spoiled,
 }
 
-/// Whether the key was written or removed while its load ran, so that what the load found may be
-/// the past: its waiters get it, the cache does not.
+/// A flag that is set if the key is written or removed during its load. The result may then be
+/// stale, so it is returned to the waiters but not cached.
 #[derive(Debug, Clone, Default)]
 pub struct Spoiled(Arc<AtomicBool>);
 
 impl Spoiled {
-    /// Whether it was.
+    /// Whether the key was written or removed during the load.
     #[must_use]
     pub fn is_spoiled(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 }
 
-/// A place among those who wait for a load.
+/// A caller's handle for waiting on a load.
 #[derive(Debug)]
 pub struct Ticket {
     landed: watch::Receiver<Option<Landed>>,
-    /// Whether this one started it.
+    /// Whether this caller started the load.
     pub is_first: bool,
 }
 
@@ -62,12 +62,12 @@ impl Ticket {
     /// Waits for the load to end.
     ///
     /// # Cancel safety
-    /// Safe: the load goes on.
+    /// Cancel safe. The load continues.
     pub async fn wait(mut self) -> Landed {
         let landed = self.landed.wait_for(Option::is_some).await;
         match landed {
             Ok(landed) => landed.clone().unwrap_or(Err(LoadError::Abandoned)),
-            // Its task is gone, so the runtime ends.
+            // The load's task was dropped, which means that the runtime is shutting down.
             Err(_closed) => Err(LoadError::Abandoned),
         }
     }
@@ -91,7 +91,8 @@ impl Flights {
         let (flights, key) = (Arc::clone(self), key.clone());
         tokio::spawn(async move {
             let end = load.await.unwrap_or_else(|panic| Err(LoadError::Panicked(text_of(&*panic))));
-            // First out of the table: who comes now must look into the cache, not here.
+            // Unregister before publishing, so that new callers read the cache instead of joining
+            // this load.
             flights.running.lock().remove(&key);
             land.send_replace(Some(end));
         });
@@ -119,7 +120,7 @@ impl Flights {
         self.running.lock().len()
     }
 
-    /// Whether none is.
+    /// Whether no load is running.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

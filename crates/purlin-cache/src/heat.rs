@@ -1,7 +1,7 @@
-//! Which keys are read most: the few that make a node hot.
+//! Tracks the most frequently read keys of a cache.
 //!
-//! Every sixteenth read is looked at, so that the others cost nothing; what is remembered is halved
-//! now and then, so that yesterday's heat cools. Pure, and bounded by [`KEYS_MAX`].
+//! Only every sixteenth read is sampled, so the others cost nothing. Counts are halved
+//! periodically, so old reads lose weight. Does no I/O, and tracks at most [`KEYS_MAX`] keys.
 //!
 //! # Source
 //! Metwally, Agrawal, El Abbadi, *Efficient computation of frequent and top-k elements in data
@@ -11,20 +11,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// How many keys are followed.
+/// The maximum number of tracked keys.
 pub const KEYS_MAX: usize = 32;
-/// One read of so many is looked at.
+/// The sampling interval, in reads.
 const EVERY: u64 = 16;
-/// After so many looks all counts are halved: about the last 130,000 reads weigh as much as all
-/// before them.
+/// The sample count at which all counts are halved. This first happens after about 130,000 reads
+/// and then every 65,000, so recent reads weigh as much as all earlier ones.
 const HALVE_AT: u64 = 8_192;
 
-/// One key and its part of the reads.
+/// A frequently read key and its share of the reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HotKey {
     /// The key.
     pub key: Vec<u8>,
-    /// At least so many of a thousand lately looked at reads were of it.
+    /// A lower bound on the key's share of recently sampled reads, in thousandths.
     pub per_mille: u16,
 }
 
@@ -42,22 +42,22 @@ struct Sketch {
 struct Followed {
     key: Bytes,
     count: u64,
-    /// How much of the count belongs to the key whose place it took.
+    /// The part of `count` inherited from the key that this one replaced.
     inherited: u64,
 }
 
 impl Heat {
-    /// Notes the read number `read`, counted from 0, of `key`.
+    /// Records a read of `key` if its zero-based sequence number `read` is sampled.
     pub(crate) fn note(&self, read: u64, key: &[u8]) {
         if read.is_multiple_of(EVERY)
-            // Somebody else is noting: one look less.
+            // Skip the sample if another thread holds the lock.
             && let Some(mut sketch) = self.0.try_lock()
         {
             sketch.look(key);
         }
     }
 
-    /// The keys that are surely hot, the hottest first.
+    /// Returns the keys whose guaranteed share is at least one per mille, hottest first.
     pub(crate) fn hottest(&self) -> Vec<HotKey> {
         let sketch = self.0.lock();
         let share = |followed: &Followed| {
@@ -81,7 +81,7 @@ impl Sketch {
         if let Some(known) = self.keys.iter_mut().find(|known| known.key == key) {
             known.count += 1;
         } else if self.keys.len() < KEYS_MAX {
-            // A copy: the caller's bytes may be a piece of something large.
+            // Copy the key, because the caller's bytes may be a slice of a large buffer.
             self.keys.push(Followed { key: Bytes::copy_from_slice(key), count: 1, inherited: 0 });
         } else {
             let coldest = self.keys.iter_mut().min_by_key(|known| known.count);
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(hottest[0].key, b"hot");
         assert!((50..=120).contains(&hottest[0].per_mille), "{hottest:?}");
         assert!(hottest.len() <= KEYS_MAX && heat.0.lock().keys.len() == KEYS_MAX);
-        // No key that was read once is called hot.
+        // Keys that were read once are not reported as hot.
         assert!(hottest[1..].iter().all(|other| other.per_mille <= 1), "{hottest:?}");
     }
 

@@ -1,4 +1,4 @@
-//! What a node has written to near caches lately, numbered, for those who may have missed it. Pure.
+//! A numbered log of a node's recent invalidations, from which readers catch up. Does no I/O.
 
 use std::collections::VecDeque;
 
@@ -6,18 +6,18 @@ use bytes::Bytes;
 use purlin_core::HlcTimestamp;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of keys and names that are remembered. Who missed more forgets everything it
-/// holds instead.
+/// The maximum size of the logged keys and cache names in bytes. A reader that falls further behind
+/// must distrust all its entries.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
 
-/// A write that ends older copies elsewhere.
+/// A notice that a write has made older copies on other nodes stale.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invalidation {
-    /// Of which cache.
+    /// The cache's name.
     pub cache: String,
-    /// Of which key; `None` for all of them.
+    /// The key, or `None` for all keys.
     pub key: Option<Bytes>,
-    /// Copies up to this version are the past.
+    /// Copies up to this version are stale.
     pub version: HlcTimestamp,
 }
 
@@ -27,27 +27,28 @@ impl Invalidation {
     }
 }
 
-/// Where a reader of somebody's log stands: in which life of the writer, and after which number.
+/// A position in a writer's invalidation log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The writer's incarnation: a new life counts anew.
+    /// The writer's incarnation. Numbering restarts with each incarnation.
     pub stream: u64,
     /// The number of the last write; 0 for none.
     pub seq: u64,
 }
 
-/// What a reader missed.
+/// A writer's response to a poll: the invalidations that the reader missed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catchup {
-    /// Where it stands after this.
+    /// The reader's position after it applies this response.
     pub now: Position,
-    /// Everything since where it stood, in order; `None` when that is no longer remembered.
+    /// All invalidations after the reader's position, in order. `None` if the log no longer has
+    /// them all.
     pub missed: Option<Vec<Invalidation>>,
-    /// Whether the writer has promised to write no more.
+    /// Whether the writer has permanently stopped writing.
     pub is_final: bool,
 }
 
-/// One node's latest writes.
+/// One node's recent invalidations.
 #[derive(Debug)]
 pub struct Log {
     stream: u64,
@@ -58,13 +59,13 @@ pub struct Log {
 }
 
 impl Log {
-    /// The log of the life `stream` of a node.
+    /// Creates an empty log for the incarnation `stream`.
     #[must_use]
     pub fn new(stream: u64) -> Self {
         Self { stream, last: 0, recent: VecDeque::new(), bytes: 0, is_final: false }
     }
 
-    /// Takes a write in and says what number it got; `None` when none may be made any more.
+    /// Appends an invalidation and returns its position, or `None` if the log is finished.
     pub fn record(&mut self, write: Invalidation) -> Option<Position> {
         if self.is_final {
             return None;
@@ -80,24 +81,26 @@ impl Log {
         Some(self.position())
     }
 
-    /// No more writes from here: readers need not fear what they do not hear of this node.
+    /// Refuses further writes, so that readers that have caught up can keep their entries when this
+    /// node leaves.
     pub fn finish(&mut self) {
         self.is_final = true;
     }
 
-    /// Whether it has been finished.
+    /// Whether the log is finished.
     #[must_use]
     pub fn is_final(&self) -> bool {
         self.is_final
     }
 
-    /// Where it stands.
+    /// Returns the position of the last invalidation.
     #[must_use]
     pub fn position(&self) -> Position {
         Position { stream: self.stream, seq: self.last }
     }
 
-    /// What a reader missed who stands at `at`, or who never heard this node.
+    /// Returns the invalidations after `at`. Pass `None` for a reader that has not polled this node
+    /// before.
     #[must_use]
     pub fn since(&self, at: Option<Position>) -> Catchup {
         let known = at.filter(|at| at.stream == self.stream).map_or(0, |at| at.seq);

@@ -1,26 +1,29 @@
-//! Caches that survive a deploy, never exceed their bytes, and say how stale they may be.
+//! Caches that survive rolling restarts, stay within a byte budget, and state how stale they can
+//! be.
 //!
 //! A cache that is empty after every rolling restart sends its whole load to the database at the
-//! worst moment; one that keeps what a lost connection should have removed serves the past. Here a
-//! drain hands entries over before the node leaves, copies follow the members by an exact plan,
-//! and a near cache trusts an entry only while every writer was heard within a stated bound.
+//! worst moment. A cache that misses invalidations on a lost connection serves stale data. Here a
+//! draining node hands off its entries before it leaves, and replicas are rebalanced by an exact
+//! plan when the membership changes. A near cache serves an entry older than its lease only if
+//! every writer has responded within that lease.
 //!
-//! | kind | where a value is | a write | on another node it may be stale for |
+//! | kind | stored on | a write | staleness on other nodes |
 //! |---|---|---|---|
-//! | [`Kind::Local`] | here | local | its TTL: nobody else is told |
-//! | [`Kind::Near`] | on every node that loaded it | local, tells the others | a round trip; at most [`CacheConfig::lease`] under a cut |
-//! | [`Kind::Partitioned`] | on [`CacheConfig::replicas`] nodes, by key | to all of them | nothing while connected; each side of a cut goes on |
-//! | with [`CacheConfig::near_bytes_max`] | also where it was read | to all of them, who tell the others | as a near cache |
-//! | [`Kind::Replicated`] | on every node | local, travels to all | a round trip; each side of a cut goes on |
+//! | [`Kind::Local`] | this node | is local, with no invalidation | up to the TTL |
+//! | [`Kind::Near`] | every node that loaded it | is local and invalidates other copies | a round trip; at most [`CacheConfig::lease`] in a partition |
+//! | [`Kind::Partitioned`] | [`CacheConfig::replicas`] owners, chosen by key | goes to all owners | none while connected; each side of a partition continues independently |
+//! | with [`CacheConfig::near_bytes_max`] | also the nodes that read it | goes to all owners, which invalidate other copies | as for a near cache |
+//! | [`Kind::Replicated`] | every node | is local, then replicated to all | a round trip; each side of a partition continues independently |
 //!
 //! In reading order:
-//! - [`config`]: [`CacheConfig`]; [`error`]: what may go wrong; [`stats`], [`heat`] and [`events`]
-//! - [`cache`]: [`Cache`], typed by serde, and [`RawCache`] below it
-//! - [`caches`]: [`Caches`], all caches of a node; [`decorate`]: after `#[cache_put]` and `#[cache_evict]`
-//! - [`entry`], [`store`]: what is kept, and the byte budget
-//! - [`flight`]: one load per key
-//! - [`placement`], [`coherence`], [`invalidation`]: the decisions, pure
-//! - `partitioned`, `copies`, `near`, `replicated`: the shells around them; [`wire`]: what they say
+//! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`heat`] and [`events`]
+//! - [`cache`]: [`Cache`], typed by serde, and the underlying [`RawCache`]
+//! - [`caches`]: [`Caches`], all caches of a node; [`decorate`]: support for `#[cache_put]` and
+//!   `#[cache_evict]`
+//! - [`entry`], [`store`]: entries, and their storage within the byte budget
+//! - [`flight`]: one load per key at a time
+//! - [`placement`], [`coherence`], [`invalidation`]: the protocol logic, without I/O
+//! - `partitioned`, `copies`, `near`, `replicated`: the I/O shells; [`wire`]: their messages
 
 pub mod cache;
 pub mod caches;

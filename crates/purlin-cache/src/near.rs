@@ -25,30 +25,31 @@ use crate::{
     wire::{MISSED, Question, TOLD, Told},
 };
 
-/// How often every other writer is asked, per lease.
+/// How many times per lease each other writer is polled.
 const QUESTIONS_PER_LEASE: u32 = 4;
 
-/// A reader that has not asked for so many leases is no longer told of writes.
+/// A reader that has not polled for this many leases is no longer sent invalidations.
 const FORGET_AFTER_LEASES: u32 = 3;
 
-/// How long a node that leaves waits for the readers to have heard its last writes.
+/// How long a leaving node waits for readers to fetch its last invalidations.
 const FAREWELL_WITHIN: Duration = Duration::from_secs(10);
 
-/// What this node knows of other writers, and they of it.
+/// This node's invalidation state, as a reader of other nodes' logs and as the writer of its own.
 pub(crate) struct Neighbours {
     log: Mutex<Log>,
     coherence: Mutex<Coherence>,
     trust: RwLock<Trust>,
-    /// Readers of what is written here: when each asked last, and until when it is told.
+    /// The nodes that poll this one, each with its last poll time and the time until which it is
+    /// sent invalidations.
     readers: Mutex<BTreeMap<NodeId, Reader>>,
     /// The shortest lease of the near caches here, in nanoseconds; `u64::MAX` without any.
     lease_ns: AtomicU64,
     opened: Notify,
-    /// Held for writing by whoever says the last word of this node.
+    /// Locked exclusively to finish the log, and shared while a write is applied and logged.
     farewell: RwLock<()>,
 }
 
-/// A write in the log, and who is to hear of it.
+/// The position of a logged invalidation and the readers to send it to.
 struct Recorded {
     at: Position,
     readers: Vec<NodeId>,
@@ -73,7 +74,7 @@ impl Neighbours {
         }
     }
 
-    /// A near cache with this lease was opened.
+    /// Registers the lease of a newly opened cache.
     pub(crate) fn lease(&self, lease: Duration) {
         let ns = u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX);
         self.lease_ns.fetch_min(ns, Ordering::Relaxed);
@@ -95,22 +96,22 @@ impl Neighbours {
         self.trust.read().covers(known_at, lease, now)
     }
 
-    /// A reader asks what it missed.
+    /// Answers a reader's poll and registers the reader for invalidations.
     pub(crate) fn asked(&self, from: NodeId, question: Question, now: Instant) -> Catchup {
         let lease = Duration::from_millis(question.lease_ms.min(3_600_000));
         let until = now + lease * FORGET_AFTER_LEASES;
-        // The log is looked at under the readers' lock, and a writer looks for readers after it
-        // has written to the log: a write is either in this answer or told to this reader.
+        // We read the log under the readers' lock, and a writer lists the readers after appending.
+        // So each write is either in this response or pushed to this reader.
         let mut readers = self.readers.lock();
         readers.insert(from, Reader { asked_at: now, until });
         self.log.lock().since(question.at)
     }
 
-    /// Does `write`, which changes what others may have copies of, and records it as
-    /// `invalidation` if it did: both or neither before the last write of this node.
+    /// Runs `write` and, if it reports a change, logs `invalidation`. The log cannot be finished
+    /// between the two steps.
     ///
     /// # Errors
-    /// When this node leaves and has promised to write no more. Nothing was done.
+    /// Fails if this node is leaving and has finished its log. Nothing was done.
     fn write_and_record<R>(
         &self,
         invalidation: &Invalidation,
@@ -143,18 +144,17 @@ fn no_more_writes() -> CacheError {
 }
 
 impl Inner {
-    /// Tells whoever may have a copy that it is the past.
+    /// Logs an invalidation and sends it to all nodes that may have a copy.
     ///
     /// # Errors
-    /// When this node leaves and has promised to write no more.
+    /// Fails if this node is leaving and has finished its log.
     pub(crate) fn tell(&self, write: Invalidation) -> Result<(), CacheError> {
         let recorded = self.neighbours.record(&write, self.now()).ok_or_else(no_more_writes)?;
         self.spread_word(recorded, write);
         Ok(())
     }
 
-    /// Changes what this node holds of the key of `write`, and tells whoever may have a copy when
-    /// that was news.
+    /// Runs `change` and, if it reports a modification, logs and sends the invalidation `write`.
     ///
     /// # Errors
     /// As [`Inner::tell`]; then nothing was done.
@@ -173,14 +173,14 @@ impl Inner {
     fn spread_word(&self, Recorded { at, readers }: Recorded, write: Invalidation) {
         let told = Told { at, write };
         for reader in readers {
-            // Whom it does not reach finds it in the log when it asks again.
+            // A reader that misses this message gets the invalidation with its next poll.
             if let Err(error) = self.rpc().cast(&reader.name, TOLD, &told, CallOptions::default()) {
                 tracing::debug!(%reader, %error, "not told of a write");
             }
         }
     }
 
-    /// A writer told of a write.
+    /// Handles an invalidation that a writer pushed.
     pub(crate) fn told(&self, by: &NodeId, told: Told) {
         self.apply(&told.write);
         self.neighbours.coherence.lock().told(by, told.at);
@@ -197,8 +197,8 @@ impl Inner {
             return;
         }
         write.key.as_ref().map_or_else(|| core.flights.spoil_all(), |key| core.flights.spoil(key));
-        // Whatever is here goes, whatever its version: versions go by clocks, and a copy too many
-        // that goes costs a load, one that stays is the past.
+        // Remove the entry regardless of its version, because versions depend on clocks. A needless
+        // removal costs one load, but a missed one serves stale data.
         match (&write.key, self.stamp()) {
             (Some(key), Ok(version)) => {
                 store.set(key.clone(), Entry::removed(version, self.now()));
@@ -221,7 +221,7 @@ impl Inner {
                 let missed = {
                     let mut coherence = self.neighbours.coherence.lock();
                     let missed = coherence.answered(&writer, asked_at, catchup);
-                    // Entries go before trust comes back.
+                    // Apply the invalidations before publishing the renewed trust.
                     for write in &missed {
                         self.apply(write);
                     }
@@ -237,12 +237,12 @@ impl Inner {
     }
 }
 
-/// Asks every other writer what was missed, as often as the shortest lease demands.
+/// Polls every other writer for missed invalidations, at the rate that the shortest lease requires.
 pub(crate) async fn keep_asking(inner: Weak<Inner>) {
     loop {
         let Some(strong) = inner.upgrade() else { return };
         let Some(lease) = strong.neighbours.shortest_lease() else {
-            // A second at most, so that the task ends soon after the last handle.
+            // Wait at most a second, so that the task exits soon after the last handle is dropped.
             let opened = strong.neighbours.opened.notified();
             drop(tokio::time::timeout(Duration::from_secs(1), opened).await);
             continue;
@@ -259,7 +259,7 @@ pub(crate) async fn keep_asking(inner: Weak<Inner>) {
     }
 }
 
-/// Writes no more to near caches from here, and waits until every reader has asked since.
+/// Finishes this node's invalidation log and waits until every reader has polled it again.
 pub(crate) async fn say_farewell(inner: &Arc<Inner>, deadline: Deadline) -> Result<(), String> {
     {
         let _nobody_writes = inner.neighbours.farewell.write();

@@ -30,18 +30,18 @@ use crate::{
 /// A pause between attempts, unless the members change sooner.
 const RETRY_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a copy stays where it no longer belongs: readers who have not heard of the change yet
-/// still look there.
+/// How long a former owner keeps an entry. Readers that have not seen the membership change still
+/// ask it.
 const STRAYS_STAY_FOR: Duration = Duration::from_secs(3);
 
-/// A batch of moved entries: so many offers, or so many bytes.
+/// The limits of a rebalancing batch: keys per offer, and bytes per transfer.
 const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 512 << 10;
 
-/// How long one batch may take; a stalled receiver must not hold up the others for ever.
+/// The timeout for one batch, so that a stalled receiver cannot block the others indefinitely.
 const BATCH_WITHIN: Duration = Duration::from_secs(5);
 
-/// Larger values go by the channel for bulk, so that small calls do not wait behind them.
+/// Values of at least this size use the bulk channel, so that they do not delay small calls.
 const BULK_FROM_BYTES: usize = 64 << 10;
 
 fn by(bytes: usize, within: Duration) -> CallOptions {
@@ -55,15 +55,15 @@ impl RawCache {
         Spec { is_copied, ..Spec::of(&self.core.name, &self.core.config.read()) }
     }
 
-    /// Whoever has no copies itself may still have to tell those who do.
+    /// Records that another node keeps near copies. This node must then send invalidations even if
+    /// it keeps none itself.
     pub(crate) fn heard_of_copies(&self, spec: &Spec) {
         if spec.is_copied {
             self.core.is_copied.store(true, Ordering::Relaxed);
         }
     }
 
-    /// The copy kept here of what other nodes hold, while it is sure to miss no write older than
-    /// the lease.
+    /// Returns the near copy of `key` if it is certain to reflect all writes older than the lease.
     fn copy_here(&self, key: &Bytes, now: Instant) -> Option<Arc<Entry>> {
         let copy = self.core.copies.get()?.get(key, now)?;
         let lease = self.core.config.read().lease;
@@ -72,14 +72,14 @@ impl RawCache {
         is_trusted.then_some(copy)
     }
 
-    /// The key changes through this node: no copy of before may be given out.
+    /// Invalidates the local near copy when a write to `key` passes through this node.
     fn drop_copy(&self, key: &Bytes) {
         if let Some(copies) = self.core.copies.get() {
             copies.change(key);
         }
     }
 
-    /// What is kept here, as it travels. Keys out of bounds are simply not here.
+    /// Returns the local entry in wire form. A key of invalid length is just a miss.
     pub(crate) fn held_here(&self, key: &Bytes) -> Option<Packed> {
         let now = self.node.now();
         self.store()?.get(key, now).map(|entry| entry.pack(now))
@@ -90,8 +90,8 @@ impl RawCache {
         Asked { name, answer }
     }
 
-    /// Looks at this node, then at the other owners, the nearest first, then where it was before
-    /// the members changed.
+    /// Looks up `key` locally, then on its other owners, nearest first, and then on its former
+    /// owners.
     pub(crate) async fn find(&self, key: &Bytes) -> Result<Option<Arc<Entry>>, CacheError> {
         let node = &*self.node;
         let (hash, now) = (key_hash(key), node.now());
@@ -145,7 +145,8 @@ impl RawCache {
         Ok(Some(Arc::new(entry)))
     }
 
-    /// Asks `nodes` in turn, the next one also when one is slow; the first that has it ends it.
+    /// Sends hedged reads to `nodes` in order, asking the next if one is slow. Returns the first
+    /// entry found.
     async fn race(
         &self,
         nodes: Vec<NodeName>,
@@ -165,7 +166,7 @@ impl RawCache {
             }
             let has_more = !waiting.as_slice().is_empty();
             tokio::select! {
-                // An answer spares the next question.
+                // Check responses first, because one may make the next request unnecessary.
                 biased;
                 Some(end) = asked.next() => {
                     let Asked { name, answer } = end;
@@ -187,7 +188,7 @@ impl RawCache {
         }
     }
 
-    /// Nodes of this zone first, then by round trip.
+    /// Sorts nodes in this node's zone first, then by round-trip time.
     fn nearest_first(&self, names: &mut [NodeName]) {
         let Some(peers) = self.node.peers() else { return };
         let view = peers.cluster.view();
@@ -199,7 +200,8 @@ impl RawCache {
         });
     }
 
-    /// Gives owners that lack the entry a copy. Best effort: the next reader would do it again.
+    /// Read repair: sends the entry to the owners that lack it. Best effort, because the next read
+    /// repeats it.
     fn repair(&self, missing_at: &[NodeName], key: &Bytes, packed: &Packed) {
         for name in missing_at {
             let message = (self.spec(), vec![(key.clone(), packed.clone())], How::Copy);
@@ -227,8 +229,8 @@ impl RawCache {
         self.node.rpc().call(name, STORE, &message, options).await
     }
 
-    /// Writes to all owners, again and again until all have confirmed or the time is over. The
-    /// same version twice is the same write, so that trying again is always safe.
+    /// Writes to all owners, retrying until all confirm or the deadline passes. Storing the same
+    /// version again has no effect, so retries are safe.
     pub(crate) async fn spread(
         &self,
         key: &Bytes,
@@ -274,7 +276,7 @@ impl RawCache {
             }
             let present = node.placement().owners(key_hash(key), replicas);
             if !present.is_empty() && present.iter().all(|owner| confirmed.contains(owner)) {
-                // One that was read while the write was on its way.
+                // Drop any copy that was fetched while the write was in flight.
                 self.drop_copy(key);
                 return Ok(());
             }
@@ -293,7 +295,7 @@ impl RawCache {
         }
     }
 
-    /// Gives all owners what a load found. Best effort: the next load would do it again.
+    /// Sends a loaded entry to all owners. Best effort, because the next load repeats it.
     pub(crate) async fn fill_owners(&self, key: &Bytes, entry: &Entry, how: How) {
         let (within, replicas) = {
             let config = self.core.config.read();
@@ -307,7 +309,8 @@ impl RawCache {
         }
     }
 
-    /// Has the first owner decide. Asked again only when nothing was done.
+    /// Runs a conditional change on the key's first owner. Retries only if the outcome is "not
+    /// done".
     pub(crate) async fn change_at_owner(
         &self,
         key: &Bytes,
@@ -349,13 +352,14 @@ impl RawCache {
         Err(CacheError::Unreachable(why))
     }
 
-    /// Decides as the first owner and tells the others.
+    /// Applies a conditional change as the first owner and replicates the result to the other
+    /// owners.
     async fn decide(&self, key: &Bytes, change: Change) -> Result<Answer, CacheError> {
         let Some(store) = self.store() else {
             return Err(CacheError::Unreachable("not a partitioned cache".into()));
         };
         if store.get(key, self.node.now()).is_none() {
-            // This node may own the key since a moment ago; then others have it.
+            // This node may have just become the owner, so the entry may still be on other nodes.
             let _found = self.find(key).await?;
         }
         let now = self.node.now();
@@ -368,13 +372,13 @@ impl RawCache {
     }
 }
 
-/// What a write does that finds a later version where it arrives.
+/// How a write handles an owner that already has a later version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LaterOne {
-    /// It was there before this write came, so this one is the later in fact: it takes a later
-    /// version and replaces it.
+    /// The stored entry arrived first, so this write is actually later. It retries with a newer
+    /// version.
     IsReplaced,
-    /// This write was decided before the other, which has taken it into account or replaced it.
+    /// The stored entry was decided after this write and includes or supersedes it, so it is kept.
     Stays,
 }
 
@@ -383,7 +387,8 @@ struct Asked {
     answer: Result<Option<Packed>, MemberCallError>,
 }
 
-/// Another node asks this one to decide. `None`: decided, but not confirmed by all owners.
+/// Handles another node's conditional change. Returns `None` if it was applied but not confirmed by
+/// all owners.
 pub(crate) async fn change_asked(
     cache: RawCache,
     key: Bytes,
@@ -404,7 +409,7 @@ pub(crate) async fn change_asked(
     }
 }
 
-/// Takes entries in; answers with the latest version that was there and is later.
+/// Stores received entries. Returns the highest local version that superseded one of them, if any.
 pub(crate) fn take_in(
     cache: &RawCache,
     entries: Vec<(Bytes, Packed)>,
@@ -426,7 +431,7 @@ pub(crate) fn take_in(
         cache.node.observe(packed.version())?;
         let entry = packed.unpack(now);
         let version = entry.version;
-        // A copy from the time before this node held the key.
+        // A near copy may remain from before this node owned the key.
         cache.drop_copy(&key);
         let key_told = key.clone();
         let refused = |error: CacheError| Rejection::here(error.to_string());
@@ -450,7 +455,7 @@ pub(crate) fn take_in(
     Ok(later)
 }
 
-/// Which of the offered entries are later than what is here.
+/// Returns the indexes of the offered entries that are missing or older on this node.
 pub(crate) fn wanted(cache: &RawCache, offered: &[(Bytes, HlcTimestamp)]) -> Vec<u32> {
     let now = cache.node.now();
     let Some(store) = cache.store() else { return Vec::new() };
@@ -471,15 +476,15 @@ fn caches(inner: &Arc<Inner>) -> Vec<RawCache> {
     all.map(|core| RawCache::new(Arc::clone(inner), Arc::clone(core))).collect()
 }
 
-/// Why entries stayed.
+/// Why rebalancing stopped early.
 enum Stop {
-    /// The members have changed again: another plan holds.
+    /// The membership changed again, so the plan is stale.
     Replan,
-    /// They could not be sent.
+    /// Entries could not be sent.
     Failed(String),
 }
 
-/// After every change of the members, sends this node's entries where they belong now.
+/// Rebalances this node's entries after every membership change.
 pub(crate) async fn keep_in_place(inner: Weak<Inner>) {
     let mut done = 0;
     loop {
@@ -500,7 +505,8 @@ pub(crate) async fn keep_in_place(inner: Weak<Inner>) {
     }
 }
 
-/// Copies first, and only when everybody has heard of the change ends copies that do not belong.
+/// Copies entries to their owners, waits for the membership change to propagate, and then drops the
+/// entries that this node no longer owns.
 async fn move_all(inner: &Arc<Inner>, turn: u64) -> Result<(), Stop> {
     for may_end in [false, true] {
         for cache in caches(inner) {
@@ -521,7 +527,7 @@ async fn move_all(inner: &Arc<Inner>, turn: u64) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Before this node leaves: everything it holds goes to those who own it without it.
+/// Hands off all of this node's entries to their new owners before it leaves.
 pub(crate) async fn hand_over(inner: &Arc<Inner>, deadline: Deadline) -> Result<(), String> {
     loop {
         let turn = inner.placement().turn();
@@ -548,7 +554,7 @@ enum Pace {
 }
 
 impl RawCache {
-    /// Offers this node's entries to those who should have them, and sends what they lack.
+    /// Offers this node's entries to their new owners and sends the ones that they lack.
     async fn send_transfers(&self, pace: Pace, turn: u64, may_end: bool) -> Result<(), Stop> {
         let Some(store) = self.store() else { return Ok(()) };
         let (replicas, rate) = {
@@ -596,7 +602,7 @@ impl RawCache {
         Ok(())
     }
 
-    /// Offers a batch and sends what is wanted of it; the bytes sent.
+    /// Offers a batch and sends the requested entries. Returns the number of bytes sent.
     async fn send_batch(&self, to: &NodeName, keys: &[Bytes]) -> Result<usize, MemberCallError> {
         let Some(store) = self.store() else { return Ok(0) };
         let now = self.node.now();

@@ -1,17 +1,17 @@
-//! Which nodes hold a key, which held it lately, and what has to move. Pure.
+//! Computes a key's current and former owners, and the transfers needed to rebalance. Does no I/O.
 //!
-//! Keys follow the members by the exact plan between the ring under which everything was last in
-//! its place and the present one. Every holder offers, nobody is responsible alone: an offer names
-//! versions only, so a second holder's offer costs names, not values, and no death in the middle
-//! leaves a key without somebody to send it.
+//! The transfers are the exact difference between the ring of the last completed rebalance and the
+//! current ring. Every holder of a key offers it, so the transfer still happens if one holder
+//! crashes. An offer lists only keys and versions, so a duplicate offer transfers no values.
 
 use std::{collections::VecDeque, num::NonZeroUsize, time::Duration};
 
 use purlin_core::{Instant, NodeId, NodeName};
 use purlin_ring::{Bucket, KeyHash, MovePlan, Ring, key_hash};
 
-/// How long after a change of the members a reader who finds nothing still asks those who held the
-/// key before. Longer than a move should take; a miss costs up to twice as many questions.
+/// How long after a membership change a read that misses also asks the key's former owners. It is
+/// longer than a rebalance should take. During this time, a miss costs up to twice as many
+/// requests.
 pub const FORMER_FOR: Duration = Duration::from_secs(300);
 
 /// How many former rings are remembered.
@@ -20,13 +20,14 @@ const FORMER_MAX: usize = 8;
 /// A member that may hold entries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host {
-    /// Which life of it: a new one holds nothing yet.
+    /// The member's name and incarnation. A new incarnation holds no entries yet.
     pub node: NodeId,
-    /// Where it fails together with others.
+    /// The member's failure domain.
     pub zone: Option<String>,
 }
 
-/// The rings of one node: present, former, and the one under which its entries are in place.
+/// One node's hash rings: the current one, recent former ones, and that of the last completed
+/// rebalance.
 #[derive(Debug)]
 pub struct Placement {
     me: NodeName,
@@ -38,14 +39,14 @@ pub struct Placement {
     turn: u64,
 }
 
-/// What one holder does with one key when the members have changed.
+/// The transfer of one key that a holder must make after a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer<K> {
     /// The key.
     pub key: K,
-    /// Whom to offer it.
+    /// The nodes to offer the key to.
     pub to: Vec<NodeName>,
-    /// Whether the copy here is of no more use once all of them have it.
+    /// Whether the local copy can be dropped once all those nodes have it.
     pub is_stray: bool,
 }
 
@@ -59,7 +60,7 @@ pub fn ring(hosts: &[Host]) -> Ring<NodeName> {
 }
 
 impl Placement {
-    /// The placement as `me` begins: nobody holds anything.
+    /// Creates the initial placement of the node `me`, with no members.
     #[must_use]
     pub fn new(me: NodeName, now: Instant) -> Self {
         Self {
@@ -73,7 +74,7 @@ impl Placement {
         }
     }
 
-    /// Takes the members in that may hold entries now. `true` when they are others than before.
+    /// Sets the members that can hold entries. Returns `true` if they changed.
     pub fn hosts(&mut self, mut hosts: Vec<Host>, now: Instant) -> bool {
         hosts.sort_unstable();
         if hosts == self.hosts {
@@ -83,7 +84,7 @@ impl Placement {
         let former = std::mem::replace(&mut self.present, next);
         self.former.push_front((now, former));
         if now.saturating_since(self.started) < FORMER_FOR {
-            // We have just joined; before that the others held everything among themselves.
+            // This node joined recently, so entries may still be placed by the ring without it.
             let others: Vec<_> = hosts.iter().filter(|h| h.node.name != self.me).cloned().collect();
             self.former.push_front((now, ring(&others)));
         }
@@ -98,19 +99,19 @@ impl Placement {
         self.hosts.iter()
     }
 
-    /// Counts the changes of the members.
+    /// Returns the membership version, which increases with every change.
     #[must_use]
     pub fn turn(&self) -> u64 {
         self.turn
     }
 
-    /// Who holds the key, the first owner first.
+    /// Returns the key's owners, starting with the first owner.
     #[must_use]
     pub fn owners(&self, key: KeyHash, replicas: NonZeroUsize) -> Vec<NodeName> {
         owners(&self.present, key, replicas)
     }
 
-    /// Who else may still have it because the members changed not long ago, the latest first.
+    /// Returns the recent former owners that may still have the key, most recent first.
     #[must_use]
     pub fn former_owners(
         &self,
@@ -133,7 +134,7 @@ impl Placement {
         found
     }
 
-    /// What a holder of `keys` has to offer, and to whom, until everything is where it belongs.
+    /// Returns the transfers that this node must make to rebalance `keys`.
     pub fn transfers<K: AsRef<[u8]> + Clone>(
         &self,
         keys: impl IntoIterator<Item = K>,
@@ -156,7 +157,7 @@ impl Placement {
             .filter(|moving| !moving.to.is_empty())
             .map(|moving| Transfer { key: moving.key, to: moving.to, is_stray: false })
             .collect();
-        // The plan knows names. Who came back in a new life under an old name holds nothing.
+        // The plan compares names only. A restarted member keeps its name but has lost its entries.
         let restarted = self.restarted();
         if !restarted.is_empty() {
             let empty = |owner: &NodeName| restarted.contains(owner) && *owner != self.me;
@@ -178,7 +179,8 @@ impl Placement {
         self.hosts.iter().filter(is_new_life).map(|host| host.node.name.clone()).collect()
     }
 
-    /// Everything this node holds has been offered where it belongs, as of the `turn`.
+    /// Records that this node has offered all its entries to their owners for the membership
+    /// version `turn`.
     pub fn settle(&mut self, turn: u64) {
         if turn == self.turn {
             self.settled.clone_from(&self.hosts);
@@ -211,7 +213,7 @@ mod tests {
         Instant::from_start(Duration::from_secs(1_000))
     }
 
-    /// Everybody learns of `hosts` and does all its transfers, one after another.
+    /// Applies `hosts` on every node, then runs each node's transfers in turn.
     fn move_all(stores: &mut Stores, hosts: &[Host], replicas: NonZeroUsize) {
         let names: Vec<_> = stores.keys().cloned().collect();
         for name in &names {
@@ -253,8 +255,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whoever comes, drains, is killed or restarts under its old name: when the transfers are
-        /// done, every key is on exactly its owners.
+        /// After any sequence of joins, drains, kills and restarts, the transfers leave every key
+        /// on exactly its owners.
         #[test]
         fn every_key_is_on_exactly_its_owners_when_the_transfers_are_done(
             events in proptest::collection::vec(event(), 1..12),

@@ -1,7 +1,7 @@
 //! Replicated caches: every value on every node, in a replica set, within a byte budget.
 //!
-//! The set converges whatever happens; the budget is kept by removing what was written longest
-//! ago. All nodes see the same ages, so they remove the same entries and not each its own.
+//! The set always converges. The budget is enforced by evicting the least recently written entries.
+//! All nodes see the same write times, so they evict the same entries.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,13 +26,13 @@ use crate::{
     store::ENTRY_BYTES,
 };
 
-/// How many entries one look at the set takes.
+/// The number of entries read per scan of the set.
 const PAGE: usize = 1_024;
 
-/// How often a conditional change tries again when others write the same key.
+/// The maximum number of attempts for a conditional change that conflicts with other writes.
 const ATTEMPTS: usize = 32;
 
-/// What is kept in the set.
+/// The form in which an entry is stored in the replica set.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     /// Wall time in milliseconds, because every node reads it.
@@ -71,7 +71,7 @@ fn weight(key: &Bytes, value_bytes: usize) -> u64 {
 }
 
 impl Index {
-    /// The index of the cache `name`, of what is in the set already.
+    /// Builds the index of the cache `name` from the entries already in the set.
     pub(crate) fn of(name: &str, set: &ReplicaSet) -> Self {
         let index = Self { prefix: format!("{name}\0").into(), held: Mutex::default() };
         index.look_at_all(set);
@@ -98,14 +98,15 @@ impl Index {
         }
     }
 
-    /// Looks at one entry as it is now, under the index's lock: the last to look sees the last.
+    /// Refreshes one entry. Reads the set under the index's lock, so the last refresh sees the
+    /// latest value.
     fn look_at(&self, key: &Bytes, set: &ReplicaSet) {
         let mut held = self.held.lock();
         let cell = set.get(key);
         held.set(key, of_cell(key, cell.as_ref()));
     }
 
-    /// The entry that should go next when `more` bytes are to come.
+    /// Returns the next key to evict if adding `more` bytes would exceed the budget.
     fn in_excess(&self, more: u64, bytes_max: u64) -> Option<Bytes> {
         let held = self.held.lock();
         let is_over = held.bytes + more > bytes_max;
@@ -138,7 +139,7 @@ impl RawCache {
         }
     }
 
-    /// What is kept under `key` and which version of the set that is.
+    /// Reads the entry under `key`. Its version is that of the set's register.
     pub(crate) fn replicated(&self, key: &[u8]) -> Option<Arc<Entry>> {
         let (now, wall) = (self.node.now(), self.node.clock.wall());
         let cell = self.node.state().get(&self.index()?.full_key(key))?;
@@ -172,7 +173,8 @@ impl RawCache {
         Ok((bytes.into(), entry.ends_at.map(|at| at.saturating_since(now))))
     }
 
-    /// Writes to the set, after making room. `expected` is the version that must be there still.
+    /// Evicts as needed and writes to the set. With `expected`, writes only if that version is
+    /// still current.
     fn put_in_set(
         &self,
         key: &[u8],
@@ -188,7 +190,7 @@ impl RawCache {
             Some(expected) => self.node.state().put_if(full.clone(), value, ttl, expected)?,
         };
         index.look_at(&full, self.node.state());
-        // Room was made for one; two writers at once may still have gone over.
+        // Concurrent writers may together have exceeded the budget.
         self.make_room(0);
         Ok(())
     }
@@ -212,7 +214,8 @@ impl RawCache {
         self.put_in_set(key, entry, None)
     }
 
-    /// Keeps what a load found, unless the key changed since it began with version `began`.
+    /// Caches a loaded entry unless the key changed during the load. `began` is its version when
+    /// the load started.
     pub(crate) fn fill_replicated(
         &self,
         key: &[u8],
@@ -278,7 +281,8 @@ impl RawCache {
     }
 }
 
-/// Follows what other nodes write: sizes, budget, loads that are the past.
+/// Follows the set's changes to update sizes, enforce the budget and mark concurrent loads as
+/// stale.
 pub(crate) async fn follow(inner: Weak<Inner>, mut changes: Receiver<purlin_replica::Change>) {
     loop {
         let change = tokio::time::timeout(Duration::from_secs(1), changes.recv()).await;

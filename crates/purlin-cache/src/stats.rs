@@ -1,4 +1,4 @@
-//! What a cache did and holds.
+//! Cache statistics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,37 +10,37 @@ use crate::{
     heat::{Heat, HotKey},
 };
 
-/// Counts of one cache on this node since it was opened, and what it holds now.
+/// One cache's counters on this node since it was opened, and its current size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CacheStats {
-    /// Its name.
+    /// The cache's name.
     pub name: String,
-    /// Where its values are.
+    /// The cache's kind.
     pub kind: Kind,
-    /// Entries held on this node, memories of removals included.
+    /// Entries held on this node, including tombstones.
     pub entries: u64,
     /// Bytes held on this node, keys and overhead included.
     pub bytes: u64,
-    /// The budget.
+    /// The byte budget per node.
     pub bytes_max: u64,
-    /// Partitioned: bytes of copies held here in front of other nodes.
+    /// Partitioned: the size in bytes of this node's near copies.
     pub near_bytes: u64,
-    /// Partitioned: hits that such a copy served.
+    /// Partitioned: hits served from a near copy.
     pub near_hits: u64,
     /// Reads that found a value.
     pub hits: u64,
-    /// Reads that found none.
+    /// Reads that found no value.
     pub misses: u64,
-    /// Values given out after their TTL while they were loaded anew.
+    /// Values served after their TTL while they were being reloaded.
     pub stale_hits: u64,
-    /// Values and conditional changes written from here.
+    /// Puts and conditional writes requested on this node.
     pub writes: u64,
-    /// Removals from here.
+    /// Removals requested on this node.
     pub removes: u64,
-    /// Entries pushed out for lack of room.
+    /// Entries evicted because the cache was full.
     pub evictions: u64,
-    /// Entries whose time was over.
+    /// Entries that expired.
     pub expirations: u64,
     /// Values refused for their size.
     pub refused_too_large: u64,
@@ -48,27 +48,29 @@ pub struct CacheStats {
     pub loads: u64,
     /// Loads that failed, panicked or took too long.
     pub load_failures: u64,
-    /// Readers who waited for somebody else's load.
+    /// Reads that waited for a load started by another caller.
     pub loads_shared: u64,
-    /// Values that are not what the reader's type expects; they count as misses.
+    /// Values that could not be decoded as the reader's type. They are reported as missing.
     pub undecodable: u64,
-    /// Near, and copies in front of a partitioned cache: entries not given out because a writer had not been heard in time.
+    /// Near caches and near copies: entries not served because an invalidation may have been
+    /// missed, as when a writer did not respond within the lease.
     pub distrusted: u64,
     /// Partitioned: second replicas asked because the first was slow.
     pub hedges: u64,
     /// Partitioned: entries sent to other nodes because the members changed.
     pub moved: u64,
-    /// Partitioned: reads that found a value only where it was before.
+    /// Partitioned: reads that found a value only on a former owner.
     pub found_elsewhere: u64,
     /// Writes that did not reach every node they should have.
     pub writes_incomplete: u64,
-    /// The keys most read from here lately, the hottest first; at most
+    /// The keys read most often on this node recently, hottest first. At most
     /// [`KEYS_MAX`](crate::heat::KEYS_MAX).
     pub hottest: Vec<HotKey>,
 }
 
 impl CacheStats {
-    /// The share of reads that found a value, stale ones included; `None` before the first.
+    /// Returns the share of reads that found a value, including stale hits, or `None` before the
+    /// first read.
     #[must_use]
     pub fn hit_rate(&self) -> Option<f64> {
         let found = self.hits + self.stale_hits;
@@ -142,7 +144,6 @@ fn as_f64(count: u64) -> f64 {
     count as f64
 }
 
-/// Counts one.
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

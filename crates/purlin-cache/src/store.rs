@@ -1,8 +1,8 @@
 //! The entries of one cache on one node, within an exact byte budget.
 //!
-//! The order in which entries leave is W-TinyLFU's (moka): what is used least, remembered over
-//! more keys than are held. moka settles its accounts in the background; here a write that brings
-//! the bytes over the budget settles them before it returns.
+//! Eviction uses moka's W-TinyLFU, which evicts the least used entries and tracks frequencies for
+//! more keys than it stores. moka normally defers eviction. Here a write that exceeds the budget
+//! evicts before it returns.
 
 use std::{
     fmt,
@@ -24,11 +24,11 @@ use crate::{
     stats::{Counts, count},
 };
 
-/// What an entry costs besides its key and value: the entry, its place in the table, its queues
-/// and timers (estimate from the sizes of moka's nodes).
+/// The overhead per entry besides its key and value: the entry itself, its table slot, its queue
+/// nodes and timers. Estimated from the sizes of moka's nodes.
 pub const ENTRY_BYTES: usize = 256;
 
-/// How often moka is asked to evict before entries are removed as they come.
+/// The number of moka eviction runs without progress after which arbitrary entries are evicted.
 const SETTLE_TRIES: u32 = 2;
 
 type Entries = moka::sync::Cache<Bytes, Arc<Entry>>;
@@ -49,7 +49,7 @@ impl fmt::Debug for Store {
     }
 }
 
-/// Everything up to here was cleared.
+/// The version and local time of the last clear.
 #[derive(Debug, Clone, Copy)]
 struct Cleared {
     version: HlcTimestamp,
@@ -61,7 +61,7 @@ fn weight(key: &Bytes, entry: &Entry) -> u32 {
     u32::try_from(key.len() + value + ENTRY_BYTES).unwrap_or(u32::MAX)
 }
 
-/// Lets moka drop what has ended. Readers look at the entry's own times.
+/// The expiry policy that lets moka drop expired entries. Reads check the entry's own times.
 struct Ends(Arc<dyn Clock>);
 
 impl Ends {
@@ -117,7 +117,7 @@ impl Store {
         Self { entries, clock, bytes_max, bytes, counts, cleared: RwLock::new(None) }
     }
 
-    /// What is kept under `key`, stale or a memory of a removal included, if it has not ended.
+    /// Returns the unexpired entry under `key`, which may be stale or a tombstone.
     #[must_use]
     pub fn get(&self, key: &[u8], now: Instant) -> Option<Arc<Entry>> {
         self.entries.get(key).filter(|entry| self.counts_at(entry, now))
@@ -127,12 +127,13 @@ impl Store {
         entry.is_live(now) && self.cleared.read().is_none_or(|floor| entry.version > floor.version)
     }
 
-    /// Puts `entry` in the place of whatever is there.
+    /// Stores `entry`, replacing any existing entry.
     pub fn set(&self, key: Bytes, entry: Entry) {
         self.update(key, |_| (Some(entry), ()));
     }
 
-    /// Takes `entry` in if it is later than what is there. Otherwise gives the later version.
+    /// Stores `entry` if it is newer than the existing entry and the last clear. If it is older,
+    /// returns the later version as the error.
     pub fn merge(&self, key: Bytes, entry: Entry) -> Result<(), HlcTimestamp> {
         if let Some(floor) = *self.cleared.read()
             && entry.version <= floor.version
@@ -146,9 +147,8 @@ impl Store {
         })
     }
 
-    /// Takes in what a load found, unless something happened to the key since the load began:
-    /// then what it found may be the past. Goes by the time here, so that no clock elsewhere can
-    /// be wrong.
+    /// Stores a loaded entry unless the key changed since the load began, which could make it
+    /// stale. Compares local times, so clock errors on other nodes have no effect.
     pub fn fill(&self, key: Bytes, entry: Entry) -> bool {
         if self.cleared.read().is_some_and(|floor| entry.known_at <= floor.at) {
             return false;
@@ -161,8 +161,8 @@ impl Store {
         })
     }
 
-    /// As [`Store::fill`], for a load on another node: goes by the version that its reader saw
-    /// before it began, because its times mean nothing here.
+    /// Like [`Store::fill`], for a load on another node. That node's instants are meaningless here,
+    /// so this compares the version that it saw before loading.
     pub fn fill_from_elsewhere(
         &self,
         key: Bytes,
@@ -181,18 +181,18 @@ impl Store {
         })
     }
 
-    /// Replaces what is under `key` by what `decide` says, nobody else changing it meanwhile.
+    /// Atomically replaces the entry under `key` with the one that `decide` returns, if any.
     pub fn update<R>(
         &self,
         key: Bytes,
         decide: impl FnOnce(Option<&Entry>) -> (Option<Entry>, R),
     ) -> R {
         let now = self.clock.now();
-        // A share of the message it came in would keep the whole message alive.
+        // Copy the key, because a slice would keep the whole received message in memory.
         let key = Bytes::copy_from_slice(&key);
         let weighed = key.clone();
         let mut result = None;
-        // Consumed: what it returns tells again what `decide` knew.
+        // The result only repeats what `decide` returned, so discard it.
         drop(self.entries.entry(key).and_compute_with(|existing| {
             let existing = existing.map(moka::Entry::into_value);
             let counting = existing.as_deref().filter(|entry| self.counts_at(entry, now));
@@ -211,7 +211,7 @@ impl Store {
         result.expect("moka runs the closure exactly once")
     }
 
-    /// Forgets `key` if it still has `version`.
+    /// Removes `key` if it still has `version`.
     pub fn forget(&self, key: &Bytes, version: HlcTimestamp) {
         drop(self.entries.entry_by_ref(key).and_compute_with(|existing| match existing {
             Some(entry) if entry.value().version == version => Op::Remove,
@@ -219,12 +219,12 @@ impl Store {
         }));
     }
 
-    /// Forgets `key`, whatever its version.
+    /// Removes `key` regardless of its version.
     pub fn remove(&self, key: &[u8]) {
         self.entries.invalidate(key);
     }
 
-    /// Forgets everything that is here now.
+    /// Removes all current entries.
     pub fn remove_all(&self) {
         for (key, _) in &self.entries {
             self.entries.invalidate(&*key);
@@ -232,7 +232,7 @@ impl Store {
         self.entries.run_pending_tasks();
     }
 
-    /// Forgets everything up to `version`, now and whatever comes later.
+    /// Removes all entries up to `version`, and ignores such entries if they arrive later.
     pub fn clear(&self, version: HlcTimestamp) {
         {
             let mut cleared = self.cleared.write();
@@ -247,7 +247,7 @@ impl Store {
         self.entries.run_pending_tasks();
     }
 
-    /// Every entry that counts now; a moving picture.
+    /// Iterates over all live entries. The result is not a snapshot.
     pub fn iter(&self) -> impl Iterator<Item = (Bytes, Arc<Entry>)> + '_ {
         let now = self.clock.now();
         self.entries
@@ -262,14 +262,14 @@ impl Store {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// How many entries are held; those that ended included until they are swept.
+    /// Returns the number of entries, including expired ones that are not yet removed.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.run_pending_tasks();
         self.entries.entry_count()
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -280,10 +280,10 @@ impl Store {
         while self.bytes() > self.bytes_max && tries < SETTLE_TRIES {
             let before = self.bytes();
             self.entries.run_pending_tasks();
-            // One run evicts a bounded batch; go on as long as it helps.
+            // One run evicts a bounded batch, so repeat while it makes progress.
             tries = if self.bytes() < before { 0 } else { tries + 1 };
         }
-        // moka passes over entries it has work noted for. The budget is exact all the same.
+        // moka skips entries with pending operations. Evict directly to keep the budget exact.
         for (key, entry) in &self.entries {
             if self.bytes() <= self.bytes_max {
                 break;

@@ -1,4 +1,4 @@
-//! What caches of different nodes say to each other.
+//! The RPC methods and messages that caches exchange between nodes.
 
 use std::num::NonZeroUsize;
 
@@ -14,10 +14,10 @@ use crate::{
     stats::CacheStats,
 };
 
-/// Which partitioned cache is meant, and what it is to be on a node that has not opened it.
+/// Identifies a partitioned cache and carries the settings needed to open it on the receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
-    /// Its name.
+    /// The cache's name.
     pub name: String,
     /// [`CacheConfig::bytes_max`].
     pub bytes_max: u64,
@@ -27,7 +27,7 @@ pub struct Spec {
     pub replicas: u8,
     /// [`CacheConfig::move_bytes_per_second`].
     pub move_bytes_per_second: u64,
-    /// Whether somebody keeps copies in front of it, who is to be told of writes.
+    /// Whether any node keeps near copies, so that writes must send invalidations.
     pub is_copied: bool,
 }
 
@@ -45,7 +45,7 @@ impl Spec {
         }
     }
 
-    /// A configuration that fits it.
+    /// Returns a configuration with these settings and defaults for the rest.
     #[must_use]
     pub fn to_config(&self) -> CacheConfig {
         let replicas = NonZeroUsize::new(usize::from(self.replicas)).unwrap_or(NonZeroUsize::MIN);
@@ -59,58 +59,60 @@ impl Spec {
     }
 }
 
-/// Where a reader of near caches stands, and how long it trusts what it hears.
+/// A reader's poll for missed invalidations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
-    /// The last write it knows of.
+    /// The last position that the reader has applied.
     pub at: Option<Position>,
-    /// Its shortest lease.
+    /// The reader's shortest lease in milliseconds.
     pub lease_ms: u64,
 }
 
-/// A write to a near cache, told as it happens.
+/// An invalidation that a writer pushes at the time of the write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// Its number.
+    /// The position in the writer's log.
     pub at: Position,
-    /// What it ends.
+    /// The invalidation.
     pub write: Invalidation,
 }
 
-/// When entries sent to another node replace what is there.
+/// The condition under which a received entry replaces the stored one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum How {
-    /// When their version is later: a write.
+    /// A new write, stored if its version is later.
     IfLater,
-    /// When their version is later: a copy of what another node has, and no news to anybody.
+    /// A copy of another node's entry, stored if its version is later. It causes no invalidation.
     Copy,
-    /// When nothing happened to the key since its load began.
+    /// A loaded entry, stored if the key has not changed since the load began.
     IfStill {
-        /// The version that was there then, if any was: a later one is somebody's write.
+        /// The key's version when the load began, if any. A later version means that it was written
+        /// since.
         seen: Option<HlcTimestamp>,
-        /// When that was, for what is cleared meanwhile.
+        /// When the load began. Used to detect a clear during the load.
         began: HlcTimestamp,
     },
 }
 
-/// Keys with what is kept under them.
+/// Keys with their entries.
 pub type Entries = Vec<(Bytes, Packed)>;
-/// Keys with the versions of what is kept under them.
+/// Keys with the versions of their entries.
 pub type Versions = Vec<(Bytes, HlcTimestamp)>;
 
-/// What is kept under a key.
+/// Reads the entry under a key.
 pub const GET: Method<(Spec, Bytes), Option<Packed>> = Method::new("cache.get");
-/// Take these in; answered with the latest version that was there already and is later.
+/// Stores entries. Returns the highest existing version that superseded one of them, if any.
 pub const STORE: Method<(Spec, Entries, How), Option<HlcTimestamp>> = Method::new("cache.store");
-/// Which of these are not there yet, by place in the list.
+/// Offers entries by key and version. Returns the indexes of those that the receiver lacks.
 pub const OFFER: Method<(Spec, Versions), Vec<u32>> = Method::new("cache.offer");
-/// Decide this change and tell the other owners. `None`: decided, but they did not all confirm.
+/// Applies a conditional change and replicates it to the other owners. Returns `None` if it was
+/// applied but not all owners confirmed.
 pub const CHANGE: Method<(Spec, Bytes, Change), Option<Answer>> = Method::new("cache.change");
-/// Forget everything up to a version.
+/// Clears a cache up to at least the given version.
 pub const CLEAR: Method<(Spec, HlcTimestamp), ()> = Method::new("cache.clear");
-/// What your caches did and hold.
+/// Returns the statistics of the receiver's caches.
 pub const STATS: Method<(), Vec<CacheStats>> = Method::new("cache.stats");
-/// What of your writes to near caches did I miss?
+/// Polls a writer for missed invalidations.
 pub const MISSED: Method<Question, Catchup> = Method::new("cache.missed");
-/// I wrote to a near cache.
+/// Pushes an invalidation to a reader.
 pub const TOLD: Method<Told, ()> = Method::new("cache.told");

@@ -1,4 +1,4 @@
-//! Caches of real nodes in one process: TLS over loopback, drains, kills and cuts.
+//! Caches of real nodes in one process: TLS over loopback, drains, kills and partitions.
 #![expect(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
 #[path = "../../purlin-net/tests/loopback/mod.rs"]
@@ -67,7 +67,7 @@ impl Node {
         self.caches.open_raw("cart", config.clone()).unwrap()
     }
 
-    /// As if its process had been killed: no goodbye, its address refuses.
+    /// Simulates a crash: the node stops without leaving, and its address refuses connections.
     async fn kill(self) {
         self.cluster.stop().await;
         self.transport.close();
@@ -91,7 +91,7 @@ async fn all_see(nodes: &[Node]) {
         until("nobody else is there", || left() == nodes.len()).await;
         until("its caches know", || node.caches.hosts().len() == nodes.len()).await;
     }
-    // One after another: of two connections that both sides make at once, one is given up.
+    // Connect one node at a time, because if both ends dial at once, one connection is dropped.
     for node in nodes {
         let talk = async {
             while node.caches.stats_everywhere(PATIENCE).await.iter().any(|(_, end)| end.is_err()) {
@@ -105,7 +105,7 @@ fn key(n: usize) -> String {
     format!("user:{n}")
 }
 
-/// Partitioned, and no operation is given up because this machine is busy.
+/// A partitioned configuration with a timeout long enough for a busy machine.
 fn patient() -> CacheConfig {
     CacheConfig { within: PATIENCE, ..CacheConfig::partitioned() }
 }
@@ -114,7 +114,7 @@ fn copies(n: usize) -> NonZeroUsize {
     NonZeroUsize::new(n).unwrap()
 }
 
-/// Reads until something is found, or nothing is.
+/// Reads `key` until its presence equals `is_found`.
 async fn reads(cache: &RawCache, key: &str, is_found: bool, what: &str) {
     let read = async {
         while cache.get(key).await.unwrap().is_some() != is_found {
@@ -145,7 +145,7 @@ async fn fill(nodes: &[Node], config: &CacheConfig, keys: usize) {
     }
 }
 
-/// With one copy of everything there is nobody to restore it from: only the handing over counts.
+/// With a single replica, entries can survive only through the handoff.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_by_drain_loses_no_entry_even_without_replicas() {
     const KEYS: usize = 2_000;
@@ -186,7 +186,7 @@ async fn killing_one_of_three_loses_none_of_two_copies_and_both_are_restored() {
     let held = |nodes: &[Node]| -> u64 {
         nodes.iter().map(|node| node.caches.get("cart").map_or(0, |c| c.stats().entries)).sum()
     };
-    // Nodes that learned of each other while the entries came have strays for a while.
+    // If the membership was still converging during the writes, extra copies exist for a while.
     until("there are two copies", || held(&nodes) == 2 * KEYS as u64).await;
     let killed = nodes.remove(1);
     let name = killed.name();
@@ -201,7 +201,7 @@ async fn killing_one_of_three_loses_none_of_two_copies_and_both_are_restored() {
     for node in &nodes {
         assert!(missing(&node.open(&config), KEYS).await.is_empty());
     }
-    // And writes go on.
+    // Writes still succeed.
     nodes[0].open(&config).put("after", "x", Ttl::Usual).await.unwrap();
     assert!(nodes[1].open(&config).get("after").await.unwrap().is_some());
 }
@@ -270,7 +270,7 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     let config = CacheConfig { lease: LEASE, ..CacheConfig::partitioned().replicas(copies(1)) };
     let config = config.near_bytes_max(4 << 20);
     let caches: Vec<_> = nodes.iter().map(|node| node.open(&config)).collect();
-    // A key that the reader does not hold and neither does the writer.
+    // Find a key that neither the reader nor the writer owns.
     let (reader, writer) = (&caches[0], &caches[1]);
     let mut held_by_third = None;
     for n in 0..200 {
@@ -293,7 +293,7 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     tokio::time::timeout(PATIENCE, copied).await.expect("a second read is served here");
 
     writer.put(&key, "2", Ttl::Usual).await.unwrap();
-    // When it was asked counts, not when the answer was looked at.
+    // Measure staleness at the start of the read, not at its end.
     let within_its_lease = async |written: Instant, now: &str| {
         loop {
             let asked = written.elapsed();
@@ -312,7 +312,7 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     reader.put(&key, "4", Ttl::Usual).await.unwrap();
     assert_eq!(reader.get(&key).await.unwrap().unwrap(), "4", "who wrote reads what it wrote");
 
-    // Nothing gets through between the reader and the node that holds the key.
+    // Partition the reader from the key's owner.
     for (one, other) in [(&nodes[0], &nodes[2]), (&nodes[2], &nodes[0])] {
         one.transport.faults().add(FaultRule::cut(other.name())).unwrap();
     }
@@ -343,7 +343,7 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     reads(reader, &key, false, "a clear ends the copies").await;
 }
 
-/// Level 0: the program that later runs in a cluster runs alone.
+/// Level 0: a program written for a cluster also runs on a single node.
 #[tokio::test]
 async fn every_kind_of_cache_works_on_a_node_that_stands_alone() {
     let me = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
@@ -388,12 +388,12 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
     let (writer, reader) = (nodes[0].open(&config), nodes[1].open(&config));
     reader.put("price", "1", Ttl::Usual).await.unwrap();
     reader.put("other", "1", Ttl::Usual).await.unwrap();
-    // Then what is here is no longer trusted for its youth alone.
+    // Let the entries grow older than the lease, so that trust depends on polling.
     tokio::time::sleep(LEASE).await;
     reads(&reader, "price", true, "trusted while all writers are heard").await;
 
-    // Connected, a write is told before a lease is over; a busy machine may be late for it, not
-    // again and again.
+    // While connected, an invalidation arrives within the lease. Retry, because a busy machine can
+    // occasionally be late.
     let mut took = Vec::new();
     while took.iter().all(|took| *took >= LEASE) {
         assert!(took.len() < 10, "never told, only distrusted: {took:?}");
@@ -413,9 +413,9 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
     writer.put("price", "4", Ttl::Usual).await.unwrap();
     let written = Instant::now();
     let mut last_stale = Duration::ZERO;
-    // Far beyond the time in which each side declares the other down.
+    // Run well past the time that each side needs to declare the other down.
     while written.elapsed() < LEASE * 4 {
-        // When it was asked counts, not when the answer was looked at.
+        // Measure staleness at the start of the read, not at its end.
         let asked = written.elapsed();
         if reader.get("price").await.unwrap().is_some() {
             last_stale = asked;
@@ -424,7 +424,7 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
     }
     assert!(last_stale <= LEASE, "stale for {last_stale:?}, lease {LEASE:?}");
     assert!(reader.stats().distrusted > 0);
-    // What is loaded during the cut is given out for a lease, too.
+    // A value cached during the partition is still served for one lease.
     let fresh = async {
         loop {
             reader.put("fresh", "1", Ttl::Usual).await.unwrap();
@@ -451,7 +451,7 @@ async fn a_drained_writer_costs_a_near_cache_nothing_and_a_killed_one_all_of_it(
     let writer = nodes[2].open(&config);
     reader.put("a", "1", Ttl::Usual).await.unwrap();
     writer.put("b", "1", Ttl::Usual).await.unwrap();
-    // No longer trusted for its youth alone, so everybody has been heard.
+    // Once the entry is older than the lease, a hit proves that all writers have responded.
     tokio::time::sleep(LEASE).await;
     reads(&reader, "a", true, "everybody is heard").await;
     let leaver = nodes.pop().unwrap();
@@ -484,7 +484,7 @@ async fn a_replicated_cache_is_everywhere_and_within_its_budget_on_every_node() 
     }
     for n in 0..300 {
         caches[n % 3].put(key(n), vec![7; 1_000], Ttl::Usual).await.unwrap();
-        // What others write arrives whenever it does, and room is made then.
+        // Remote writes arrive asynchronously, and eviction follows their arrival.
         until("room was made", || caches[n % 3].stats().bytes <= 100_000).await;
     }
     until("all nodes are within the budget and agree", || {
@@ -532,7 +532,7 @@ async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
         until("the load runs", || loads.load(Ordering::SeqCst) == 1).await;
         let others: Vec<_> = (0..20).map(|_| load("k", || Ok(Some("twice".into())))).collect();
         until("the others wait", || cache.stats().loads_shared == 20).await;
-        // Who came first gives up: the load goes on.
+        // The load continues when the first caller is cancelled.
         first.abort();
         go.notify_one();
         for other in others {
@@ -561,7 +561,7 @@ async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
             assert!(cache.get(key).await.unwrap().is_none(), "{name}: a failure is not kept");
         }
 
-        // What is removed while its load runs does not come back with it.
+        // A load does not restore a key that was removed while it ran.
         let running = loads.load(Ordering::SeqCst);
         let loading = load("gone", || Ok(Some("past".into())));
         until("the load runs", || loads.load(Ordering::SeqCst) == running + 1).await;
