@@ -1,51 +1,52 @@
-//! How long a member waits before it stands again after an election that elected nobody.
+//! Backoff after an election that produced no leader.
 //!
-//! Two who stand at the same time share the votes, and stand again. Random timeouts end that as long as
-//! their range is wide beside the time an election takes; on a machine without processor time to spare an
-//! election takes longer than the range, and nobody ever wins. With many groups the elections themselves
-//! are what takes the time. So, after two attempts in a row, the range doubles with each. The row ends when
-//! somebody leads, and when a voter can be reached that could not be before: attempts in vain without it say
-//! nothing about the next.
+//! Simultaneous candidates split the vote and try again. Random timeouts resolve this only if their
+//! range is wide compared with the duration of an election. On a CPU-starved node an election takes
+//! longer than the range, so no candidate ever wins. With many groups, the elections themselves
+//! cause the load. Therefore, after two consecutive attempts, each attempt doubles the range. The
+//! backoff resets when a leader is elected. It also resets when another voter becomes reachable,
+//! because failures without that voter do not predict the next result.
 //!
 //! # Source
-//! Ongaro and Ousterhout 2014 §5.2 (random timeouts); the doubling is that of Metcalfe and Boggs 1976.
+//! Ongaro and Ousterhout 2014 §5.2 (random timeouts); the doubling is that of Metcalfe and Boggs
+//! 1976.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use purlin_core::{NodeName, Rng};
 use tokio::time::Instant;
 
-/// Attempts that wait no longer than the first: the first often comes while others still trust the leader
-/// that is gone.
+/// Number of attempts without backoff. The first often fails only because other members still
+/// follow the failed leader.
 const UNSTRETCHED: u32 = 2;
 
-/// How often the range is doubled at most.
+/// Maximum number of times the timeout range is doubled.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// The attempts of one member in a row.
+/// One member's consecutive election attempts.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     timeout: Range<Duration>,
     rng: Rng,
-    /// How many have been made since somebody led.
+    /// Number of attempts since the group last had a leader.
     made: u32,
-    /// Which voters could be reached at the last.
+    /// The voters that were reachable at the last attempt.
     there: BTreeSet<NodeName>,
     not_before: Option<Instant>,
 }
 
 impl Attempts {
-    /// `timeout`: from what the first wait is drawn.
+    /// `timeout` is the range from which the first wait is drawn.
     pub(crate) fn new(timeout: Range<Duration>, rng: Rng) -> Self {
         Self { timeout, rng, made: 0, there: BTreeSet::new(), not_before: None }
     }
 
-    /// Somebody leads, or could.
+    /// Resets the backoff, because a leader exists or can now be elected.
     pub(crate) fn end(&mut self) {
         (self.made, self.not_before) = (0, None);
     }
 
-    /// This member stands, and can reach the voters `there`.
+    /// Records an election attempt. `there` holds the reachable voters.
     pub(crate) fn stand(&mut self, now: Instant, there: BTreeSet<NodeName>) {
         self.there = there;
         self.made = self.made.saturating_add(1);
@@ -55,12 +56,12 @@ impl Attempts {
         self.not_before = Some(now + drawn * (1 << doublings));
     }
 
-    /// Whether one of the voters `there` could not be reached when this member stood last.
+    /// Whether any voter in `there` was unreachable at the last attempt.
     pub(crate) fn missed_one_of(&self, there: &BTreeSet<NodeName>) -> bool {
         !there.is_subset(&self.there)
     }
 
-    /// Before when it does not stand again.
+    /// The earliest time for the next attempt.
     pub(crate) fn not_before(&self) -> Option<Instant> {
         self.not_before
     }

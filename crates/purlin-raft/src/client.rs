@@ -1,22 +1,24 @@
-//! Keys, locks, elections, semaphores, sequences and barriers, as programs use them.
+//! Client API for keys, locks, elections, semaphores, sequences and barriers.
 //!
-//! The [`Coordination`] machine decides; what is here asks it, waits, renews, and above all *stops*: a
-//! holder that cannot renew its lease must know that before the group gives the lock to another, by its
-//! own clock alone, because whoever is cut off hears of nothing.
+//! The [`Coordination`] machine makes the decisions. This module sends requests, waits for grants
+//! and renews leases. A holder that cannot renew its lease must *stop* before the group grants the
+//! lock to another client. It decides that by its own clock, because a partitioned node cannot be
+//! notified.
 //!
 //! - `kv`: [`Kv`] and [`Watch`]
-//! - `keeper`: a lease that is renewed in the background, and its end: [`Keeper`]
-//! - `locks`: [`Locks`], [`Semaphore`] and [`Guard`]; [`Fence`] for what lies outside
+//! - `keeper`: [`Keeper`], which renews a lease in the background and detects its loss
+//! - `locks`: [`Locks`], [`Semaphore`] and [`Guard`]; [`Fence`] for external resources
 //! - `elections`: [`Elections`], [`Leadership`] and [`Observer`]
 //! - `counting`: [`Sequence`] and [`Barrier`]
-//! - `founding`: [`Coordinator::founders`], with whom other groups begin
+//! - `founding`: [`Coordinator::founders`], which chooses the initial members of other groups
 //!
 //! # Two uses of a lock
-//! *For efficiency*: so that two nodes do not do the same work. A lease that ends while its holder is
-//! paused is harmless, and [`Guard::run`] is enough. *For correctness*: so that two writers never mix.
-//! Then no lease is enough, because a process can be paused between looking at its watch and writing; what is
-//! written must refuse a token older than the newest it has seen: [`Guard::fenced_write`] for keys here,
-//! [`Fence`] for everything else.
+//! *For efficiency*, a lock keeps two nodes from doing the same work. A lease that expires while
+//! its holder is paused is then harmless, and [`Guard::run`] is enough. *For correctness*, a lock
+//! keeps two writers from interleaving. A lease alone cannot do that, because a process can be
+//! paused between checking its clock and writing. The resource must reject any token older than the
+//! newest it has seen. Use [`Guard::fenced_write`] for keys in this store and [`Fence`] for
+//! everything else.
 
 use std::time::Duration;
 
@@ -42,10 +44,10 @@ pub use keeper::{Keeper, Lessor, Lost, Renewal};
 pub use kv::{Got, Kv, KvError, KvLease, Listing, Watch, Written};
 pub use locks::{Fence, Guard, LockError, LockOptions, Locks, Semaphore, StaleToken};
 
-/// How long a call waits for an answer unless it is told otherwise.
+/// The default timeout of a call.
 pub const WITHIN: Duration = Duration::from_secs(5);
 
-/// The coordination group, as one node uses it. Clones are the same.
+/// A node's handle to the coordination group. Clones refer to the same group.
 #[derive(Debug, Clone)]
 pub struct Coordinator {
     group: Group<Coordination>,
@@ -53,36 +55,36 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Over the group that runs the machine.
+    /// Wraps the group that runs the coordination machine.
     #[must_use]
     pub fn new(group: Group<Coordination>) -> Self {
         Self { group, within: WITHIN }
     }
 
-    /// The same, with calls that wait so long for an answer. Default [`WITHIN`].
+    /// Returns a handle whose calls time out after `within`. The default is [`WITHIN`].
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
         Self { within, ..self.clone() }
     }
 
-    /// The group.
+    /// Returns the underlying Raft group.
     #[must_use]
     pub fn group(&self) -> &Group<Coordination> {
         &self.group
     }
 
-    /// The clock of this node, by which holders of leases know when they end.
+    /// The local clock, which holders use to detect lease expiry.
     fn clock(&self) -> &std::sync::Arc<dyn purlin_core::Clock> {
         self.group.clock()
     }
 
-    /// Keys and values.
+    /// Returns the key-value client.
     #[must_use]
     pub fn kv(&self) -> Kv {
         Kv::new(self.clone())
     }
 
-    /// Locks.
+    /// Returns the lock client.
     #[must_use]
     pub fn locks(&self) -> Locks {
         Locks::new(self.clone())
@@ -94,7 +96,7 @@ impl Coordinator {
         Semaphore::new(self.clone(), name, permits)
     }
 
-    /// Elections.
+    /// Returns the election client.
     #[must_use]
     pub fn elections(&self) -> Elections {
         Elections::new(self.clone())
@@ -112,13 +114,13 @@ impl Coordinator {
         Barrier::new(self.clone(), name, parties)
     }
 
-    /// Has the machine do something: what it answers, a refusal apart.
+    /// Runs a command and returns the machine's reply. A refusal is returned as an error.
     ///
     /// # Errors
     /// [`AskError`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn ask(&self, command: &Command) -> Result<Reply, AskError> {
         match self.group.command(command, self.within).await?.reply {
             Reply::Refused(refused) => Err(AskError::Command(refused.into())),
@@ -126,14 +128,14 @@ impl Coordinator {
         }
     }
 
-    /// Makes a lease that somebody else keeps, who counts from before this was asked: its number.
-    /// [`Kv::lease`] makes one that is kept here.
+    /// Grants a lease and returns its ID. The holder must renew it, and must count its time to live
+    /// from before this call. Use [`Kv::lease`] for a lease that is renewed automatically.
     ///
     /// # Units and limits
-    /// `ttl` from 100 ms to 30 days; `owner`, for people, at most 256 bytes.
+    /// `ttl` is 100 ms to 30 days. `owner` is a human-readable name of at most 256 bytes.
     ///
     /// # Errors
-    /// [`AskError`]. One of which nobody can tell ends by itself.
+    /// [`AskError`]. If the outcome is unknown, the lease expires on its own.
     pub async fn grant_lease(&self, ttl: Duration, owner: &str) -> Result<u64, AskError> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         match self.ask(&Command::Grant { ttl_ms, owner: owner.to_owned() }).await? {
@@ -142,8 +144,7 @@ impl Coordinator {
         }
     }
 
-    /// Goes on with a lease that somebody else keeps: for how long it holds from now; `None` when it is
-    /// over.
+    /// Renews a caller-managed lease. Returns its remaining time, or `None` if it has ended.
     ///
     /// # Errors
     /// [`AskError`].
@@ -155,7 +156,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends a lease, and all that is attached to it; whether there was one.
+    /// Revokes a lease and removes everything attached to it. Returns whether the lease existed.
     ///
     /// # Errors
     /// [`AskError`].
@@ -167,8 +168,8 @@ impl Coordinator {
         }
     }
 
-    /// Goes on with a claim whose lease somebody else keeps: its token, and for how long it holds from
-    /// now; `None` when it is not held any more.
+    /// Renews the caller-managed lease on `resource`. Returns the fencing token and the remaining
+    /// time, or `None` if the lease does not hold the resource.
     ///
     /// # Errors
     /// [`AskError`].
@@ -187,7 +188,7 @@ impl Coordinator {
         }
     }
 
-    /// Gives up a claim whose lease somebody else keeps; whether there was one.
+    /// Releases the claim of a caller-managed lease on `resource`. Returns whether it existed.
     ///
     /// # Errors
     /// [`AskError`].
@@ -199,8 +200,7 @@ impl Coordinator {
         }
     }
 
-    /// What the machine answers, as of a moment during this call. A node that is no member has the leader
-    /// answer.
+    /// Runs a linearizable query. A node outside the group forwards it to the leader.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -219,8 +219,8 @@ impl Coordinator {
         }
     }
 
-    /// Waits until the answer to a question is news, as far as somebody has come who has applied entry
-    /// `seen`; moves that on.
+    /// Waits until the query has something new to report, on a member that has applied entry
+    /// `seen`. Advances `seen` to the index of the answer.
     async fn news(&self, question: &Question, seen: &mut u64) -> Result<Answer, ReadError> {
         let answer = self.group.news(&encoded(question), *seen).await?;
         *seen = answer.index;
@@ -228,14 +228,14 @@ impl Coordinator {
     }
 
     fn decoded(&self, answer: &[u8]) -> Result<Answer, ReadError> {
-        // Of a later release, and so not for us.
+        // An undecodable answer comes from a newer release, so this node cannot use it.
         crate::hosted::decode_whole(answer).map_err(|_unknown| ReadError::NotMember {
             group: self.group.name().to_owned(),
             node: self.group.node().clone(),
         })
     }
 
-    /// Who holds a lock, a semaphore or an election and who waits; `None` if nobody does.
+    /// Returns the holders and waiters of a lock, semaphore or election, or `None` if it has none.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -249,8 +249,8 @@ impl Coordinator {
         }
     }
 
-    /// All locks, semaphores or elections that are held or waited for, in order of their names, behind
-    /// `after`: at most `most`, and whether more follow.
+    /// Lists the locks, semaphores or elections that have holders or waiters, by name, starting
+    /// after `after`. Returns up to `most` of them and whether more follow.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -270,7 +270,7 @@ impl Coordinator {
         }
     }
 
-    /// An answer that is not given to such a question.
+    /// Builds the error for an answer that does not match the query.
     fn odd_answer(&self, answer: &Answer) -> ReadError {
         tracing::warn!(?answer, "a member has answered another question than was asked");
         ReadError::NotMember {
@@ -279,13 +279,13 @@ impl Coordinator {
         }
     }
 
-    /// The group's own time, as far as this member has heard; `None` where it is no member.
+    /// Returns the group's log time as applied on this member, or `None` on a non-member.
     #[must_use]
     pub fn time(&self) -> Option<LogTime> {
         Some(self.group.stale(Coordination::now).ok()?.into_inner())
     }
 
-    /// Waits until `find` finds something in what this member has, looking again after every entry.
+    /// Runs `find` on the local state after every applied entry until it returns `Some`.
     async fn seen<T>(
         &self,
         mut find: impl FnMut(&Coordination) -> Option<T>,
@@ -300,37 +300,37 @@ impl Coordinator {
     }
 }
 
-/// Why the machine was not asked, or could not be.
+/// An error from a coordination request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AskError {
-    /// The command came to nothing, or to nobody knows what.
+    /// The command was not done, or its outcome is unknown.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// It could not be read.
+    /// The read failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// No group was asked, but a service that keeps the same promises.
+    /// A request to an external service with the same guarantees failed.
     #[error(transparent)]
     Service(#[from] ServiceError),
 }
 
-/// Why a service behind the traits of [`crate::services`], which is no group of ours, did not do something.
+/// An error from an external service that implements the traits of [`crate::services`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{service}: {why}")]
 pub struct ServiceError {
-    /// Which service.
+    /// The name of the service.
     pub service: &'static str,
-    /// What it said, or what was wrong with asking it.
+    /// The service's error message, or the reason why the request failed.
     pub why: String,
-    /// Whether it may have been done.
+    /// Whether the operation may have taken effect.
     pub outcome: purlin_core::Outcome,
-    /// What to do now.
+    /// What the caller should do next.
     pub advice: purlin_core::Advice,
 }
 
 impl AskError {
-    /// Whether anything may have been done.
+    /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn outcome(&self) -> purlin_core::Outcome {
         match self {
@@ -340,7 +340,7 @@ impl AskError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> purlin_core::Advice {
         match self {
@@ -350,7 +350,7 @@ impl AskError {
         }
     }
 
-    /// What the machine refused, if it did.
+    /// Returns the reason if the machine refused the command.
     #[must_use]
     pub fn refused(&self) -> Option<&Refused> {
         match self {
@@ -360,7 +360,7 @@ impl AskError {
     }
 }
 
-/// A reply that the machine does not give to such a command.
+/// Builds the error for a reply that does not match the command.
 fn odd(reply: &Reply) -> AskError {
     AskError::Command(CommandError::ReplyLost(format!("{reply:?} is no answer to this command")))
 }

@@ -1,18 +1,18 @@
 //! The machine behind `node.kv()`, `node.locks()` and `node.elections()`: one log for all of them.
 //!
-//! They are one machine because they are used together: a write that holds only while a lock is held, a key
-//! that ends with a lease, a leader that publishes what it knows. With one log such a thing is one step.
+//! They share one machine because they are used together: a write conditional on a lock, a key that
+//! expires with a lease, a leader that publishes a value. With one log, each of these is atomic.
 //!
 //! In reading order:
-//! - `kv`, `history`: keys with versions; what changed, for watches
-//! - `leases`: what ends when its owner is silent
+//! - `kv`, `history`: versioned keys, and the change history for watches
+//! - `leases`: leases, which expire unless their holder renews them
 //! - `locks`: locks, semaphores and elections, with a fair queue and fencing tokens
 //! - `sequences`, `barriers`
-//! - `questions`: what is asked without changing anything, also by nodes that have no copy
-//! - `limits`: how much of everything there may be
+//! - `questions`: read-only queries, which nodes outside the group can also send
+//! - `limits`: size and count limits
 //!
-//! Time is the group's own ([`LogTime`]). Nothing ends by a local clock: that a lease is over is an entry
-//! of the log, at the same place for every member.
+//! All times are on the group's clock ([`LogTime`]), never a local clock. A lease expires through a
+//! log entry, so it expires at the same index on every member.
 
 use std::{io, time::Duration};
 
@@ -48,169 +48,171 @@ use leases::Leases;
 use locks::{Claimed, Claims};
 use sequences::Sequences;
 
-/// The one timer of the machine: the next lease or key is over.
+/// The machine's only timer. It fires when the next lease or key expires.
 const NEXT_END: &str = "next-end";
 
-/// What the machine is asked to do.
+/// A command for the coordination machine.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
-    /// Writes a key, if it is in the version asked for: [`Reply::Written`] or [`Reply::Conflict`].
+    /// Writes a key if it has the expected version: [`Reply::Written`] or [`Reply::Conflict`].
     #[n(0)]
     Put {
-        /// Which.
+        /// The key to write.
         #[n(0)]
         key: String,
-        /// What.
+        /// The new value.
         #[cbor(n(1), with = "crate::hosted::blob")]
         value: Bytes,
-        /// The version the key must be in; 0 for an absent one.
+        /// The version that the key must have. 0 requires it to be absent.
         #[n(2)]
         if_version: Option<u64>,
-        /// Removed by itself so many milliseconds from now; not together with `lease`.
+        /// The key's time to live in milliseconds. Cannot be combined with `lease`.
         #[n(3)]
         ttl_ms: Option<u64>,
-        /// Removed when this lease ends.
+        /// The lease whose end deletes the key.
         #[n(4)]
         lease: Option<u64>,
     },
-    /// Removes a key, if it is in the version asked for: [`Reply::Deleted`] or [`Reply::Conflict`].
+    /// Deletes a key if it has the expected version: [`Reply::Deleted`] or [`Reply::Conflict`].
     #[n(1)]
     Delete {
-        /// Which.
+        /// The key to delete.
         #[n(0)]
         key: String,
-        /// The version the key must be in; 0 for an absent one.
+        /// The version that the key must have. 0 requires it to be absent.
         #[n(1)]
         if_version: Option<u64>,
     },
     /// Runs a transaction: [`Reply::Txn`].
     #[n(2)]
     Txn {
-        /// Which.
+        /// The transaction to run.
         #[n(0)]
         txn: Txn,
     },
-    /// Forgets the changes up to a revision; watches from before it are told so. [`Reply::Noted`].
+    /// Discards the change history up to a revision: [`Reply::Noted`]. Watches from an earlier
+    /// revision get an error.
     #[n(3)]
     Compact {
-        /// Which.
+        /// The last revision to discard.
         #[n(0)]
         revision: u64,
     },
-    /// Makes a lease: [`Reply::Leased`].
+    /// Grants a lease: [`Reply::Leased`].
     #[n(4)]
     Grant {
-        /// For how long it holds after each renewal, in milliseconds.
+        /// The time to live after each renewal, in milliseconds.
         #[n(0)]
         ttl_ms: u64,
-        /// What its owner calls itself, for people.
+        /// A human-readable name for the holder.
         #[n(1)]
         owner: String,
     },
-    /// Goes on with a lease: [`Reply::Leased`] or [`Reply::NoLease`]; with a claim, [`Reply::Granted`],
-    /// [`Reply::Waits`] or [`Reply::NotHeld`].
+    /// Renews a lease: [`Reply::Leased`] or [`Reply::NoLease`]. If `of` is set and the lease
+    /// exists, the reply is [`Reply::Granted`], [`Reply::Waits`] or [`Reply::NotHeld`].
     #[n(5)]
     Renew {
-        /// Which.
+        /// The lease ID.
         #[n(0)]
         lease: u64,
-        /// For how long from now on, if that changes.
+        /// A new time to live in milliseconds, or `None` to keep the current one.
         #[n(1)]
         ttl_ms: Option<u64>,
-        /// The claim that it is renewed for.
+        /// If set, the lease is renewed only if it has a claim on this resource.
         #[n(2)]
         of: Option<Resource>,
     },
     /// Ends a lease and all that is attached to it: [`Reply::Noted`] or [`Reply::NoLease`].
     #[n(6)]
     Revoke {
-        /// Which.
+        /// The lease ID.
         #[n(0)]
         lease: u64,
     },
-    /// Claims a lock, permits or an office: [`Reply::Granted`], [`Reply::Waits`], [`Reply::Taken`] or
-    /// [`Reply::NoLease`].
+    /// Requests a lock, permits or leadership: [`Reply::Granted`], [`Reply::Waits`],
+    /// [`Reply::Taken`] or [`Reply::NoLease`].
     ///
-    /// A lease that has a claim on the resource gets that one back: asking twice does nothing twice.
+    /// Idempotent per lease: if the lease already has a claim on the resource, the reply describes
+    /// that claim.
     #[n(7)]
     Claim {
-        /// What.
+        /// The resource to acquire.
         #[n(0)]
         resource: Resource,
-        /// How much of it.
+        /// Exclusive, shared or a number of permits.
         #[n(1)]
         mode: Mode,
-        /// For as long as which lease.
+        /// The lease to attach the claim to.
         #[n(2)]
         by: By,
         /// Whether to wait in the queue if it is taken.
         #[n(3)]
         wait: bool,
-        /// What the claimant says of itself, for observers.
+        /// A value published to observers.
         #[cbor(n(4), with = "crate::hosted::blob")]
         value: Bytes,
     },
     /// Gives up a claim, granted or waiting: [`Reply::Noted`] or [`Reply::NotHeld`].
     #[n(8)]
     Release {
-        /// On what.
+        /// The resource to release.
         #[n(0)]
         resource: Resource,
-        /// Of which lease.
+        /// The ID of the claim's lease.
         #[n(1)]
         lease: u64,
     },
-    /// Changes what a leader says of itself: [`Reply::Noted`] or [`Reply::NotHeld`].
+    /// Changes the value that a leader publishes: [`Reply::Noted`] or [`Reply::NotHeld`].
     #[n(9)]
     Proclaim {
-        /// In which office.
+        /// The election.
         #[n(0)]
         resource: Resource,
-        /// The token of its grant.
+        /// The leader's fencing token.
         #[n(1)]
         token: u64,
-        /// What it says.
+        /// The new value.
         #[cbor(n(2), with = "crate::hosted::blob")]
         value: Bytes,
     },
-    /// Takes numbers of a sequence, which never come again: [`Reply::Numbers`].
+    /// Allocates numbers from a sequence, which never repeats them: [`Reply::Numbers`].
     #[n(10)]
     Next {
-        /// Of which.
+        /// The name of the sequence.
         #[n(0)]
         sequence: String,
-        /// How many.
+        /// How many numbers to allocate.
         #[n(1)]
         count: u64,
     },
     /// Arrives at a barrier: [`Reply::Arrived`] or [`Reply::NoLease`].
     #[n(11)]
     Arrive {
-        /// At which.
+        /// The name of the barrier.
         #[n(0)]
         barrier: String,
-        /// How many it needs. All who wait at a time must say the same.
+        /// The number of parties required. All parties of a round must pass the same number.
         #[n(1)]
         parties: u32,
-        /// For as long as which lease.
+        /// The lease to attach the arrival to.
         #[n(2)]
         lease: u64,
     },
     /// Leaves a barrier: [`Reply::Noted`] or [`Reply::NotHeld`].
     #[n(12)]
     Leave {
-        /// Which.
+        /// The name of the barrier.
         #[n(0)]
         barrier: String,
-        /// Whose lease.
+        /// The lease of the party that leaves.
         #[n(1)]
         lease: u64,
     },
 }
 
 impl Command {
-    /// Whether everything in it is of the form and within the [`limits`] that it must be, as far as that can
-    /// be told without the state.
+    /// Checks that the command is well-formed and within the [`limits`]. Checks that need the state
+    /// are left out.
     ///
     /// # Errors
     /// [`Refused`], naming field, value and bound.
@@ -219,52 +221,52 @@ impl Command {
     }
 }
 
-/// The lease that a claim lives as long as.
+/// The lease that a claim is attached to. The claim ends when the lease ends.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum By {
-    /// One that there is.
+    /// An existing lease.
     #[n(0)]
     Lease {
-        /// Which.
+        /// The lease ID.
         #[n(0)]
         lease: u64,
     },
-    /// A new one. It ends with the claim's release.
+    /// A new lease, which ends when the claim is released.
     #[n(1)]
     New {
-        /// For how long it holds after each renewal, in milliseconds.
+        /// The time to live after each renewal, in milliseconds.
         #[n(0)]
         ttl_ms: u64,
-        /// What its owner calls itself.
+        /// A human-readable name for the holder.
         #[n(1)]
         owner: String,
-        /// If whoever calls itself so has a claim on the resource already, that one is renewed and
-        /// given back instead.
+        /// Whether to renew and return an existing claim with the same `owner` on the resource,
+        /// instead of creating another.
         #[n(2)]
         again: bool,
     },
 }
 
-/// What the machine answers.
+/// The coordination machine's reply to a command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
-    /// Nothing was done.
+    /// The command was refused. Nothing was done.
     #[n(0)]
     Refused(#[n(0)] Refused),
     /// The key was written.
     #[n(1)]
     Written {
-        /// Its version now.
+        /// The key's new version.
         #[n(0)]
         version: u64,
         /// The store's revision now.
         #[n(1)]
         revision: u64,
     },
-    /// The key is in another version. Nothing was done.
+    /// The key does not have the expected version. Nothing was done.
     #[n(2)]
     Conflict {
-        /// The one it is in; 0 when it is absent.
+        /// The key's actual version, or 0 if it is absent.
         #[n(0)]
         version: u64,
         /// The store's revision.
@@ -274,7 +276,7 @@ pub enum Reply {
     /// The key is absent now.
     #[n(3)]
     Deleted {
-        /// Whether it was there.
+        /// Whether the key existed.
         #[n(0)]
         was_there: bool,
         /// The store's revision now.
@@ -287,30 +289,30 @@ pub enum Reply {
         /// Whether its conditions held.
         #[n(0)]
         succeeded: bool,
-        /// What came of the operations of that branch, in their order.
+        /// The results of the branch that ran, one per operation, in order.
         #[n(1)]
         outcomes: Vec<Outcome>,
         /// The store's revision now.
         #[n(2)]
         revision: u64,
     },
-    /// It is done, and there is nothing to say about it.
+    /// The command succeeded and has no result.
     #[n(5)]
     Noted,
-    /// The lease holds.
+    /// The lease was granted or renewed.
     #[n(6)]
     Leased {
-        /// Which.
+        /// The lease ID.
         #[n(0)]
         lease: u64,
-        /// For how long from now, in milliseconds.
+        /// The lease's remaining time in milliseconds.
         #[n(1)]
         ttl_ms: u64,
     },
-    /// There is no such lease: it is over, or never was. Nothing was done.
+    /// The lease has ended or never existed. Nothing was done.
     #[n(7)]
     NoLease {
-        /// Which.
+        /// The requested lease ID.
         #[n(0)]
         lease: u64,
     },
@@ -320,68 +322,68 @@ pub enum Reply {
         /// The fencing token: greater than that of every grant before it.
         #[n(0)]
         token: u64,
-        /// The lease it lives as long as.
+        /// The ID of the claim's lease.
         #[n(1)]
         lease: u64,
-        /// For how long that holds from now, in milliseconds.
+        /// The lease's remaining time in milliseconds.
         #[n(2)]
         ttl_ms: u64,
     },
     /// The claim waits in the queue.
     #[n(9)]
     Waits {
-        /// The lease it lives as long as, which has to be renewed meanwhile.
+        /// The ID of the claim's lease, which must be renewed while the claim waits.
         #[n(0)]
         lease: u64,
-        /// For how long that holds from now, in milliseconds.
+        /// The lease's remaining time in milliseconds.
         #[n(1)]
         ttl_ms: u64,
         /// How many claims are in front of it.
         #[n(2)]
         ahead: u64,
     },
-    /// Another has it, and this claim was not to wait. Nothing was done.
+    /// The resource is taken and `wait` was false. Nothing was done.
     #[n(10)]
     Taken {
-        /// What the first of its holders calls itself.
+        /// The owner name of the first holder.
         #[n(0)]
         owner: String,
-        /// That holder's token; 0 if nobody holds it and others are in front.
+        /// The first holder's token, or 0 if the resource has waiters but no holder.
         #[n(1)]
         token: u64,
-        /// For how long its lease holds if it is not renewed, in milliseconds.
+        /// The remaining time of the first holder's lease, in milliseconds.
         #[n(2)]
         ttl_ms: u64,
     },
-    /// It is not held, or not by this one. Nothing was done.
+    /// The given lease or token does not hold the resource. Nothing was done.
     #[n(11)]
     NotHeld,
-    /// These numbers are yours alone.
+    /// A range of numbers allocated only to this caller.
     #[n(12)]
     Numbers {
-        /// The first.
+        /// The first number.
         #[n(0)]
         first: u64,
-        /// The last.
+        /// The last number, inclusive.
         #[n(1)]
         last: u64,
     },
     /// Arrived at the barrier.
     #[n(13)]
     Arrived {
-        /// In which round.
+        /// The ID of the round.
         #[n(0)]
         round: u64,
-        /// Whether it is open.
+        /// Whether the round is open.
         #[n(1)]
         is_open: bool,
-        /// How many are there.
+        /// The number of parties that have arrived.
         #[n(2)]
         arrived: u64,
     },
 }
 
-/// The machine. What it holds is read with the methods below; it changes by [`Command`]s alone.
+/// The coordination state machine. Its methods read the state, and only [`Command`]s change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coordination {
     kv: Kv,
@@ -391,16 +393,16 @@ pub struct Coordination {
     barriers: Barriers,
     /// The last number given to a lease, a grant or a round.
     numbers: u64,
-    /// When the timer is set to.
+    /// The deadline that the timer is set to.
     armed: Option<LogTime>,
     /// When the last command was applied.
     now: LogTime,
 }
 
-/// How much the machine holds.
+/// The size of the machine's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Keys.
+    /// Number of keys.
     pub keys: usize,
     /// Bytes of all keys and values together.
     pub kv_bytes: u64,
@@ -408,7 +410,7 @@ pub struct Usage {
     pub revision: u64,
     /// Changes up to this revision are no longer kept.
     pub compacted: u64,
-    /// Leases.
+    /// Number of leases.
     pub leases: usize,
     /// Locks, elections and semaphores that are held or waited for.
     pub resources: usize,
@@ -427,36 +429,35 @@ impl Coordination {
         self.kv.revision()
     }
 
-    /// Keys that begin with `prefix`, in order, behind `after`: at most `most`, at most
-    /// [`limits::PAGE_MAX`], and about a megabyte.
+    /// Returns the keys that begin with `prefix`, in order, starting after `after`. The page is
+    /// limited to `most` keys, to [`limits::PAGE_MAX`] keys and to about a megabyte.
     #[must_use]
     pub fn scan(&self, prefix: &str, after: Option<&str>, most: usize) -> Page {
         self.kv.scan(prefix, after, most, self.now)
     }
 
-    /// What changed behind revision `after` among the keys that begin with `prefix`. About `most` changes
-    /// are looked at, and never half a revision.
+    /// Returns the changes after revision `after` to keys that begin with `prefix`. Scans about
+    /// `most` changes and never splits a revision.
     ///
     /// # Errors
-    /// [`Compacted`] when that is no longer kept.
+    /// [`Compacted`] if those changes are no longer kept.
     pub fn changes(&self, after: u64, prefix: &str, most: usize) -> Result<Changes, Compacted> {
         self.kv.changes(after, prefix, most)
     }
 
-    /// A lease.
+    /// Returns the lease with this ID.
     #[must_use]
     pub fn lease(&self, id: u64) -> Option<&Lease> {
         self.leases.get(id)
     }
 
-    /// Who holds a lock, an election or a semaphore, and who waits.
+    /// Returns the holders and waiters of a lock, election or semaphore.
     #[must_use]
     pub fn held(&self, resource: &Resource) -> Option<&Held> {
         self.claims.get(resource)
     }
 
-    /// All locks, elections or semaphores that are held or waited for, in order of their names, behind
-    /// `after`.
+    /// Lists the resources of `kind` that have holders or waiters, by name, starting after `after`.
     pub fn all_held<'a>(
         &'a self,
         kind: Kind,
@@ -465,13 +466,13 @@ impl Coordination {
         self.claims.of_kind(kind, after.unwrap_or_default())
     }
 
-    /// A round of a barrier, as long as anybody who arrived has not left.
+    /// Returns a round of a barrier. A round is kept until all its parties have left.
     #[must_use]
     pub fn round(&self, barrier: &str, round: u64) -> Option<&Round> {
         self.barriers.get(barrier, round)
     }
 
-    /// The last number taken of a sequence.
+    /// Returns the last number allocated from a sequence.
     #[must_use]
     pub fn last_of(&self, sequence: &str) -> Option<u64> {
         self.sequences.last(sequence)
@@ -483,7 +484,7 @@ impl Coordination {
         self.now
     }
 
-    /// How much it holds.
+    /// Returns the size of the state.
     #[must_use]
     pub fn usage(&self) -> Usage {
         Usage {
@@ -654,7 +655,7 @@ impl Coordination {
         Ok(self.claimed(now, lease, claimed))
     }
 
-    /// The lease of a claim on `resource` whose owner calls itself so.
+    /// Returns the lease of a claim on `resource` with this owner name.
     fn lease_of(&self, resource: &Resource, owner: &str) -> Option<u64> {
         let held = self.claims.get(resource)?;
         let mut leases = held.granted.iter().chain(&held.queue).map(|claim| claim.lease);
@@ -713,7 +714,7 @@ impl Coordination {
         Ok(reply)
     }
 
-    /// Ends what is over at `now`, up to a bound.
+    /// Removes the leases and keys that have expired by `now`, up to `limits::ENDED_MAX`.
     fn expire(&mut self, now: LogTime) {
         let mut left = limits::ENDED_MAX;
         while left > 0
@@ -725,7 +726,7 @@ impl Coordination {
         self.kv.expire(now, left, &mut self.leases);
     }
 
-    /// Sets the timer to the next end, if it is not set to it.
+    /// Sets the timer to the next expiry, if that has changed.
     fn arm(&mut self, now: LogTime, effects: &mut Effects) {
         let next = [self.leases.next_end(), self.kv.next_end()].into_iter().flatten().min();
         if next == self.armed {
@@ -733,7 +734,7 @@ impl Coordination {
         }
         self.armed = next;
         match next {
-            // What is left over from a flood is for the next entry, not for this one again.
+            // Wait at least 1 ms, so that the rest of a mass expiry is handled by a later entry.
             Some(next) => effects
                 .timer(NEXT_END, now.until(next).max(Duration::from_millis(1)))
                 .expect("one timer with a short name fits every bound"),
@@ -746,7 +747,7 @@ fn one(operation: Operation) -> Txn {
     Txn { then: vec![operation], ..Txn::default() }
 }
 
-/// What can be told of a command without the state.
+/// Runs the checks of a command that do not need the state.
 fn check(command: &Command) -> Result<(), Refused> {
     match command {
         Command::Put { key, value, ttl_ms, lease, .. } => {

@@ -1,8 +1,8 @@
-//! What a leader does for its group besides taking commands: it says when time has passed, runs what the
-//! machine asked for, tells it of nodes, and finds out which version all members support.
+//! The leader's background work: appending clock ticks, running the machine's effects, reporting
+//! node status to the machine, and finding the highest version that all members support.
 //!
-//! All of it goes through the log, so that nothing is lost with the leader: the next one begins where the
-//! log stands. A member that does not lead only watches who does.
+//! All progress is recorded in the log, so a new leader resumes where the old one stopped. Other
+//! members only monitor the leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,25 +27,26 @@ use crate::{
     preference,
 };
 
-/// How soon after an entry a leader looks at what is due: once for all entries of that while.
+/// Delay between an applied entry and the check for due work, so that one check covers a batch.
 const GATHER: Duration = Duration::from_millis(5);
 /// How often members are asked which version they support, while they differ.
 const UPGRADE_EVERY: Duration = Duration::from_secs(2);
-/// For how long a destination may confirm nothing before what waits for it is given up. Long enough for a node
-/// that is restarted; an outbox takes as many messages for one that is gone.
+/// How long a destination may acknowledge nothing before its queued messages are dropped. This
+/// covers a node restart. Until then, messages for a node that is down accumulate in the outbox.
 const CARRY_WITHIN: Duration = Duration::from_secs(30);
-/// How often a leader without a vote tries to hand on.
+/// How often a leader that is no longer a voter, or whose disk is full, tries to transfer
+/// leadership.
 const HAND_ON_EVERY: Duration = Duration::from_millis(300);
-/// How often a member that has something to apply looks whether it does.
+/// How often a member with unapplied entries checks its progress.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often members are told how far their logs are known to reach.
+/// How often the leader sends the members the known committed index of each log.
 const ACCOUNT_EVERY: Duration = Duration::from_secs(1);
-/// How long a duty's own entry may take. It is tried again.
+/// Timeout for an entry that the leader proposes for its own work. The proposal is then retried.
 const WITHIN: Duration = Duration::from_secs(5);
-/// How soon after it was not taken.
+/// Delay before a failed proposal of the leader's own is retried.
 const NOTE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The task that does it.
+/// Handle to a group's background task.
 pub(crate) struct Duties(AbortHandle);
 
 impl Duties {
@@ -64,25 +65,26 @@ impl Duties {
     }
 }
 
-/// What duties need besides the group.
+/// The node-level dependencies of the background task.
 pub(crate) struct Around {
     pub(crate) cluster: Cluster,
     pub(crate) courier: Arc<dyn Courier>,
     pub(crate) remote: Remote,
     /// The highest version of the machine that this release knows.
     pub(crate) supported: u32,
-    /// In which zones leaders should be, the best first.
+    /// The preferred zones for leaders, best first.
     pub(crate) leader_zones: Arc<[String]>,
-    /// Held by the group that is handed on to a better place.
+    /// Held while a group transfers leadership to a preferred zone, so that groups move one at a
+    /// time.
     pub(crate) handing_on: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Hears of the ends of processes: at most as many as a machine may watch.
+/// Receives process exits. The channel is bounded by the number of processes a machine may monitor.
 struct Ends(mpsc::UnboundedSender<(Process, ExitReason)>);
 
 impl DownSink for Ends {
     fn down(&self, _: MonitorId, process: &Pid, reason: &ExitReason) {
-        // Nobody listens when this node leads no more: the next leader watches, too.
+        // The receiver is dropped when this node loses leadership. The next leader monitors anew.
         drop(self.0.send((process.into(), reason.clone())));
     }
 }
@@ -99,13 +101,13 @@ struct Task {
 
 impl Task {
     async fn run(self, attempts: Attempts) {
-        // The first ends with the group, and the other then, too. Neither may wait for the machine with its
-        // thread: they share one.
+        // Both futures end when the group stops. They share one task, so neither may block its
+        // thread on the machine's lock.
         tokio::join!(self.follow_leaderships(attempts), self.mind_progress());
     }
 
-    /// Notices when this member does not apply what is committed. A leader then hands on. Keeps the log short
-    /// meanwhile.
+    /// Detects when this member stops applying committed entries, and then transfers leadership if
+    /// it is the leader. Also compacts the log.
     async fn mind_progress(&self) {
         let mut steps = self.engine.steps();
         let mut owes = false;
@@ -127,12 +129,12 @@ impl Task {
         }
     }
 
-    /// Hands on to the one of `voters` that has most of the log, if this node leads.
+    /// If this node is the leader, transfers leadership to the most up-to-date of `voters`.
     async fn hand_on(&self, voters: &BTreeSet<NodeName>) {
         let followers = self.engine.standing().followers;
         let voting = followers.iter().filter(|(name, _)| voters.contains(*name));
         if let Some((heir, _)) = voting.max_by_key(|(_, follower)| follower.matched) {
-            // Not handed on: it is tried again.
+            // The caller retries a failed transfer.
             drop(self.engine.transfer(heir).await);
         }
     }
@@ -179,14 +181,15 @@ impl Task {
         }
     }
 
-    /// Does not stand again too soon after an election that elected nobody.
+    /// Backs off after an election that produced no leader.
     async fn hold_back(&self, attempts: &mut Attempts) {
         loop {
             if let Some(at) = attempts.not_before() {
                 self.engine.may_stand(false);
                 tokio::select! {
                     biased;
-                    // The one who asked may be all that was missing: a cut has healed.
+                    // A vote request arrived, so a partition may have healed and restored a
+                    // majority.
                     () = self.engine.needed() => attempts.end(),
                     () = self.reaches_more_than_at(attempts) => attempts.end(),
                     () = tokio::time::sleep_until(at) => {}
@@ -197,7 +200,7 @@ impl Task {
         }
     }
 
-    /// Waits until a voter can be reached that could not be at the last of `attempts`.
+    /// Waits until a voter is reachable that was unreachable at the last election attempt.
     async fn reaches_more_than_at(&self, attempts: &Attempts) {
         let mut views = self.around.cluster.watch();
         while !attempts.missed_one_of(&self.voters_there()) {
@@ -211,7 +214,7 @@ impl Task {
         voters
     }
 
-    /// Stands for election as soon as the leader is known to be gone.
+    /// Starts an election as soon as cluster membership reports the leader as unreachable.
     async fn follow(&self) {
         let mut views = self.around.cluster.watch();
         loop {
@@ -229,9 +232,9 @@ impl Task {
         }
     }
 
-    /// Until dropped: leads.
+    /// Runs the leader's background work until the future is dropped.
     async fn lead(&self, now: &Leadership) {
-        // They wait for different things, and none holds up the others.
+        // These run concurrently so that none delays the others.
         tokio::join!(
             self.keep_time(),
             self.run_effects(),
@@ -245,22 +248,22 @@ impl Task {
         );
     }
 
-    /// Who votes no more leads no more: every entry needs a majority of which it is no part. (Who is no
-    /// member at all any more is made to step down by the engine.)
+    /// Transfers leadership if this leader is no longer a voter, because it does not count towards
+    /// any majority. openraft itself steps down a leader that was removed entirely.
     async fn hand_on_without_vote(&self, now: &Leadership) {
         let me = self.engine.me();
         if now.voters.contains(me) || !now.learners.contains(me) || !now.is_settled {
             return;
         }
         loop {
-            // Until then answers that are under way get out, and the others hear that it is committed.
+            // Wait so that pending replies go out and followers learn that the change is committed.
             tokio::time::sleep(HAND_ON_EVERY).await;
             self.hand_on(&now.voters).await;
         }
     }
 
-    /// Who cannot write leads nobody who could: one full disk is no reason to refuse. When all are full it
-    /// stays.
+    /// Transfers leadership to a voter with free space when the local disk is full, so that one
+    /// full disk does not block commands. If all disks are full, this node stays the leader.
     async fn hand_on_without_room(&self) {
         loop {
             self.engine.lacks_room().await;
@@ -271,7 +274,7 @@ impl Task {
             for (heir, _) in heirs {
                 if self.shell.has_room(&heir, ASK_WITHIN).await {
                     tracing::warn!(group = self.shell.name, %heir, "the disk here is full: handing on");
-                    // Not handed on: it is tried again.
+                    // The outer loop retries a failed transfer.
                     drop(self.engine.transfer(&heir).await);
                     break;
                 }
@@ -280,21 +283,21 @@ impl Task {
         }
     }
 
-    /// Tells the members how far their logs are known to reach, while that changes.
+    /// Sends the members the known committed index of each log, for as long as it changes.
     async fn account(&self) {
         let mut told = BTreeMap::new();
         loop {
             self.engine.tell_account(&mut told);
             let seen = self.engine.applied().index();
             tokio::time::sleep(ACCOUNT_EVERY).await;
-            // An idle group costs nothing. Followers confirm the last entry some time after it is applied
-            // here, so it is looked at once more.
+            // Followers may acknowledge the last entry after it is applied here, so send once more.
+            // Then wait for the next entry, so that an idle group costs nothing.
             self.engine.tell_account(&mut told);
             self.engine.applied().reached(seen.saturating_add(1)).await;
         }
     }
 
-    /// Hands on to a voter in an earlier zone, if there is one that could lead at once.
+    /// Transfers leadership to a fully caught-up voter in a more preferred zone, if there is one.
     async fn hand_on_to_better(&self) {
         let zones = &self.around.leader_zones;
         if zones.is_empty() {
@@ -315,7 +318,7 @@ impl Task {
             let own = view.get(self.engine.me()).and_then(|member| member.meta.zone.as_deref());
             if let Some(heir) = preference::better(self.shell.id, zones, own, able) {
                 tracing::info!(group = self.shell.name, %heir, "handing on to a better zone");
-                // Not handed on: it is tried again.
+                // The loop retries a failed transfer.
                 drop(self.engine.transfer(heir).await);
                 tokio::time::sleep(preference::BETWEEN).await;
             }
@@ -350,16 +353,17 @@ impl Task {
         }
     }
 
-    /// How long until the group's clock, which was at `time` when the last entry was taken, reaches `due`.
+    /// Returns the wait until the group's clock reaches `due`. `time` is that of the last entry.
     fn until(&self, due: LogTime, time: LogTime) -> Duration {
-        // The clock has moved on since that entry; asking a little early costs an entry, asking late only
-        // time. The engine stamps it anew.
+        // The clock has advanced since the last entry, so read it from the engine. An early tick
+        // wastes an entry, while a late tick only adds delay.
         let now = self.engine.log_time().unwrap_or(time);
         now.until(due).max(Duration::from_millis(1))
     }
 
-    /// What came of an entry of the leader's own, if it was taken. It goes into no other leader's log: who has
-    /// lost the group without knowing must not speak for the next, which may still do what was given up here.
+    /// Proposes an entry of the leader's own and returns the result, or `None` on failure. The
+    /// entry is never forwarded. A deposed leader must not write to its successor's log, because
+    /// the successor may still complete work that this node abandoned.
     async fn note(&self, request: &Request) -> Option<Answer> {
         let request = request.encode();
         let proposed = tokio::time::timeout(WITHIN, Box::pin(self.engine.propose(&request))).await;
@@ -373,7 +377,8 @@ impl Task {
         None
     }
 
-    /// As [`Task::note`], until it is taken: for what nothing else reminds of.
+    /// Retries [`Task::note`] until it succeeds. For requests that nothing else would trigger
+    /// again.
     async fn insist(&self, request: &Request) -> Answer {
         loop {
             if let Some(answer) = self.note(request).await {
@@ -409,7 +414,7 @@ impl Task {
         }
     }
 
-    /// Confirms what was run: with one entry all that was meanwhile.
+    /// Records completed effects in the log, one entry per batch.
     async fn confirm(&self, mut changes: watch::Receiver<Option<EffectKey>>) {
         while changes.changed().await.is_ok() {
             tokio::time::sleep(GATHER).await;
@@ -443,7 +448,8 @@ impl Task {
         taken
     }
 
-    /// Has the command under `key` applied. A machine that is halted takes it when it is resumed.
+    /// Applies the follow-up command stored under `key`. If the machine is halted, retries after it
+    /// is resumed.
     async fn append(&self, key: EffectKey) {
         while let Answer::Halted { .. } = self.insist(&Request::Appended { key }).await {
             loop {
@@ -456,7 +462,7 @@ impl Task {
         }
     }
 
-    /// Has who was away tried at once, not when its turn comes.
+    /// Resets the replication backoff for members that become reachable again.
     async fn call_back(&self) {
         let mut views = self.around.cluster.watch();
         let mut before = BTreeSet::new();
@@ -474,14 +480,14 @@ impl Task {
         }
     }
 
-    /// Tells the machine of the nodes and processes that it watches.
+    /// Reports the status of monitored nodes and processes to the machine.
     async fn tell_of_others(&self) {
         let mut views = self.around.cluster.watch();
         let (ends, mut ended) = mpsc::unbounded_channel();
         let ends: Arc<dyn DownSink> = Arc::new(Ends(ends));
         let mut watches: BTreeMap<Process, Unwatch> = BTreeMap::new();
         loop {
-            // Before it is looked at: what is applied from here on is looked at again.
+            // Read the index before the state, so that any later entry triggers another pass.
             let seen = self.engine.applied().index();
             let view = views.view();
             let (nodes, processes) = {
@@ -506,7 +512,8 @@ impl Task {
                 Some((process, reason)) = ended.recv() => {
                     let how = Ended::from(&reason);
                     self.insist(&Request::ProcessEnded { process: process.clone(), how }).await;
-                    // One that is watched again, or was told to a halted machine, is looked for anew.
+                    // The next pass creates a new watch if the machine monitors the process again,
+                    // or was halted and missed the report.
                     watches.remove(&process);
                 }
                 () = self.engine.applied().reached(seen.saturating_add(1)) => {
@@ -516,7 +523,8 @@ impl Task {
         }
     }
 
-    /// Asks the members which version they support, until the group runs the highest that all of them do.
+    /// Asks the members which version they support, until the group runs the highest that all of
+    /// them do.
     async fn upgrade(&self) {
         loop {
             let version = self.engine.applied().look().await.machine.status().version;

@@ -1,38 +1,39 @@
-//! The consensus engine, behind one seam: nothing outside of this module names its types.
+//! The consensus engine, which wraps openraft. No code outside this module names openraft's types.
 //!
-//! It is openraft. What it does not do by itself is done around it here:
-//! - a log shared by all groups of a node ([`log`]), snapshots in files ([`snapshots`]), taken by the bytes of
-//!   what they replace, too ([`compaction`]);
-//! - randomness and wake-ups that a seed decides ([`runtime`]);
-//! - a member is a log, not a machine, so that one which lost its disk is not taken for who it was
-//!   ([`identity`]), nor a copy of the past for a log ([`witness`]);
-//! - a member that was just started votes for nobody for as long as a lease it may have confirmed
-//!   before could last: openraft forgets that with the process;
-//! - reads: a leader asks the others directly whether they still follow it ([`confirm`]), one round for
-//!   all who wait, without a hop through the engine; a lease is read under two shared locks;
-//! - a group whose majority is lost is recovered by hand, and the lost stay away ([`recovery`]);
-//! - a leader that hears nobody falls silent, entries included ([`gate`]);
-//! - a group that nobody uses costs no messages and no wake-ups ([`quiet`]);
-//! - heartbeats are answered while earlier entries are still being flushed, and a state machine that hangs keeps no
-//!   member from voting ([`appends`]);
-//! - snapshots are installed one at a time ([`inbox`]), and members change only when an entry of the leader's own
-//!   term is applied ([`members`]).
+//! This module adds the following to openraft:
+//! - one log shared by all groups of a node ([`log`]), snapshot files ([`snapshots`]), and
+//!   snapshots triggered by bytes as well as entry count ([`compaction`]);
+//! - seeded randomness and deterministic wake-ups ([`runtime`]);
+//! - members identified by their log instead of their node, which detects a lost disk
+//!   ([`identity`]) or a disk restored from a stale copy ([`witness`]);
+//! - a restarted member does not vote until any leader lease it may have acknowledged has expired,
+//!   because openraft forgets that lease on restart;
+//! - faster reads: the leader confirms its term directly with the voters ([`confirm`]), in one
+//!   round for all waiting reads and without openraft's task. A lease read takes two shared locks;
+//! - manual recovery of a group that lost its majority, which excludes the lost logs
+//!   ([`recovery`]);
+//! - a leader that receives no replies stops sending heartbeats and entries ([`gate`]);
+//! - an idle group causes no messages and no wake-ups ([`quiet`]);
+//! - heartbeats are answered while earlier entries are still being flushed, and a member with a
+//!   hung state machine still votes ([`appends`]);
+//! - snapshots are installed one at a time ([`inbox`]), and members change only when an entry of
+//!   the leader's own term is applied ([`members`]).
 //!
 //! # Moving to openraft 0.10.2
-//! The engine is pinned to a pre-release. Cargo takes a later release for compatible with it, so `openraft_macros`
-//! and `openraft_rt` are pinned to the same one. openraft 0.10.2 does some of the above on its own. These parts can
-//! be deleted with it, once its own do what their tests here ask for:
-//! - it keeps the lease that a vote gives across a restart: `abstain_until`, `Engine::abstains` and the task that ends
-//!   it in `Engine::open`;
-//! - it answers reads under a local lease: `Gate::leased` and the answers that [`gate`] counts. What makes a leader
-//!   without a quorum keep silent stays;
-//! - idle groups cost it less: measure a thousand of them without [`quiet`] before that is deleted;
-//! - it answers heartbeats early, installs a queued snapshot before it applies entries, and refuses a change of members
-//!   before the leader's first entry is committed: `Engine::append` (but for its limit on the backlog),
-//!   `installing` and `Engine::settles`.
+//! openraft is pinned to a pre-release. Cargo considers later releases compatible with it, so
+//! `openraft_macros` and `openraft_rt` are pinned to the same version. openraft 0.10.2 covers some
+//! of the list above. After the upgrade, delete each part below if its tests pass without it:
+//! - 0.10.2 preserves a vote's lease across a restart. Delete `abstain_until`, `Engine::abstains`
+//!   and the task in `Engine::open` that re-enables elections.
+//! - It serves reads under a local lease. Delete `Gate::leased` and the acknowledgements that
+//!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
+//! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
+//! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
+//!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
+//!   its backlog limit), `installing` and `Engine::settles`.
 //!
-//! What is not done: openraft has no voters without a log, which others call witnesses, and neither have we.
-//! Three votes need three disks.
+//! Voters without a log, often called witnesses, are not supported here or in openraft. Three
+//! voters need three disks.
 
 mod appends;
 mod codec;
@@ -117,42 +118,42 @@ pub(crate) use leading::Leadership;
 pub use leading::Role;
 pub(crate) use members::ChangeError;
 
-/// How a group keeps time, and its bounds. See [`crate::node::Timing`] for what they trade.
+/// A group's timeouts and limits. See [`crate::node::Timing`] for the trade-offs.
 #[derive(Debug, Clone)]
 pub(crate) struct EngineConfig {
     pub(crate) heartbeat: Duration,
     pub(crate) election_min: Duration,
     pub(crate) election_max: Duration,
-    /// A snapshot is taken when so many entries have been applied since the last.
+    /// Number of applied entries that triggers the next snapshot.
     pub(crate) snapshot_every: u64,
-    /// And when their bytes are so many.
+    /// Number of applied bytes that triggers the next snapshot.
     pub(crate) snapshot_every_bytes: u64,
-    /// So many entries are kept behind a snapshot, for members that lag a little.
+    /// Number of entries kept before the snapshot index, for members that lag slightly.
     pub(crate) keep_behind: u64,
-    /// Bytes of proposals that may wait here for a majority.
+    /// Maximum total size of the proposals that wait for a majority, in bytes.
     pub(crate) proposed_bytes_max: usize,
-    /// The largest snapshot that is received.
+    /// Maximum size of a received snapshot, in bytes.
     pub(crate) snapshot_bytes_max: u64,
 }
 
 impl EngineConfig {
-    /// How many entries a new member may lack when it begins to vote.
+    /// How many entries a new member may lag behind when it becomes a voter.
     fn lag_max(&self) -> u64 {
         self.keep_behind.saturating_mul(2).max(1024)
     }
 
     /// How many commands may wait for the state machine.
     ///
-    /// The engine stands still while that queue is full: it takes no votes, and cannot be stopped. So this is
-    /// more than can ever wait there: one command for each proposal that waits for its answer, which has a byte
-    /// at least, and as many as a follower lets in ([`appends`]).
+    /// While this queue is full, openraft blocks: it handles no votes and cannot be stopped. The
+    /// capacity therefore exceeds the worst case, which is one command per pending proposal (at
+    /// least one byte each) plus a follower's backlog ([`appends`]).
     fn machine_queue(&self) -> u64 {
         let proposals = self.proposed_bytes_max.min(1 << 28) as u64;
         proposals + 2 * appends::BACKLOG_MAX
     }
 }
 
-/// What an engine stands on.
+/// The dependencies of an engine.
 pub(crate) struct Ground {
     pub(crate) group: u64,
     pub(crate) me: NodeName,
@@ -162,28 +163,28 @@ pub(crate) struct Ground {
     pub(crate) snapshots: Snapshots,
     pub(crate) machine: Box<dyn Erased>,
     pub(crate) seed: u64,
-    /// The number of the log, if it has none yet.
+    /// The log number to assign if the log has none yet.
     pub(crate) id: u64,
-    /// Whose groups are quiet on this node.
+    /// Tracks the liveness of the nodes that lead this node's quiet groups.
     pub(crate) watch: Arc<Mutex<Watch>>,
 }
 
-/// Why nothing was proposed, or nobody knows what became of it.
+/// Why a proposal was not done or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProposeError {
-    /// This node does not lead. Nothing was done.
+    /// This node is not the leader. Nothing was done.
     NotLeader(Option<NodeName>),
-    /// It leads, and no majority has answered for a lease. Nothing was done.
+    /// This node is the leader, but no majority has replied for one lease period. Nothing was done.
     NoQuorum,
     /// The machine refused it. Nothing was done.
     Refused(Refused),
-    /// Too much waits. Nothing was done.
+    /// Too many proposals are pending. Nothing was done.
     Full { waiting: usize, max: usize },
     /// The disk of this node is full. Nothing was done.
     NoSpace,
     /// The group has stopped on this node. Nothing was done.
     Stopped,
-    /// It was in the log of this leader, and the leader changed: it may still be committed.
+    /// The leader changed after the entry was appended. The entry may still be committed.
     Lost,
 }
 
@@ -195,7 +196,7 @@ pub(crate) enum ReadError {
     Stopped,
 }
 
-/// How one group stands, as this node sees it.
+/// The status of one group, as this node sees it.
 #[derive(Debug, Clone)]
 pub(crate) struct Standing {
     /// The number of this member's log.
@@ -210,13 +211,13 @@ pub(crate) struct Standing {
     pub(crate) purged: Option<u64>,
     pub(crate) voters: BTreeSet<NodeName>,
     pub(crate) learners: BTreeSet<NodeName>,
-    /// Whether a change of members is half-way.
+    /// Whether a membership change is in progress.
     pub(crate) is_joint: bool,
-    /// Of a leader: how far each member has confirmed, and how long ago it was heard.
+    /// On the leader: each member's match index and the time since its last reply.
     pub(crate) followers: BTreeMap<NodeName, Follower>,
-    /// Up to which committed entry each member's log is known here to reach.
+    /// The highest committed index that each member's log is known to contain.
     pub(crate) witnessed: BTreeMap<NodeName, u64>,
-    /// Why the group has stopped here, or this member gets no further.
+    /// Why the group has stopped on this node, or why this member cannot make progress.
     pub(crate) stopped: Option<String>,
 }
 
@@ -234,9 +235,9 @@ pub(crate) struct Engine(Arc<Inner>);
 struct Inner {
     group: u64,
     me: NodeName,
-    /// The number of its log.
+    /// The number that identifies this member's log.
     id: u64,
-    /// Whether its log has had entries that are gone.
+    /// Whether this member once had a log that was discarded.
     has_forgotten: bool,
     config: EngineConfig,
     raft: Raft<Types, Machine>,
@@ -248,33 +249,33 @@ struct Inner {
     witness: Arc<Witness>,
     progress: Progress,
     history: Arc<Mutex<History>>,
-    /// Until the group is stopped here: it keeps the shared log open.
+    /// Keeps the shared log open. `None` after the group is stopped on this node.
     log: Mutex<Option<GroupLog>>,
     rounds: Rounds,
     quiet: Quiet,
-    /// Told whenever this member asks for votes.
+    /// Notified whenever this member requests votes.
     stands: Arc<Notify>,
-    /// Told when somebody stood who cannot win here, because entries are here that he lacks.
+    /// Notified when this member rejects a candidate whose log is behind its own.
     needed: Notify,
-    /// Told when another member waits for what is committed.
+    /// Notified when another member is waiting for the commit index.
     hurry: Arc<Notify>,
     log_clock: Mutex<(u64, LogClock)>,
-    /// Until then nobody is voted for: see the module.
+    /// This member does not vote before this time. See the module documentation.
     abstain_until: Option<Instant>,
     proposed: Proposed,
-    /// Whether the log has room for more.
+    /// Whether the log's disk has free space.
     log_room: purlin_store::shared::Room,
-    /// Told when a command was refused because it had none.
+    /// Notified when a command is refused because the disk is full.
     lacked_room: Notify,
     appends: Appends,
     incoming: Mutex<Option<Incoming>>,
     /// Held while a snapshot of the leader is installed.
     installing: tokio::sync::Mutex<()>,
     snapshots: Snapshots,
-    /// When a snapshot last came for which there was no room, and why.
+    /// When and why a received snapshot last could not be written to disk.
     lacked_room_for: Mutex<Option<(Instant, String)>>,
     snapshot_bytes_sent: Arc<AtomicU64>,
-    /// Whether a leader has said that this node is no member, and none has written to it since.
+    /// Set when a leader reports that this node is not a member. Cleared by the next append.
     is_outside: AtomicBool,
 }
 
@@ -303,8 +304,8 @@ impl Engine {
         let applied = Applied::new(group, machine);
         let log =
             Log::open(log, Arc::clone(&promised), Arc::clone(&witness), Arc::clone(&applied))?;
-        // Who has confirmed a leader may have confirmed its lease just before it ended. And whoever has
-        // promised anything hears first whether it still has all of it.
+        // A member with a vote or entries may have acknowledged a leader lease just before it
+        // stopped. It must also ask the others whether its log is complete before it votes.
         let abstains = is_given_up || !promised.is_nothing();
         let abstain_until = abstains.then(|| Instant::now() + config.election_max);
         let phase = config.election_max * 3;
@@ -317,20 +318,20 @@ impl Engine {
             max_payload_entries: 1024,
             replication_lag_threshold: config.lag_max(),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
-            // It purges nothing by itself: see `compaction`.
+            // Disables openraft's own purging. See `compaction`.
             max_in_snapshot_log_to_keep: u64::MAX,
             api_channel_size: Some(4096),
             notification_channel_size: Some(4096),
             state_machine_channel_size: Some(config.machine_queue()),
-            // A follower's flush runs beside the leader's own.
+            // Lets followers flush in parallel with the leader.
             broadcast_submitted_on_append: Some(true),
             enable_elect: !abstains,
             removed_leader_step_down: StepDownPolicy::After(millis(config.heartbeat)),
-            // The gate sees to that, which knows when a leader was silent by choice.
+            // The gate handles quorum loss, because it knows when a group is deliberately quiet.
             quorum_loss_probe_interval: None,
             enable_pre_vote: Some(true),
-            // A member that lost its disk must not take the leader's process with it. What that
-            // member may do is our business: it abstains.
+            // A member that lost its disk must not crash the leader. This crate keeps such a member
+            // from voting.
             allow_log_reversion: Some(true),
             enable_leader_restore: Some(false),
             ..Config::default()
@@ -408,25 +409,25 @@ impl Engine {
         &self.0.me
     }
 
-    /// What the group's log has made of its machine.
+    /// Returns the applied state of the group's machine.
     pub(crate) fn applied(&self) -> &Arc<Applied> {
         &self.0.applied
     }
 
-    /// Begins the group with the logs of these voters, of which this one is one. Who has a log does
-    /// nothing.
+    /// Initializes the group with these voters and log numbers, which include this member's. Does
+    /// nothing if the log is not empty.
     pub(crate) async fn begin(&self, voters: &BTreeMap<NodeName, u64>) -> Result<(), ProposeError> {
         let members: BTreeMap<u64, Place> =
             voters.iter().map(|(name, id)| (*id, Place(name.clone()))).collect();
         match self.0.raft.initialize(members).await {
-            // It has a log, or has voted: then it knows more than the configuration does.
+            // An API error means that this member has entries or a vote, which take precedence.
             Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
             Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
         }
     }
 
-    /// Has a group that fell silent speak again, and tells in which term this node leads it: the engine
-    /// takes nothing from a leader that no majority has answered lately.
+    /// Wakes a quiet group and returns the term in which this node leads it. Waking is needed
+    /// because openraft refuses proposals unless a majority has replied recently.
     async fn leads(&self) -> Result<u64, ProposeError> {
         let gate = &self.0.gate;
         self.used().await;
@@ -443,7 +444,7 @@ impl Engine {
         Ok(standing.term)
     }
 
-    /// Whether the disk here has room for more entries.
+    /// Whether the local disk has space for more entries.
     pub(crate) fn has_room(&self) -> bool {
         self.0.log_room.is_there()
     }
@@ -458,20 +459,20 @@ impl Engine {
         }
     }
 
-    /// Puts `request` into the log, and answers what the machine made of it and at which index.
+    /// Appends `request` to the log. Returns its index and the machine's reply.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the answer, not the proposal.
     pub(crate) async fn propose(&self, request: &[u8]) -> Result<(u64, Bytes), ProposeError> {
         let inner = &self.0;
         let term = self.leads().await?;
-        // What room there is was set aside for votes and purges: a log that refuses an entry the engine
-        // has taken ends the group on this node.
+        // The remaining space is reserved for votes and purges. If the log refused an entry that
+        // openraft had accepted, the group would stop on this node.
         if !self.has_room() {
             inner.lacked_room.notify_one();
             return Err(ProposeError::NoSpace);
         }
-        // Whatever it took now it would not answer.
+        // The machine is not applying entries, so the proposal would never get a reply.
         if self.overdue().is_some() {
             return Err(ProposeError::Stopped);
         }
@@ -482,7 +483,7 @@ impl Engine {
         let (done, answer) = oneshot::channel();
         let responder = Answer::new(move |result: ClientWriteResult<Types>| {
             drop(waiting);
-            // Nobody waits any more.
+            // The caller may have stopped waiting.
             drop(done.send(result));
         });
         let sent = inner.raft.client_write_ff(Proposal(entry), Some(responder)).await;
@@ -492,12 +493,12 @@ impl Engine {
         match answer.await {
             Ok(Ok(written)) => Ok((written.log_id.index, written.data)),
             Ok(Err(error)) => Err(self.refusal(error)),
-            // The engine ended with the proposal in its hands.
+            // openraft stopped after it accepted the proposal.
             Err(_) => Err(ProposeError::Lost),
         }
     }
 
-    /// Waits until a command may be proposed here that yields to others.
+    /// Waits until a low-priority command may be proposed.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -511,7 +512,7 @@ impl Engine {
         let max = self.0.config.proposed_bytes_max;
         let waiting = self.0.proposed.add(bytes);
         let room = Room { of: Arc::clone(&self.0), bytes };
-        // One is taken whatever its size.
+        // If nothing is pending, a proposal of any size is accepted.
         match waiting > 0 && waiting.saturating_add(bytes) > max {
             true => Err(ProposeError::Full { waiting, max }),
             false => Ok(room),
@@ -526,7 +527,7 @@ impl Engine {
                     ProposeError::NotLeader(self.other(&to))
                 }
             },
-            // A change of members and preconditions have their own way.
+            // Membership and precondition errors are handled in `Engine::changed`.
             ClientWriteError::LogEntryDiscarded(_)
             | ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_) => ProposeError::Lost,
@@ -543,7 +544,7 @@ impl Engine {
         read: impl FnOnce(&dyn Erased) -> R,
     ) -> Result<(u64, R), ReadError> {
         let state = self.0.applied.read();
-        // Behind the lock: what was applied until now is what is read, and the lease holds now.
+        // Check the lease while holding the state lock, so that it covers the state being read.
         let leased = self.0.gate.leased();
         match (leased, state.position()) {
             // An entry of this term is applied, so everything before it is.
@@ -578,8 +579,8 @@ impl Engine {
         self.0.gate.standing().is_some_and(|standing| standing.is_alone)
     }
 
-    /// The index that a read must see so that it is linearizable: asked of the leader, which has a
-    /// majority confirm that it still is.
+    /// Returns the index that a linearizable read must see. Works only on the leader, which first
+    /// confirms its leadership with a majority.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -588,7 +589,7 @@ impl Engine {
         let position = self.0.applied.look().await.position();
         let index = match position {
             Some((term, index)) if term == standing.term => index,
-            // Just elected: the mark of its term is the first entry it must see applied.
+            // A new leader must first apply the blank entry of its term.
             _ => return Err(ReadError::NoQuorum),
         };
         if !standing.is_alone {
@@ -597,13 +598,13 @@ impl Engine {
         Ok(index)
     }
 
-    /// As [`Engine::read_index`], for another member, which waits until it has applied that much.
+    /// As [`Engine::read_index`], for another member that will wait to apply that index.
     pub(crate) async fn read_index_for_other(&self) -> Result<u64, ReadError> {
         self.0.hurry.notify_waiters();
         self.read_index().await
     }
 
-    /// Reads what is here, however old.
+    /// Reads the local state, which may be stale.
     pub(crate) fn read_here<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
         self.0.applied.read().show(read)
     }
@@ -613,7 +614,7 @@ impl Engine {
         self.0.applied.look().await.show(read)
     }
 
-    /// What the group's clock shows, while this node leads.
+    /// Returns the current time on the group's clock, if this node is the leader.
     pub(crate) fn log_time(&self) -> Option<crate::LogTime> {
         let standing = self.0.gate.standing()?;
         Some(self.stamp(standing.term).time)
@@ -621,7 +622,7 @@ impl Engine {
 
     fn stamp(&self, term: u64) -> Stamp {
         let mut clock = self.0.log_clock.lock();
-        // Asked for once a term; see `LogClock`.
+        // The base is needed only once per term. See `LogClock`.
         let base = match clock.0 == term {
             true => crate::LogTime::ZERO,
             false => self.0.applied.read().machine.status().time,
@@ -631,7 +632,7 @@ impl Engine {
         Stamp { term, time, wall: self.0.clock.wall() }
     }
 
-    /// Whether it votes for nobody, itself included: see the module.
+    /// Whether this member must neither vote nor start an election. See the module documentation.
     fn abstains(&self) -> bool {
         self.is_given_up() || self.0.abstain_until.is_some_and(|until| Instant::now() < until)
     }
@@ -640,7 +641,7 @@ impl Engine {
         self.0.raft.metrics().borrow_watched().vote
     }
 
-    /// How the group stands.
+    /// Returns the group's status.
     pub(crate) fn standing(&self) -> Standing {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -654,7 +655,7 @@ impl Engine {
             if let Some(name) = name(number).filter(|name| *name != self.0.me) {
                 let matched = matched.as_ref().map(|id| id.index);
                 let follower = Follower { matched, heard };
-                // Of two logs, one of which takes the place of the other, the one that answers.
+                // A node has two logs during readmission. Report the log that replied last.
                 let known = followers.entry(name).or_insert(follower);
                 if heard.is_some_and(|heard| known.heard.is_none_or(|other| heard < other)) {
                     *known = follower;
@@ -713,7 +714,7 @@ impl Engine {
         standing
     }
 
-    /// The log of the voter `name`.
+    /// Returns the log number of the voter `name`.
     fn voter(&self, name: &NodeName) -> Option<u64> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -726,7 +727,7 @@ impl Engine {
         still_runs(&self.0.raft.trigger().snapshot().await)
     }
 
-    /// These members are back: tries them at once.
+    /// Resets the replication backoff for `members`, which are reachable again.
     pub(crate) async fn retry(&self, members: &[NodeName]) {
         let ids: Vec<u64> = {
             let metrics = self.0.raft.metrics();
@@ -746,7 +747,7 @@ impl Engine {
     /// Waits until the group has ended on this node, for whatever reason.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn ended(&self) {
         let mut changes = self.0.raft.server_metrics();
         while changes.changed().await.is_ok() {
@@ -754,21 +755,21 @@ impl Engine {
         }
     }
 
-    /// Whether it has.
+    /// Whether the group has ended on this node.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended().now_or_never().is_some()
     }
 
-    /// Ends the group on this node; its log stays.
+    /// Stops the group on this node and keeps its log.
     pub(crate) async fn stop(&self) {
-        // A panic of one of its tasks was reported where it happened.
+        // An error is a task panic, which has already been reported.
         drop(self.0.raft.shutdown().await);
         self.0.rounds.end();
         self.0.log.lock().take();
     }
 }
 
-/// Room that a proposal takes until it is answered.
+/// Counts a proposal against the limit on pending bytes until it is dropped.
 struct Room {
     of: Arc<Inner>,
     bytes: usize,

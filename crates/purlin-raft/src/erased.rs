@@ -1,4 +1,4 @@
-//! A hosted machine without its type: bytes in, bytes out. What the engine drives.
+//! The type-erased hosted machine that the engine drives. It takes and returns bytes.
 
 use std::{
     any::Any,
@@ -14,94 +14,96 @@ use crate::{
     snapshot::Cut,
 };
 
-/// A place in a group's log.
+/// The position of an entry in a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
-    /// In which group's.
+    /// The group's number.
     pub group: u64,
-    /// Which entry.
+    /// The entry's index.
     pub index: u64,
-    /// By the leader of which term it was appended.
+    /// The term in which the entry was appended.
     pub term: u64,
 }
 
-/// What came of an entry.
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// An encoded [`Answer`](crate::hosted::Answer), for whoever proposed it.
+    /// An encoded [`Answer`](crate::hosted::Answer) for the proposer.
     pub answer: Bytes,
-    /// What the leader is to do; the other members drop it: it waits in the outbox.
+    /// The effects for the leader to run. Other members can ignore them, as they stay in the
+    /// outbox.
     pub effects: Vec<Issued>,
-    /// Whether the group has ended with it.
+    /// Whether this entry ended the group.
     pub is_last: bool,
 }
 
 /// An effect in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// Which one: the same in every attempt.
+    /// The effect's identity, which is the same in every attempt.
     pub key: EffectKey,
-    /// What to do.
+    /// The effect to run.
     pub effect: Effect,
 }
 
-/// Why this member cannot apply an entry that others can. It must stop applying, and say so; its log
-/// goes on growing, and a newer release goes on from there.
+/// Why this member cannot apply an entry that others can. It must stop applying and report the
+/// error. Its log keeps growing, and a newer release resumes from that entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CannotApply {
-    /// The group went to a version that this release does not know.
+    /// The group was upgraded to a version that this release does not support.
     #[error(
         "the group runs version {version} of machine {kind:?}, and this release knows up to {known}: \
          start a newer release here"
     )]
     TooOld {
-        /// Of which machine.
+        /// The name of the machine.
         kind: &'static str,
-        /// To which version.
+        /// The group's new version.
         version: u32,
-        /// What this release knows.
+        /// The highest version that this release supports.
         known: u32,
     },
-    /// The entry begins in no known way: it was written by a later release.
+    /// The entry has an unknown format, because a newer release wrote it.
     #[error(
         "entry {index} has format {format}, and this release reads 1: start a newer release here"
     )]
     Format {
-        /// Which entry.
+        /// The entry's index.
         index: u64,
-        /// Its format.
+        /// The entry's format byte.
         format: u8,
     },
 }
 
-/// What is known of a hosted machine besides its state.
+/// The status of a hosted machine, apart from the user's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// The group's own clock, as of the last entry.
     pub time: LogTime,
-    /// The leaders' wall clock, as of the last entry, never falling.
+    /// The leader's wall clock as of the last entry. It never decreases.
     pub wall: WallTime,
     /// The version of the machine's behaviour that is in force.
     pub version: u32,
-    /// The highest that this release knows.
+    /// The highest version that this release supports.
     pub supported: u32,
-    /// When the leader must append a [`Request::Tick`](crate::hosted::Request::Tick), at the latest.
+    /// When the leader must append a [`Request::Tick`](crate::hosted::Request::Tick), at the
+    /// latest.
     pub due: Option<LogTime>,
-    /// When the next timer of the machine fires. [`say_after`](crate::hosted::say_after) says when the leader
-    /// appends a tick before that.
+    /// When the next timer of the machine fires. [`say_after`](crate::hosted::say_after) says when
+    /// the leader appends a tick before that.
     pub timer: Option<LogTime>,
     /// Open sessions.
     pub sessions: usize,
     /// Effects that wait to be confirmed.
     pub outbox: usize,
-    /// Which command halted it, and what the panic said.
+    /// If the machine is halted, the index of the command that panicked and the panic message.
     pub halted: Option<(u64, String)>,
 }
 
-/// A hosted machine without its type.
+/// A type-erased hosted machine.
 pub trait Erased: Send + Sync + 'static {
-    /// What kind of machine: [`Machine::NAME`](crate::Machine::NAME).
+    /// Returns the machine's [`Machine::NAME`](crate::Machine::NAME).
     fn kind(&self) -> &'static str;
 
     /// Applies one entry. Never panics because of the entry or the machine.
@@ -110,46 +112,46 @@ pub trait Erased: Send + Sync + 'static {
     /// [`CannotApply`]; nothing was changed.
     fn apply(&mut self, at: Position, entry: &[u8]) -> Result<Applied, CannotApply>;
 
-    /// Whether `request`, an encoded [`Request`](crate::hosted::Request), may enter the log; asked on the
-    /// leader.
+    /// Checks on the leader whether `request`, an encoded [`Request`](crate::hosted::Request), may
+    /// be appended to the log.
     ///
     /// # Errors
-    /// [`Refused`]; also when the machine panicked at looking at it.
+    /// [`Refused`], also if the machine's check panics.
     fn check(&self, request: &[u8]) -> Result<(), Refused>;
 
-    /// Writes everything, with a trailer.
+    /// Writes a snapshot of the whole state, followed by a trailer.
     ///
     /// # Errors
-    /// Those of `to`.
+    /// Any error from writing to `to`.
     fn snapshot(&self, to: &mut dyn Write) -> io::Result<()>;
 
-    /// Becomes what a snapshot says.
+    /// Replaces the state with that of a snapshot.
     ///
     /// # Errors
     /// [`Cut`]; nothing was changed.
     fn restore(&mut self, from: &mut dyn Read) -> Result<(), Cut>;
 
-    /// What is known besides the state.
+    /// Returns the machine's status.
     fn status(&self) -> Status;
 
-    /// Effects behind `after` that nobody has confirmed, in order, at most `most`. A new leader runs
-    /// them from the beginning.
+    /// Returns up to `most` unconfirmed effects after `after`, in order. A new leader runs all
+    /// unconfirmed effects from the start.
     fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued>;
 
-    /// The nodes that are watched, and what the machine was told of each last. None while it is halted: it can
-    /// be told nothing.
+    /// Returns the monitored nodes with the last status reported for each. Empty while the machine
+    /// is halted, because it cannot receive reports.
     fn monitors(&self) -> Vec<(NodeName, Option<Seen>)>;
 
-    /// The processes that are watched; none while it is halted.
+    /// Returns the monitored processes. Empty while the machine is halted.
     fn processes(&self) -> BTreeSet<Process>;
 
-    /// A number that is equal on two members exactly if their states are, but for one chance in 2^64.
-    /// Costs as much as a snapshot.
+    /// Hashes the state for comparison between members. Different states collide with probability 1
+    /// in 2^64. Costs as much as a snapshot.
     fn digest(&self) -> u64;
 
-    /// Answers a question of a node that has no copy: [`Machine::tell`](crate::Machine::tell).
+    /// Answers a query from a non-member. See [`Machine::tell`](crate::Machine::tell).
     fn tell(&self, question: &[u8]) -> Option<Told>;
 
-    /// The machine itself, to be looked at. Cast down (`downcast_ref`) to its type.
+    /// Returns the user's machine for reading. Use `downcast_ref` to recover its type.
     fn machine(&self) -> &dyn Any;
 }

@@ -1,4 +1,4 @@
-//! Why a command or a read has no answer, and what to do about it.
+//! Errors of commands and reads, with retry advice.
 
 use purlin_core::{Advice, NodeName, Outcome};
 
@@ -8,48 +8,48 @@ use crate::machine::Refused;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// Nobody led the group before the deadline, as far as this node could find out. Nothing was done.
+    /// This node found no leader before the deadline. Nothing was done.
     #[error("group {group} has no leader that this node knows of")]
     NoLeader {
-        /// Which group.
+        /// The name of the group.
         group: String,
     },
-    /// The leader hears no majority, and takes nothing until it does. Nothing was done.
+    /// The leader cannot reach a majority and refuses commands until it can. Nothing was done.
     #[error("the leader of group {group} hears no majority of its members")]
     NoQuorum {
-        /// Which group.
+        /// The name of the group.
         group: String,
     },
-    /// The machine refuses it. Nothing was done.
+    /// The machine refused the command. Nothing was done.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Too much waits for a majority. Nothing was done; slow down.
+    /// Too many commands are pending. Nothing was done. Reduce the request rate.
     #[error("too much waits for a majority: {waiting}, limit {max}")]
     Full {
-        /// How much waits: bytes, or commands of this node, or of those that yield.
+        /// The pending amount: bytes on the leader, this node's commands, or low-priority commands.
         waiting: usize,
-        /// The bound.
+        /// The limit, in the same unit.
         max: usize,
     },
-    /// The disk of the leader is full. Nothing was done; commands are taken again when there is room.
+    /// The leader's disk is full. Nothing was done. Commands are accepted again once space is
+    /// freed.
     #[error("the disk of {node}, which leads, is full")]
     NoSpace {
         /// The leader.
         node: NodeName,
     },
-    /// The group has stopped on this node, which leads it or was to pass the command on. Nothing was
-    /// done.
+    /// The group has stopped on the leader or on the forwarding node. Nothing was done.
     #[error("group {group} has stopped on {node}")]
     Stopped {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// Where.
+        /// The node on which the group has stopped.
         node: NodeName,
     },
-    /// This node has left the cluster, and reaches no group any more. Nothing was done.
+    /// This node has left the cluster and can no longer reach any group. Nothing was done.
     #[error("{node} has left the cluster: use group {group} from another node")]
     Left {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
@@ -60,26 +60,26 @@ pub enum CommandError {
          without that command"
     )]
     Halted {
-        /// The place of that command in the log.
+        /// The log index of the command that panicked.
         index: u64,
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
-    /// This very command panicked. It may be half done, and is not tried again.
+    /// This command panicked. It may be partly applied, and is not retried.
     #[error(
         "the command panicked at {index} and halted the machine: {why}; `purlin raft resume GROUP` goes on \
          without it"
     )]
     Poisoned {
-        /// Its place in the log.
+        /// The command's log index.
         index: u64,
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
-    /// The group's version of the machine does not know the command yet. Nothing was done.
+    /// The command needs a newer machine version than the group runs. Nothing was done.
     #[error("the command needs version {since} of the machine, and the group runs {version}")]
     TooNew {
-        /// Which version introduced it.
+        /// The version that introduced the command.
         since: u32,
         /// The version in force.
         version: u32,
@@ -87,20 +87,20 @@ pub enum CommandError {
     /// The command cannot be decoded by the members. Nothing was done.
     #[error("the members cannot decode the command: {0}")]
     Undecodable(String),
-    /// The group has as many sessions as it may have. Nothing was done.
+    /// The group has reached its session limit. Nothing was done.
     #[error("the group has {0} sessions, which is the limit")]
     SessionsFull(u64),
-    /// It was sent and not answered before the deadline, or the leader changed: it may have been done,
-    /// or still be.
+    /// The command was sent, but the deadline passed or the leader changed before a reply. It may
+    /// have been applied, or may be applied later.
     #[error("the command was not answered in time; it may have been done")]
     Unknown,
-    /// It was done, and the reply is no longer kept, or cannot be read.
+    /// The command was applied, but its reply is no longer kept or cannot be decoded.
     #[error("the command was done, but its reply is lost: {0}")]
     ReplyLost(String),
 }
 
 impl CommandError {
-    /// Whether it may have been done.
+    /// Returns whether the command may have been applied.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -119,7 +119,7 @@ impl CommandError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -139,66 +139,66 @@ impl CommandError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Nobody led the group before the deadline, as far as this node could find out.
+    /// This node found no leader before the deadline.
     #[error("group {group} has no leader that this node knows of")]
     NoLeader {
-        /// Which group.
+        /// The name of the group.
         group: String,
     },
-    /// The leader hears no majority, or holds no lease.
+    /// The leader cannot reach a majority, or holds no lease.
     #[error("the leader of group {group} hears no majority of its members")]
     NoQuorum {
-        /// Which group.
+        /// The name of the group.
         group: String,
     },
-    /// Another node leads, and only the leader answers such a read.
+    /// Only the leader serves this kind of read, and this node is not the leader.
     #[error("this node does not lead group {group}{}", leader.as_ref().map(|leader| format!("; {leader} does")).unwrap_or_default())]
     NotLeader {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// Who does, as far as this node has heard.
+        /// The last known leader.
         leader: Option<NodeName>,
     },
-    /// This node is no member of the group, so it has nothing to read from.
+    /// This node is not a member of the group, so it has no state to read.
     #[error("{node} is no member of group {group}")]
     NotMember {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
     },
-    /// What is here is older than was asked for.
+    /// The local state may be older than the requested bound.
     #[error("what {node} has of group {group} may be older than {bound_ms} ms")]
     TooOld {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
-        /// How old it might have been.
+        /// The maximum age allowed, in milliseconds.
         bound_ms: u64,
     },
     /// This member did not catch up with the leader before the deadline.
     #[error("{node} did not catch up with entry {index} of group {group} in time")]
     Behind {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
-        /// What it waited for.
+        /// The log index that the read waited for.
         index: u64,
     },
     /// The group has stopped on this node.
     #[error("group {group} has stopped on {node}")]
     Stopped {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
     },
-    /// This node has left the cluster, and reaches no group any more.
+    /// This node has left the cluster and can no longer reach any group.
     #[error("{node} has left the cluster: use group {group} from another node")]
     Left {
-        /// Which group.
+        /// The name of the group.
         group: String,
         /// This node.
         node: NodeName,
@@ -206,13 +206,13 @@ pub enum ReadError {
 }
 
 impl ReadError {
-    /// Nothing was changed.
+    /// Always returns "not done", because reads change nothing.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {

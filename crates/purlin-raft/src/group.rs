@@ -1,12 +1,13 @@
-//! A group as its users see it: commands that end in one of three ways, and reads that say what they
-//! promise.
+//! The user's handle to a group. A command is done, not done or unknown, and a read carries its
+//! consistency guarantee in its type.
 //!
-//! Any node may use a group, member or not. A command goes to the leader, at most once per attempt; while
-//! it is certain that nothing was done, it is tried again until its deadline. Once nobody can tell, it is
-//! tried again only because it carries a number in a session, by which the machine knows it again.
+//! Any node may use a group, member or not. Each attempt sends a command to the leader at most
+//! once. An attempt that was not done is retried until the deadline. An attempt with an unknown
+//! outcome is retried only if the command has a session sequence number, by which the machine
+//! deduplicates it.
 //!
-//! - here: [`Group`], and what is behind it without the type of its machine
-//! - `commands`, `reads`: how they find who can do them; `peers`: whom to ask; `status`: how it stands
+//! - this file: [`Group`] and its type-erased implementation
+//! - `commands`, `reads`: routing and retries; `peers`: leader discovery; `status`: status reports
 
 mod commands;
 mod peers;
@@ -47,36 +48,36 @@ use reads::HELD_MAX;
 pub(crate) use reads::{Indexed, QUESTION, READ_INDEX, When};
 pub use status::{FollowerStatus, GroupStatus};
 
-/// Promises of a read, each a type of its own: a function that takes a `Seen<_, Linearizable>` cannot be
-/// handed anything older.
+/// Marker types for read guarantees. A function that takes a `Seen<_, Linearizable>` cannot be
+/// passed the result of a weaker read.
 pub mod guarantee {
-    /// As of a moment during the read: it sees every command that was answered before it began. Asked of
-    /// a majority; no clock is believed.
+    /// The read sees every command acknowledged before it began. A majority confirms this, without
+    /// relying on clocks.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Linearizable {}
 
-    /// As [`Linearizable`], as long as no two members' monotonic clocks differ in rate by more than a
-    /// tenth. Answered by the leader alone.
+    /// As [`Linearizable`], as long as no two members' monotonic clocks differ in rate by more than
+    /// a tenth. Answered by the leader alone.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Leased {}
 
-    /// As of a moment that is no longer ago than the reader said.
+    /// The state is no older than the age that the reader specified.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Bounded {}
 
-    /// As of some moment: what this member happens to have.
+    /// The member's local state, which may be arbitrarily stale.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Stale {}
 }
 
 use guarantee::{Bounded, Leased, Linearizable, Stale};
 
-/// What a read saw, with its promise in the type.
+/// The result of a read, with its guarantee in the type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen<T, G> {
-    /// What it saw.
+    /// The value that was read.
     pub value: T,
-    /// The last entry of the log that the state it saw contains.
+    /// The index of the last entry applied to the state that was read.
     pub index: u64,
     promise: PhantomData<G>,
 }
@@ -86,7 +87,7 @@ impl<T, G> Seen<T, G> {
         Self { value, index, promise: PhantomData }
     }
 
-    /// What it saw, without its promise.
+    /// Returns the value without its guarantee.
     pub fn into_inner(self) -> T {
         self.value
     }
@@ -100,43 +101,43 @@ impl<T, G> Deref for Seen<T, G> {
     }
 }
 
-/// What came of a command.
+/// The result of an applied command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Done<R> {
-    /// What the machine answered.
+    /// The machine's reply.
     pub reply: R,
-    /// The place of the attempt that was answered in the group's log.
+    /// The log index of the attempt that got the reply.
     pub index: u64,
 }
 
-/// A group without the type of its machine.
+/// The type-erased implementation of a group handle.
 pub(crate) struct Shell {
     pub(crate) name: String,
     pub(crate) id: u64,
     pub(crate) me: NodeName,
-    /// Whom to ask while nobody is known to lead.
+    /// The nodes to contact while no leader is known.
     pub(crate) voters: BTreeSet<NodeName>,
     pub(crate) rpc: MembersRpc,
-    /// Whether the disk of this node has room.
+    /// Whether this node's disk has free space.
     pub(crate) room: Room,
-    /// Of a member: another one after the group was opened again.
+    /// The engine, if this node is a member. It is replaced when the group is reopened.
     engine: RwLock<Option<Engine>>,
-    /// Whether the group has ended for good, as far as this node has heard.
+    /// Whether this node knows that the group has permanently ended.
     over: watch::Sender<bool>,
     leader_changes: AtomicU64,
-    /// When the last of them were.
+    /// The times of the most recent leader changes.
     lately: Mutex<VecDeque<Instant>>,
-    /// Who led when last heard of; of use where there is no engine.
+    /// The last reported leader. Mainly used on nodes without an engine.
     hint: Mutex<Option<NodeName>>,
-    /// How often somebody was asked who may know.
+    /// Round-robin counter that selects the next node to ask for the leader.
     turn: AtomicUsize,
     session: tokio::sync::Mutex<()>,
     slots: Mutex<Option<ClientSession>>,
-    /// A slot became free.
+    /// Notified when a session slot becomes free.
     freed: Notify,
-    /// When an index was last asked for, on the continuous clock, and what it was.
+    /// The last read index and when it was requested, on the continuous clock.
     bounded: Mutex<Option<(purlin_core::Instant, u64)>>,
-    /// When it was last asked whether this node is a member.
+    /// When this node last checked that it is still a member.
     looked: Mutex<Option<Instant>>,
 }
 
@@ -171,22 +172,22 @@ impl Shell {
         }
     }
 
-    /// Of a member: what runs the group here now.
+    /// Returns the current engine, if this node is a member.
     pub(crate) fn engine(&self) -> Option<Engine> {
         self.engine.read().clone()
     }
 
-    /// From now on this runs the group here.
+    /// Sets the engine that runs the group on this node.
     pub(crate) fn run_by(&self, engine: Engine) {
         *self.engine.write() = Some(engine);
     }
 
-    /// From now on this node only asks. What ran the group here is to be stopped.
+    /// Makes this node a client only. Returns the engine, which the caller must stop.
     pub(crate) fn leave(&self) -> Option<Engine> {
         self.engine.write().take()
     }
 
-    /// The group has ended for good.
+    /// Marks the group as permanently ended.
     pub(crate) fn end(&self) {
         self.engine.write().take();
         self.over.send_replace(true);
@@ -196,23 +197,23 @@ impl Shell {
         *self.over.borrow()
     }
 
-    /// Whether this node has left the cluster, so that no other member answers it. The only voter needs none:
-    /// it takes commands until it is stopped.
+    /// Whether this node has left the cluster, so that no other member replies to it. Always false
+    /// for a sole voter, which accepts commands until it is stopped.
     fn has_left(&self) -> bool {
         self.rpc.cluster().has_left() && !self.engine().is_some_and(|engine| engine.is_alone())
     }
 
-    /// Waits until the group has ended for good.
+    /// Waits until the group has permanently ended.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn over(&self) {
         let mut changes = self.over.subscribe();
-        // The sender lives in `self`.
+        // Cannot fail, because `self` owns the sender.
         drop(changes.wait_for(|over| *over).await);
     }
 
-    /// Waits until this member has applied entry `index`, also when the group is opened again meanwhile.
+    /// Waits until this member has applied entry `index`, even if the group is reopened meanwhile.
     async fn reached(&self, index: u64) -> Result<(), ReadError> {
         loop {
             let engine = self.member()?;
@@ -250,14 +251,15 @@ impl Shell {
     }
 }
 
-/// A group of the machine `M`. Cheap to clone; the group itself belongs to the node.
+/// A handle to a group that runs the machine `M`. Cheap to clone. The node owns the group.
 ///
 /// # Guarantees
-/// Healthy: a command that was answered is on the disks of a majority, and every later linearizable read
-/// sees it. A minority gone: the same. A majority gone or cut off: commands end as not done, or as unknown
-/// when they were under way; linearizable and leased reads are refused within an election timeout;
-/// stale ones go on. One-way cut: as if both ways were cut, for whoever cannot be heard. Clocks that jump:
-/// no effect. Restarted: what was answered is there.
+/// An acknowledged command is on the disks of a majority, and every later linearizable read sees
+/// it. This holds while a minority is down, and across restarts. If a majority is down or
+/// unreachable, new commands are not done and in-flight commands are unknown. Linearizable and
+/// lease reads are then refused within an election timeout, while stale reads continue. A member
+/// whose messages are lost in a one-way partition is treated as fully partitioned. Clock jumps have
+/// no effect.
 pub struct Group<M> {
     shell: Arc<Shell>,
     machine: PhantomData<fn() -> M>,
@@ -280,19 +282,19 @@ impl<M: Machine> Group<M> {
         Self { shell, machine: PhantomData }
     }
 
-    /// What it is called.
+    /// Returns the group's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.shell.name
     }
 
-    /// Its number, which its name decides.
+    /// Returns the group's number, which is derived from its name.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.shell.id
     }
 
-    /// This node.
+    /// Returns the name of this node.
     #[must_use]
     pub fn node(&self) -> &NodeName {
         &self.shell.me
@@ -309,7 +311,7 @@ impl<M: Machine> Group<M> {
         self.shell.member().is_ok()
     }
 
-    /// Who leads, as far as this node has heard.
+    /// Returns the last known leader.
     #[must_use]
     pub fn leader(&self) -> Option<NodeName> {
         match self.shell.engine() {
@@ -318,23 +320,23 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Has `command` applied, exactly once, wherever the leader is.
+    /// Sends `command` to the leader, to be applied exactly once.
     ///
     /// # Units and limits
-    /// `within` runs on the local monotonic clock from this call. Requests are at most
-    /// [`REQUEST_BYTES_MAX`](crate::hosted::REQUEST_BYTES_MAX) long; at most
-    /// [`WINDOW`](crate::hosted::WINDOW) commands of a node wait at a time, further ones for those.
+    /// `within` counts from this call on the local monotonic clock. A request has at most
+    /// [`REQUEST_BYTES_MAX`](crate::hosted::REQUEST_BYTES_MAX) bytes. A node has at most
+    /// [`WINDOW`](crate::hosted::WINDOW) commands in flight, and further commands wait for a slot.
     ///
     /// # Errors
     /// [`CommandError`]; [`CommandError::outcome`] says whether it may have been done.
     ///
     /// # Guarantees
-    /// Applied at most once for each call, even if it has to be sent again because a leader changed or a
-    /// connection ended, unless this node is silent for five minutes in between. Two calls of one caller,
-    /// the second made after the first has returned, are applied in that order.
+    /// Each call is applied at most once, even if it is resent after a leader change or a lost
+    /// connection, unless the group receives nothing from this node for five minutes in between. A
+    /// call made after another has returned is applied after it.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done; treat it as unknown.
+    /// If the future is dropped, the outcome is unknown.
     ///
     /// # Source
     /// Ongaro 2014 §6.3.
@@ -348,12 +350,12 @@ impl<M: Machine> Group<M> {
         done(self.shell.submit_once(build, deadline).await?)
     }
 
-    /// As [`Group::command`], for what can wait: the leader takes it in when no other command waits for a
-    /// majority there.
+    /// As [`Group::command`], at low priority. The leader admits it when no other command is
+    /// pending.
     ///
     /// # Units and limits
-    /// A leader that is never idle takes one in every 100 ms, in the order in which they came. At most 1,024
-    /// wait there.
+    /// A leader that is never idle admits one every 100 ms, in arrival order. At most 1,024 may
+    /// wait.
     ///
     /// # Errors
     /// As [`Group::command`]; [`CommandError::Full`] when too many wait.
@@ -373,9 +375,8 @@ impl<M: Machine> Group<M> {
         self.command(command, deadline.saturating_duration_since(Instant::now())).await
     }
 
-    /// Has `command` applied, sent once: it is not numbered, so when nobody can tell what came of it, it
-    /// is not sent again. For commands that may be applied twice, and for those that know themselves
-    /// again.
+    /// Sends `command` without a session sequence number, and does not retry if the outcome is
+    /// unknown. Use it for commands that are safe to apply twice or that the machine deduplicates.
     ///
     /// # Errors
     /// As [`Group::command`].
@@ -392,7 +393,7 @@ impl<M: Machine> Group<M> {
         done(self.shell.submit(&request, deadline, false).await?)
     }
 
-    /// Goes on with the machine after a command halted it.
+    /// Resumes the machine after a command halted it.
     ///
     /// # Errors
     /// As [`Group::command`].
@@ -400,11 +401,11 @@ impl<M: Machine> Group<M> {
         self.shell.resume(Instant::now() + within).await
     }
 
-    /// Reads what every command that was answered before this call has left.
+    /// Reads a state that includes every command acknowledged before this call.
     ///
-    /// The leader is asked for its place in the log and has a majority confirm that it leads; then this
-    /// member waits until it has come as far, and reads here. On the leader that is one round trip to the
-    /// nearest of a majority, shared by all who wait; no disk is touched.
+    /// The leader confirms its leadership with a majority and returns its applied index. This
+    /// member waits until it has applied that index, then reads locally. On the leader this costs
+    /// one round trip to the nearest majority, shared by concurrent reads, and no disk access.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -421,16 +422,17 @@ impl<M: Machine> Group<M> {
         self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
     }
 
-    /// Reads on the leader, under its lease: at once, without asking anybody.
+    /// Reads on the leader under its lease, without contacting other members.
     ///
     /// # Errors
-    /// [`ReadError::NotLeader`] on other members, [`ReadError::NoQuorum`] without a lease: ask again with
-    /// [`Group::linearizable`]. The leader of a group that nobody has used for some seconds has none; being
-    /// asked for it, it gets one.
+    /// [`ReadError::NotLeader`] on other members, and [`ReadError::NoQuorum`] without a lease.
+    /// Retry with [`Group::linearizable`]. A group that has been idle for a few seconds has no
+    /// lease. The failed read makes its leader acquire one.
     ///
     /// # Guarantees
-    /// As [`guarantee::Leased`]. A lease lasts nine tenths of the shortest time in which the others could
-    /// elect somebody, counted from when a majority was last asked something that it answered.
+    /// As [`guarantee::Leased`]. A lease lasts nine tenths of the shortest time in which the others
+    /// could elect a new leader. It counts from the send time of the last request that a majority
+    /// acknowledged.
     pub fn leased<R>(&self, read: impl FnOnce(&M) -> R) -> Result<Seen<R, Leased>, ReadError> {
         let engine = self.shell.member()?;
         engine
@@ -439,11 +441,10 @@ impl<M: Machine> Group<M> {
             .map_err(|error| self.shell.engine_error(error))
     }
 
-    /// Reads what this member has, if that is no older than `age_max`; otherwise catches up with the
-    /// leader first.
+    /// Reads the local state. Catches up with the leader first if it may be older than `age_max`.
     ///
     /// # Errors
-    /// [`ReadError`], when it would have to catch up and cannot in time.
+    /// [`ReadError`] if this member must catch up and cannot do so in time.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -465,7 +466,7 @@ impl<M: Machine> Group<M> {
         self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
     }
 
-    /// Reads what this member has, however old that is.
+    /// Reads the local state, which may be arbitrarily stale.
     ///
     /// # Errors
     /// [`ReadError::NotMember`].
@@ -474,35 +475,36 @@ impl<M: Machine> Group<M> {
         Ok(Seen::new(engine.read_here(|machine| read(of(machine)))))
     }
 
-    /// Waits until this member has applied entry `index`, however long that takes. [`Done::index`] of a
-    /// command then shows in [`Group::stale`] here.
+    /// Waits, with no timeout, until this member has applied entry `index`. Pass a command's
+    /// [`Done::index`] to make sure that [`Group::stale`] sees the command.
     ///
     /// # Errors
     /// [`ReadError::NotMember`].
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn applied(&self, index: u64) -> Result<(), ReadError> {
         self.shell.awaited(index).await
     }
 
-    /// Waits until this member has applied something after entry `seen`, and says what it has come to.
+    /// Waits until this member has applied an entry after `seen`, and returns its applied index.
     ///
     /// # Errors
     /// [`ReadError::NotMember`].
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn applied_after(&self, seen: u64) -> Result<u64, ReadError> {
         self.shell.awaited(seen.saturating_add(1)).await?;
         Ok(self.shell.member()?.applied().index())
     }
 
-    /// Has the leader answer a question that the machine understands ([`Machine::tell`]): for nodes that
-    /// are no members, and so have nothing to look at with [`Group::linearizable`].
+    /// Runs an encoded query ([`Machine::tell`]) on the leader. Use it on non-members, which have
+    /// no local state for [`Group::linearizable`].
     ///
     /// # Errors
-    /// [`ReadError`]; [`ReadError::NotMember`] when the members do not understand the question.
+    /// [`ReadError`]. [`ReadError::NotMember`] also means that the machine does not support the
+    /// query.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -515,16 +517,17 @@ impl<M: Machine> Group<M> {
         self.shell.question(When::Now, question, deadline).await.map(Seen::new)
     }
 
-    /// Has a member that has applied entry `behind` answer a question as soon as the answer is news; also
-    /// now and then when it is none, so that a question can go on from there. On a member, that is this
-    /// one. Waits as long as nobody answers.
+    /// Long-polls an encoded query on a member that has applied entry `behind`, locally if this
+    /// node is a member. Returns as soon as the machine reports something new. Also returns
+    /// periodically without a change, so that the caller can advance its position. Retries until a
+    /// member replies.
     ///
     /// # Errors
-    /// [`ReadError::NotMember`] when the members do not understand the question, [`ReadError::Left`] when this
-    /// node has left the cluster.
+    /// [`ReadError::NotMember`] if the machine does not support the query, or [`ReadError::Left`]
+    /// if this node has left the cluster.
     ///
     /// # Guarantees
-    /// With [`Seen::index`] of the answer before as `behind`, answers never go back in time.
+    /// If `behind` is the [`Seen::index`] of the previous answer, answers never go back in time.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -540,7 +543,7 @@ impl<M: Machine> Group<M> {
                 Err(error @ (ReadError::NotMember { .. } | ReadError::Left { .. })) => {
                     return Err(error);
                 }
-                // A partition heals, and then there is news.
+                // Keep retrying until the partition heals.
                 Err(_) => {}
             }
         }
@@ -551,7 +554,7 @@ impl<M: Machine> Group<M> {
         self.shell.able(among).await
     }
 
-    /// How it stands, as this member sees it; `None` where this node is no member.
+    /// Returns the group's status on this member, or `None` if this node is not a member.
     #[must_use]
     pub fn status(&self) -> Option<GroupStatus> {
         self.shell.status()

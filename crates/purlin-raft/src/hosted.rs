@@ -1,18 +1,17 @@
-//! What every group has around the user's machine.
+//! The wrapper that every group puts around the user's state machine.
 //!
-//! A bare state machine leaves its user five problems that each group has: a retry that is applied
-//! twice, a timer that dies with the leader that held it, a message that is lost with it, two releases
-//! that disagree about what a command does, and a command that panics on every member, again at each
-//! start. [`Hosted`] solves them once, as part of the replicated state, so that a snapshot and a leader
-//! change carry them over. It is pure: entries in, answers and effects out.
+//! A bare state machine has five problems: a retry is applied twice, a timer is lost with its
+//! leader, so is a message, two releases apply a command differently, and a command panics on every
+//! member at every start. [`Hosted`] solves them in the replicated state, which survives snapshots
+//! and leader changes. It is pure: it takes entries and returns replies and effects.
 //!
-//! - `envelope`: [`Stamp`], [`Request`] and [`Answer`]: what stands in the log and what comes back
-//! - `clock`: [`LogClock`], the group's own time, which never runs ahead
+//! - `envelope`: [`Stamp`], [`Request`] and [`Answer`], the formats of entries and replies
+//! - `clock`: [`LogClock`], the group's clock, which never runs ahead of real time
 //! - `sessions`: a retry is applied once; [`ClientSession`] is the caller's side
-//! - `timers`, `outbox`: what the machine asked for
+//! - `timers`, `outbox`: the machine's pending timers and effects
 //!
-//! A leader stamps each request; every entry first moves the group's time, which ends sessions and fires
-//! timers, and then does what it asks for.
+//! The leader timestamps each request. Applying an entry first advances the group's clock, which
+//! expires sessions and fires timers, and then runs the request.
 
 use std::{
     any::Any,
@@ -54,24 +53,24 @@ use outbox::{Outbox, Waiting};
 use sessions::{Session, Sessions};
 use timers::Timers;
 
-/// The most nodes and processes a machine may watch.
+/// Maximum number of nodes and processes that a machine may monitor.
 pub const MONITORS_MAX: usize = 1_000;
-/// The most timers that one entry fires. Those left over are due at once, with the next.
+/// Maximum number of timers that one entry fires. The next entry, due immediately, fires more.
 pub const TIMERS_FIRED_MAX: usize = 1_000;
 
-/// The most bytes kept of why something ended.
+/// Maximum stored size of a panic message or exit reason, in bytes.
 const WHY_BYTES_MAX: usize = 1_024;
-/// The format of snapshots.
+/// The version of the snapshot format.
 const SNAPSHOT_FORMAT: u32 = 1;
 
-/// A machine with everything that every group has around it.
+/// A user's machine together with its sessions, timers, monitors, outbox and version.
 #[derive(Debug)]
 pub struct Hosted<M> {
     machine: M,
     own: Own,
 }
 
-/// What is not the machine's.
+/// The wrapper's own replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Own {
     time: LogTime,
@@ -85,7 +84,7 @@ struct Own {
     outbox: Outbox,
 }
 
-/// The head of a snapshot.
+/// The first record of a snapshot.
 #[derive(Debug, Encode, Decode)]
 struct Head {
     #[n(0)]
@@ -100,7 +99,7 @@ struct Head {
     wall_ms: u64,
     #[n(5)]
     halted: Option<(u64, String)>,
-    /// Those that are watched. Snapshots from before there were any have none.
+    /// The monitored processes. `None` in snapshots that predate process monitors.
     #[n(6)]
     processes: Option<BTreeSet<Process>>,
 }
@@ -119,7 +118,7 @@ impl<M: Machine> Default for Hosted<M> {
     }
 }
 
-/// One entry under way: its place, and what it has asked for so far.
+/// The entry being applied: its position and the effects it has issued so far.
 struct Step {
     at: Position,
     effects: Vec<Issued>,
@@ -135,8 +134,8 @@ impl Step {
 }
 
 impl<M: Machine> Hosted<M> {
-    /// A machine before its first command. Its version is 1 until every member is known to support a
-    /// higher one.
+    /// A machine before its first command. Its version is 1 until every member is known to support
+    /// a higher one.
     #[must_use]
     pub fn new() -> Self {
         let own = Own {
@@ -153,7 +152,7 @@ impl<M: Machine> Hosted<M> {
         Self { machine: M::default(), own }
     }
 
-    /// The machine, to be looked at.
+    /// Returns the user's machine for reading.
     #[must_use]
     pub fn machine(&self) -> &M {
         &self.machine
@@ -163,7 +162,7 @@ impl<M: Machine> Hosted<M> {
         self.machine
     }
 
-    /// The request that asks for `command`.
+    /// Wraps `command` in a request.
     ///
     /// # Panics
     /// If the command's `Encode` fails, which derived ones do not.
@@ -185,7 +184,7 @@ impl<M: Machine> Hosted<M> {
         }
     }
 
-    /// Runs a piece of the machine. A panic halts it, here and on every other member alike.
+    /// Calls into the user's machine. A panic halts the machine, identically on every member.
     fn run<T>(
         &mut self,
         step: &mut Step,
@@ -216,7 +215,7 @@ impl<M: Machine> Hosted<M> {
             let Some(name) = self.own.timers.take_due(self.own.time) else {
                 return;
             };
-            // What a panic here says is in `halted`; nobody waits for an answer of a timer.
+            // A panic is recorded in `halted`. A timer has no caller to reply to.
             self.run(step, |machine, meta, effects| machine.timeout(meta, &name, effects))
                 .unwrap_or_default();
         }
@@ -260,7 +259,7 @@ impl<M: Machine> Hosted<M> {
         if let Some(halted) = self.own.halted_answer() {
             return halted;
         }
-        // Before it is decoded: some members might understand it, and others not.
+        // Check before decoding, because only some members might be able to decode the command.
         if since > self.own.version {
             return Answer::TooNew { since, version: self.own.version };
         }
@@ -280,7 +279,7 @@ impl<M: Machine> Hosted<M> {
             return known;
         }
         let answer = self.command(step, since, body);
-        // What did nothing may do something when it is asked for again.
+        // A command that was not applied is not recorded, so that a retry can still apply it.
         if matches!(answer, Answer::Done { .. } | Answer::Poisoned { .. }) {
             self.own.sessions.remember(slot, &answer);
         }
@@ -339,7 +338,7 @@ impl<M: Machine> Hosted<M> {
         if self.own.halted.take().is_none() {
             return Answer::Noted;
         }
-        // What changed meanwhile was not told.
+        // Node changes were not reported while the machine was halted, so report them all again.
         self.own.monitors.values_mut().for_each(|told| *told = None);
         self.run(step, |machine, meta, effects| machine.resumed(meta, effects))
             .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
@@ -393,7 +392,7 @@ impl<M: Machine> Hosted<M> {
     }
 }
 
-/// Reads what a snapshot is of, for machines of this kind and up to this version.
+/// Reads a snapshot's header and checks its format, machine name and version.
 fn head(from: &mut SnapshotReader<'_>, name: &str, supported: u32) -> Result<Head, Cut> {
     let head: Head = from.record()?;
     if head.format != SNAPSHOT_FORMAT || head.kind != name || head.version > supported {
@@ -406,7 +405,7 @@ fn head(from: &mut SnapshotReader<'_>, name: &str, supported: u32) -> Result<Hea
     Ok(head)
 }
 
-/// Why such machines cannot be restored from a snapshot that begins like this, as far as that shows there.
+/// Returns an error if the first bytes of a snapshot show that this machine cannot restore it.
 pub(crate) fn unknown_snapshot(begin: &[u8], name: &str, supported: u32) -> Option<Cut> {
     match head(&mut SnapshotReader::new(&mut &*begin), name, supported) {
         Err(unknown @ Cut::Kind { .. }) => Some(unknown),
@@ -466,7 +465,7 @@ impl Own {
         if self.halted.is_some() { None } else { self.timers.next() }
     }
 
-    /// When something happens by the passing of time alone.
+    /// Returns when the next timer fires or session expires.
     fn due(&self) -> Option<LogTime> {
         [self.timer(), self.sessions.next_end()].into_iter().flatten().min()
     }
@@ -587,7 +586,7 @@ impl<M: Machine> Erased for Hosted<M> {
     }
 }
 
-/// What a panic said, cut to a bound.
+/// Returns a panic's message, truncated to `WHY_BYTES_MAX`.
 fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()
@@ -597,13 +596,13 @@ fn said(panic: &(dyn Any + Send)) -> String {
     cut(text).to_owned()
 }
 
-/// The beginning of `text`, as much as is kept.
+/// Truncates `text` to `WHY_BYTES_MAX` at a character boundary.
 pub(crate) fn cut(text: &str) -> &str {
     let end = (0..=text.len().min(WHY_BYTES_MAX)).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 
-/// FNV-1a, 64 bit: it tells states apart that differ by accident, not by design.
+/// 64-bit FNV-1a. Detects accidental divergence, but is not collision resistant.
 struct Fnv(u64);
 
 impl Write for Fnv {

@@ -1,7 +1,7 @@
-//! Which effects may be run when: those for one destination in order, and none waits for another destination.
+//! Schedules effects: in order for each destination, and independently between destinations.
 //!
-//! Effects are confirmed in the log by the last before which nothing is left to do. So a leader that ran them
-//! one after the other would have everybody wait for a node that does not answer.
+//! The log confirms effects by the last key of the completed prefix. If the leader simply ran them
+//! in that order, one unresponsive node would block all other destinations.
 
 use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 
@@ -12,16 +12,17 @@ use crate::{
     machine::{Destination, Effect, EffectKey},
 };
 
-/// An effect that a leader has taken up.
+/// An effect that the leader has read from the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Taken {
     pub(crate) issued: Issued,
-    /// Since when its destination has confirmed nothing, as far as there was anything for it.
+    /// The start of the delivery timeout: when the effect was read, or the destination's last
+    /// acknowledgement if that is later.
     pub(crate) since: Instant,
 }
 
 impl Taken {
-    /// Commands for the log have a lane of their own.
+    /// Returns the effect's queue. Follow-up commands share the queue `None`.
     fn lane(&self) -> Option<Destination> {
         match &self.issued.effect {
             Effect::Send { to, .. } => Some(to.clone()),
@@ -30,29 +31,29 @@ impl Taken {
     }
 }
 
-/// The effects that a leader has taken up and not confirmed.
+/// The effects that the leader has read from the outbox and not yet confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
-    /// For each destination that has one under way, those behind it.
+    /// The queued effects of each destination that has an effect in flight.
     waiting: BTreeMap<Option<Destination>, VecDeque<Taken>>,
-    /// Whether each was run, from the first that was not.
+    /// Whether each effect has completed, starting at the first incomplete one.
     ran: BTreeMap<EffectKey, bool>,
     last: Option<EffectKey>,
     through: Option<EffectKey>,
 }
 
 impl Lanes {
-    /// The last one taken up.
+    /// Returns the key of the last effect added.
     pub(crate) fn last(&self) -> Option<EffectKey> {
         self.last
     }
 
-    /// The last one before which nothing is left to do.
+    /// Returns the key up to which all effects have completed.
     pub(crate) fn through(&self) -> Option<EffectKey> {
         self.through
     }
 
-    /// Takes one up that is behind the last. It comes back if it can be run at once.
+    /// Adds the next effect in key order. Returns it if it can run immediately.
     pub(crate) fn take(&mut self, taken: Taken) -> Option<Taken> {
         let key = taken.issued.key;
         self.last = Some(key);
@@ -69,7 +70,7 @@ impl Lanes {
         }
     }
 
-    /// Notes that one was run, and returns the next for the same destination.
+    /// Marks an effect as completed and returns the next one for the same destination.
     pub(crate) fn ran(&mut self, taken: &Taken) -> Option<Taken> {
         self.ran.insert(taken.issued.key, true);
         while let Some(first) = self.ran.first_entry()

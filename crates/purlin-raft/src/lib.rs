@@ -1,33 +1,34 @@
-//! Agreement: the same commands, in the same order, on a majority of configured members.
+//! Raft consensus: the same commands, in the same order, on a majority of configured members.
 //!
-//! Everything below this crate holds opinions: who is alive, who has which name. An opinion may differ
-//! on the two sides of a partition, which is fine for a view and fatal for a lock. Here a group of
-//! configured members agrees on a log of commands; a deterministic state machine on each applies it, so
-//! that all of them hold the same state, and the side without a majority refuses instead of guessing.
+//! The layers below this crate keep local views, such as which nodes are alive and who owns a name.
+//! Views may differ across a partition, which is not acceptable for a lock. Here a group of
+//! configured members agrees on a log of commands. Each member applies the log to a deterministic
+//! state machine, so all reach the same state. The minority side refuses requests.
 //!
 //! In reading order:
-//! - [`machine`]: what a user writes: [`Machine`], its [`Meta`] and its [`Effects`]
+//! - [`machine`]: the state machine that a user writes: [`Machine`], [`Meta`] and [`Effects`]
 //! - [`snapshot`]: state as a sequence of records, written and read back
-//! - [`hosted`]: what every group puts around the user's machine: sessions, timers, monitors, an
-//!   outbox, versions, and what happens when a command panics; pure
-//! - [`erased`]: a hosted machine without its type, which is what the engine drives
-//! - [`replay`]: whether a machine is deterministic, for its tests
-//! - [`coordination`]: the machine behind keys, locks, elections, semaphores, sequences and barriers
-//! - `engine`: consensus: votes, replication, leases; openraft behind one seam
-//! - [`node`]: a node's part in its groups: [`Raft`]
-//! - `quiet`: groups that nobody uses say nothing
-//! - [`group`]: a group as its users see it: [`Group`], commands and reads
-//! - [`client`]: keys, locks, elections, semaphores, sequences and barriers as programs use them
-//! - [`services`]: keys, locks and elections as traits, for programs that do not ask who keeps them
-//! - [`placement`]: who is to vote, so that the loss of one zone costs no majority
-//! - `attempts`: how long to wait after an election in vain
-//! - `preference`: in which zone a leader should be
-//! - `lanes`: which effects of a machine may be run when
-//! - `duties`: what a leader does for its group besides
+//! - [`hosted`]: the pure wrapper around a user's machine, which adds sessions, timers, monitors,
+//!   an outbox, versions and panic handling
+//! - [`erased`]: the type-erased hosted machine that the engine drives
+//! - [`replay`]: a determinism check for a machine's tests
+//! - [`coordination`]: the machine behind keys, locks, elections, semaphores, sequences and
+//!   barriers
+//! - `engine`: votes, replication and leader leases; wraps openraft
+//! - [`node`]: [`Raft`], which runs all groups of a node
+//! - `quiet`: stops the heartbeats of idle groups
+//! - [`group`]: [`Group`], the handle for commands and reads
+//! - [`client`]: the client API for keys, locks, elections, semaphores, sequences and barriers
+//! - [`services`]: backend-independent traits for keys, locks and elections
+//! - [`placement`]: chooses voters so that a majority survives the loss of one zone
+//! - `attempts`: backoff after a failed election
+//! - `preference`: the preferred zone for a leader
+//! - `lanes`: the order in which a machine's effects may run
+//! - `duties`: the leader's background work
 //!
 //! # Source
-//! Ongaro and Ousterhout 2014 (Raft), Ongaro 2014 §6.3 (sessions); Schneider 1990 (the state machine
-//! approach).
+//! Ongaro and Ousterhout 2014 (Raft), Ongaro 2014 §6.3 (sessions); Schneider 1990 (the state
+//! machine approach).
 
 mod attempts;
 pub mod client;

@@ -1,15 +1,14 @@
-//! What a user writes: a deterministic state machine.
+//! The deterministic state machine that a user implements.
 //!
-//! Every member of a group applies the same commands in the same order, and must come to the same
-//! state. The easy way to break that is to read a clock, a random number or a file inside: two members
-//! then differ, nobody notices, and the next leader serves another truth. So [`Machine::apply`] has no
-//! way to get at any of them: time comes with the command, in [`Meta`], and what the machine wants done
-//! in the world it asks for through [`Effects`]. [`replay`](crate::replay::replay) finds in a test what gets in
-//! all the same.
+//! Every member applies the same commands in the same order and must reach the same state. Reading
+//! a clock, a random number or a file breaks this: members diverge unnoticed, and the next leader
+//! serves different data. [`Machine::apply`] therefore receives the time in [`Meta`] and requests
+//! side effects through [`Effects`]. Use [`replay`](crate::replay::replay) in a test to find
+//! remaining nondeterminism.
 //!
 //! # Source
-//! Schneider 1990; the effects and the commands a machine gets from its own runtime (timers, monitors)
-//! have their ancestors in RabbitMQ's Ra, where they end with the leader. Here they are state.
+//! Schneider 1990. Effects, timers and monitors are modelled on RabbitMQ's Ra, where they are lost
+//! on a leader change. Here they are replicated state.
 
 use std::{fmt, time::Duration};
 
@@ -20,12 +19,13 @@ use purlin_process::{ExitReason, Pid, ProcessId};
 
 use crate::snapshot::{Cut, SnapshotReader, SnapshotWriter};
 
-/// The most bytes the name of a timer may have.
+/// Maximum size of a timer's name, in bytes.
 pub const TIMER_NAME_BYTES_MAX: usize = 256;
-/// The most bytes a message may have. A node may be set to take only shorter ones, or longer ones of others.
+/// Maximum size of a machine's message, in bytes. A node's own message limit may be configured
+/// lower, or higher for other senders.
 pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// What can be kept on disk: encoded with numbered fields, so that a later release may add some.
+/// A type that can be stored on disk. Its fields are numbered, so a later release can add more.
 ///
 /// Implemented by everything that has `minicbor`'s `Encode` and `Decode`; usually derived.
 pub trait Stored: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static {}
@@ -34,21 +34,22 @@ impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 
 /// A deterministic state machine that a group replicates.
 ///
-/// Not for what a group does not have to agree on: each command costs a round trip to a majority and a
-/// flush on each of its disks.
+/// Use it only for state that needs consensus. Each command costs a round trip to a majority and a
+/// disk flush on each of those members.
 ///
 /// # Determinism
-/// Given the same state, [`Meta`] and command, `apply` must leave the same state and give the same reply
-/// and effects, on every member, architecture and release of the same [`Meta::version`]. No clock, no
-/// randomness, no file, no iteration over a hash map.
+/// Given the same state, [`Meta`] and command, `apply` must leave the same state and give the same
+/// reply and effects, on every member, architecture and release of the same [`Meta::version`]. No
+/// clock, no randomness, no file, no iteration over a hash map.
 ///
-/// # A panic
-/// A command that panics in `apply` is recorded with its index on every member; its reply, and that to
-/// every later command, is that the machine is halted. Nothing is applied until an operator resumes it,
-/// which calls [`Machine::resumed`]. No member ends, and none panics again when it starts.
+/// # Panic handling
+/// If `apply` panics, every member records the command's index and halts the machine. That command
+/// and all later ones get an error. No command is applied until an operator resumes the machine,
+/// which calls [`Machine::resumed`]. No member crashes, then or at a restart.
 ///
 /// # Restart
-/// The state is the last snapshot and the commands behind it in the log: what was acknowledged is there.
+/// The state is rebuilt from the last snapshot and the later commands in the log, so every
+/// acknowledged command survives.
 ///
 /// # Example
 /// ```
@@ -80,30 +81,30 @@ impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 /// }
 /// ```
 pub trait Machine: Default + Send + Sync + 'static {
-    /// What kind of machine it is. Written into snapshots, so that none is read as another kind.
+    /// The name of this kind of machine. Stored in snapshots, so that no other kind restores them.
     const NAME: &'static str;
 
-    /// The highest version of its behaviour that this release knows; at least 1. Grows by one with
-    /// each change of what a command does.
+    /// The highest behaviour version that this release supports, at least 1. Increment it whenever
+    /// a command's behaviour changes.
     ///
-    /// A group goes on in its old version until every member supports the new one: see
+    /// A group keeps its old version until every member supports the new one. See
     /// [`Meta::version`].
     const VERSION: u32;
 
-    /// What it is asked to change. Encoded in the log, so it evolves by new numbered fields and variants.
+    /// The command type. It is stored in the log, so extend it with new numbered fields and
+    /// variants.
     type Command: Stored;
 
-    /// What it answers. Kept for a while, so that a retry gets the same answer.
+    /// The reply type. Replies are cached for a while, so that a retry gets the same reply.
     type Reply: Stored;
 
     /// Applies one command.
     fn apply(&mut self, meta: &Meta, command: Self::Command, effects: &mut Effects) -> Self::Reply;
 
-    /// Whether `command` may enter the log, asked on the leader before it does.
+    /// Validates `command` on the leader before it is appended to the log.
     ///
-    /// For what can be told from the command and the current state: sizes, impossible arguments. What it
-    /// refuses costs no write. It is no guarantee: the state may change before the command is applied,
-    /// so `apply` must not rely on it.
+    /// Use it to reject oversized or invalid arguments without the cost of a write. The state may
+    /// change before the command is applied, so `apply` must not rely on this check.
     ///
     /// # Errors
     /// [`Refused`], naming field, value and bound.
@@ -112,28 +113,29 @@ pub trait Machine: Default + Send + Sync + 'static {
         Ok(())
     }
 
-    /// The version that introduced `command`. A group in an older version refuses it, the same way on
-    /// every member, although some members would understand it already.
+    /// Returns the version that introduced `command`. While the group runs an older version, every
+    /// member refuses the command, including members that support it.
     #[must_use]
     fn since(command: &Self::Command) -> u32 {
         let _ = command;
         1
     }
 
-    /// A timer that it set with [`Effects::timer`] is due.
+    /// Called when a timer set with [`Effects::timer`] is due.
     fn timeout(&mut self, meta: &Meta, timer: &str, effects: &mut Effects) {
         let _ = (meta, timer, effects);
     }
 
-    /// A node that it watches with [`Effects::monitor`] is seen in another state by the leader.
+    /// Called when the leader sees a status change of a node monitored with [`Effects::monitor`].
     ///
-    /// An opinion, which may be taken back: `up` may follow `down`. All members are told the same, at
-    /// the same place of the log.
+    /// The status is only the leader's view, so `up` may follow `down`. All members receive the
+    /// same report at the same log index.
     fn node_changed(&mut self, meta: &Meta, node: &NodeName, seen: Seen, effects: &mut Effects) {
         let _ = (meta, node, seen, effects);
     }
 
-    /// A process that it watches with [`Effects::monitor_process`] has ended. It is watched no more.
+    /// Called when a process monitored with [`Effects::monitor_process`] ends. The monitor is
+    /// removed.
     fn process_ended(
         &mut self,
         meta: &Meta,
@@ -144,21 +146,22 @@ pub trait Machine: Default + Send + Sync + 'static {
         let _ = (meta, process, how, effects);
     }
 
-    /// The group went from one version of its behaviour to another. `meta.version` is `to`.
+    /// Called when the group moves to a newer behaviour version. `meta.version` is `to`.
     fn upgraded(&mut self, meta: &Meta, from: u32, to: u32, effects: &mut Effects) {
         let _ = (meta, from, to, effects);
     }
 
-    /// An operator resumed the machine after a command panicked. The state is as the panic left it: put
-    /// it in order here if a command can panic half-way.
+    /// Called when an operator resumes the machine after a panic. The state is as the panic left
+    /// it, so repair it here if a command can panic half-way.
     fn resumed(&mut self, meta: &Meta, effects: &mut Effects) {
         let _ = (meta, effects);
     }
 
-    /// Answers a question of a node that has no copy of the state; both are encoded as the machine likes.
-    /// `None`: it does not understand the question, as this default understands none.
+    /// Answers a query from a node that has no replica. The machine defines the encoding of both.
+    /// Returns `None` for an unsupported query, which the default implementation always does.
     ///
-    /// Asked with [`Group::ask`](crate::Group::ask) and [`Group::news`](crate::Group::news).
+    /// Queries are sent with [`Group::ask`](crate::Group::ask) and
+    /// [`Group::news`](crate::Group::news).
     fn tell(&self, question: &[u8]) -> Option<Told> {
         let _ = question;
         None
@@ -166,60 +169,59 @@ pub trait Machine: Default + Send + Sync + 'static {
 
     /// Writes the whole state, as records.
     ///
-    /// Commands wait while it runs, so a machine should hold what fits in memory comfortably: some
-    /// hundred megabytes take about a second.
+    /// Commands are blocked meanwhile, so the state should fit comfortably in memory. A few hundred
+    /// megabytes take about a second.
     ///
     /// # Errors
-    /// Those of the writer, handed through.
+    /// Any error from the writer.
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> std::io::Result<()>;
 
     /// Reads back what [`Machine::snapshot`] wrote, possibly in an older release.
     ///
     /// # Errors
-    /// [`Cut`] when the records end early or are not what was expected. The member then takes an older
-    /// snapshot, or one from the leader.
+    /// [`Cut`] when the records end early or are not what was expected. The member then takes an
+    /// older snapshot, or one from the leader.
     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut>;
 }
 
-/// What a machine tells a node that has no copy of its state.
+/// A machine's answer to a query from a node that has no replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
     /// The answer, encoded.
     pub answer: Vec<u8>,
-    /// Whether somebody who waits for news wants to hear it now. If not, the question is answered again
-    /// after the next entry.
+    /// Whether the answer should end a long poll. If not, the query runs again after the next
+    /// entry.
     pub is_news: bool,
 }
 
 /// Where and when a command is applied. The same on every member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Meta {
-    /// In which group.
+    /// The group's number.
     pub group: u64,
-    /// At which place of its log. Grows.
+    /// The entry's log index. Increases with every entry.
     pub index: u64,
-    /// By the leader of which term. Never falls.
+    /// The entry's term. Never decreases.
     pub term: u64,
-    /// What the group's own clock shows. Never falls; see [`LogTime`].
+    /// The time on the group's clock. Never decreases. See [`LogTime`].
     pub time: LogTime,
-    /// What the leader's wall clock showed, never falling. For people: it may jump forward by hours, so
-    /// nothing must end because of it.
+    /// The leader's wall clock, which never decreases here. Use it for display and never for
+    /// expiry, because it may jump forward by hours.
     pub wall: WallTime,
-    /// The version of the machine's behaviour that is in force: at most [`Machine::VERSION`]. Code that
-    /// changed what a command does asks for it and keeps the old way below it.
+    /// The behaviour version in force, at most [`Machine::VERSION`]. Code that changes a command's
+    /// behaviour must check it, and keep the old behaviour for older versions.
     pub version: u32,
 }
 
-/// A moment on a group's own clock: milliseconds for which it has had a leader, as its leaders counted
-/// them.
+/// A time on a group's clock: the milliseconds for which the group has had a leader.
 ///
-/// It comes from the leader's *monotonic* clock, begins for each leader where the log stands, and is
-/// written into each entry. So it never runs ahead of real time: an interval that is over here was over
-/// for everybody who counted it from before he asked. It stands still while there is no leader, and a wall
-/// clock that jumps does not move it. That is what makes it fit for leases.
+/// Each leader starts from the last time in the log, advances it by its *monotonic* clock, and
+/// stamps every entry. The clock never runs ahead of real time: when an interval ends here, it has
+/// also ended for a client that started counting before its request. The clock stops while there is
+/// no leader and ignores wall clock jumps. This makes it safe for leases.
 ///
 /// # Source
-/// Gray and Cheriton 1989 (leases, clocks of bounded rate); the proof stands in [`crate::hosted`].
+/// Gray and Cheriton 1989 (leases, clocks of bounded rate). The proof is in [`crate::hosted`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
 #[cbor(transparent)]
 pub struct LogTime(#[n(0)] u64);
@@ -263,62 +265,62 @@ impl fmt::Display for LogTime {
 /// Why a command may not enter the log. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub enum Refused {
-    /// Something is larger than it may be.
+    /// A value exceeds its limit.
     #[error("{field} of {value} exceeds limit {limit}")]
     #[n(0)]
     AboveLimit {
-        /// What.
+        /// The name of the field.
         #[n(0)]
         field: String,
-        /// How large it is.
+        /// The actual size or count.
         #[n(1)]
         value: u64,
-        /// How large it may be.
+        /// The maximum allowed.
         #[n(2)]
         limit: u64,
     },
-    /// Something is not of the form it must have.
+    /// A value is invalid.
     #[error("{field} {value:?} {why}")]
     #[n(1)]
     Malformed {
-        /// What.
+        /// The name of the field.
         #[n(0)]
         field: String,
-        /// What it is.
+        /// The invalid value.
         #[n(1)]
         value: String,
-        /// What is wrong with it, so that the sentence goes on: "is empty".
+        /// The problem, as a phrase that follows the value, such as "is empty".
         #[n(2)]
         why: String,
     },
-    /// There is no room for it.
+    /// The command would exceed a quota.
     #[error("{field} would grow to {value}, and the quota is {limit}")]
     #[n(2)]
     OverQuota {
-        /// What.
+        /// The name of the limited quantity.
         #[n(0)]
         field: String,
-        /// To how much.
+        /// The total that the command would produce.
         #[n(1)]
         value: u64,
-        /// How much it may be.
+        /// The quota.
         #[n(2)]
         limit: u64,
     },
 }
 
-/// How the leader sees a node.
+/// A node's status in the leader's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Seen {
-    /// A member that answers.
+    /// The node is a reachable member of the cluster.
     #[n(0)]
     Up,
-    /// Down, gone, or never heard of.
+    /// The node is down, has left or is unknown.
     #[n(1)]
     Down,
 }
 
-/// A process anywhere in the cluster, as a command can carry it and a machine keep it. Made from a [`Pid`].
+/// A serializable [`Pid`], for use in commands and in a machine's state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Process {
     #[cbor(n(0), with = "crate::hosted::names")]
@@ -330,7 +332,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// What others call it by.
+    /// Converts back to a process ID.
     #[must_use]
     pub fn pid(&self) -> Pid {
         let node = NodeId::new(self.node.clone(), Incarnation(self.incarnation));
@@ -345,24 +347,24 @@ impl From<&Pid> for Process {
     }
 }
 
-/// How a watched process ended, as the leader heard it.
+/// How a monitored process ended, as reported to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Ended {
-    /// It ended while it was watched.
+    /// The process exited while it was monitored.
     #[n(0)]
     Exited {
-        /// Whether it had nothing left to do, or was asked to stop.
+        /// Whether the process finished normally or was asked to stop.
         #[n(0)]
         as_planned: bool,
-        /// Why, for people; the first 1,024 bytes.
+        /// A human-readable reason, truncated to 1,024 bytes.
         #[n(1)]
         why: String,
     },
-    /// It had ended before, or never was one that other nodes may send to.
+    /// The process had already ended, or was never addressable from other nodes.
     #[n(1)]
     NoProcess,
-    /// Its node is down or cannot be reached. It may still run: watch the node, and the process anew when that is
-    /// back.
+    /// The process's node is down or unreachable, so the process may still be running. Monitor the
+    /// node, and monitor the process again when the node returns.
     #[n(2)]
     NodeDown,
 }
@@ -383,21 +385,21 @@ impl From<&ExitReason> for Ended {
 /// Where a message of a machine goes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Destination {
-    /// To whoever listens to this group on one node: to the subscribers of the topic `raft/GROUP` there.
+    /// To the subscribers of the topic `raft/GROUP` on one node.
     Node(NodeName),
     /// To the subscribers of a topic.
     Topic(String),
 }
 
-/// Which effect it is: the same in every attempt, on every leader.
+/// Identifies an effect. The key is the same in every attempt and on every leader.
 ///
-/// A receiver that keeps the greatest key it has acted on acts once, although it may be told twice.
+/// A receiver can drop duplicates by tracking the greatest key it has handled per destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct EffectKey {
-    /// The place in the log of the command that asked for it.
+    /// The log index of the command that issued the effect.
     #[n(0)]
     pub index: u64,
-    /// Which of that command's effects, from 0.
+    /// The effect's position among that command's effects, from 0.
     #[n(1)]
     pub n: u32,
 }
@@ -408,84 +410,84 @@ impl fmt::Display for EffectKey {
     }
 }
 
-/// Something the leader is to do, until it has been confirmed in the log.
+/// An action that leaders retry until its completion is recorded in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Deliver a message. It may arrive more than once, with the same key.
     Send {
-        /// Where to.
+        /// The destination.
         to: Destination,
-        /// What.
+        /// The message body.
         body: Bytes,
     },
-    /// Put the command that waits under this key into the log. It is applied once, however often it is
-    /// put there.
+    /// Append the follow-up command stored under this effect's key. It is applied only once, even
+    /// if it is appended several times.
     Append,
 }
 
-/// Why an effect was not taken. The command goes on; nothing else of it is undone.
+/// Why an effect was rejected. The command continues, and its other changes are not undone.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EffectError {
-    /// The outbox is full: nobody has confirmed the earlier ones.
+    /// The outbox is full of unconfirmed effects.
     #[error("outbox of {bytes} bytes and {count} effects has no room for {more} bytes more")]
     OutboxFull {
-        /// How many wait.
+        /// The number of effects in the outbox.
         count: usize,
-        /// How many bytes they have.
+        /// Their total size in bytes.
         bytes: usize,
-        /// How many bytes this one has.
+        /// The size of the rejected effect in bytes.
         more: usize,
     },
     /// The message is too long.
     #[error("message of {len} bytes exceeds limit {MESSAGE_BYTES_MAX}")]
     Message {
-        /// How many bytes it has.
+        /// The size of the message in bytes.
         len: usize,
     },
     /// There are too many timers or monitors.
     #[error("{what} would be more than {limit}")]
     TooMany {
-        /// Of what: `timers` or `monitors`.
+        /// Either `timers` or `monitors`.
         what: &'static str,
-        /// How many there may be.
+        /// The maximum allowed.
         limit: usize,
     },
     /// The name of a timer is too long.
     #[error("timer name of {len} bytes exceeds limit {TIMER_NAME_BYTES_MAX}")]
     TimerName {
-        /// How many bytes it has.
+        /// The size of the name in bytes.
         len: usize,
     },
 }
 
-/// What a machine wants done in the world, besides its reply.
+/// Collects the side effects that a machine requests.
 ///
-/// Timers and monitors are state of the group: they survive a leader change, a restart and a snapshot.
-/// Messages and appended commands wait in an outbox, which is state too, until the leader has confirmed
-/// them in the log: they are run at least once. As far as one leader runs them, messages for one destination
-/// arrive in the order of their [`EffectKey`]s, and so do commands; no destination waits for another.
+/// Timers and monitors are replicated state, so they survive leader changes, restarts and
+/// snapshots. Messages and appended commands stay in a replicated outbox until the leader confirms
+/// them in the log, so they run at least once. Under one leader, the messages to each destination
+/// arrive in [`EffectKey`] order, and so do commands. No destination blocks another.
 #[derive(Debug)]
 pub struct Effects {
     pub(crate) asked: Vec<Asked>,
     pub(crate) room: Room,
 }
 
-/// How much more a command may ask for.
+/// The capacity left for a command's effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     pub(crate) outbox_count: usize,
     pub(crate) outbox_bytes: usize,
     pub(crate) outbox_count_max: usize,
     pub(crate) outbox_bytes_max: usize,
-    /// Timers there may be more; a timer that is set again counts, too, while it is asked for.
+    /// How many more timers may be set. During the command, resetting a timer also counts.
     pub(crate) timers: usize,
     pub(crate) timers_max: usize,
     pub(crate) monitors: usize,
     pub(crate) monitors_max: usize,
 }
 
-/// One thing that a command asked for.
+/// One side effect that a command requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Asked {
     Send(Destination, Bytes),
@@ -505,13 +507,14 @@ impl Effects {
     /// [`EffectError::Message`], [`EffectError::OutboxFull`].
     ///
     /// # Guarantees
-    /// Subscribers have it when it counts as delivered, whatever becomes of the leader meanwhile. Those are, of a
-    /// topic, all that the leader knows of on members which it can reach: who is cut off misses it. One node is
-    /// waited for while it is away; who listens there when it is back gets it, a later life included.
+    /// A message counts as delivered only when its subscribers have it, even across leader changes.
+    /// For a topic, those are the subscribers known to the leader on reachable members, so a
+    /// partitioned subscriber misses it. For a node, delivery waits while the node is unreachable.
+    /// Its subscribers get the message when it returns, even as a new incarnation.
     ///
-    /// A message is given up when its destination has confirmed nothing for 30 s, and at once when it cannot be
-    /// delivered at all, as to a topic that is none. That is logged as an error and counted in
-    /// `purlin_raft_messages_lost_total`; what is behind it goes on.
+    /// A message is dropped if its destination has acknowledged nothing for 30 s, or immediately if
+    /// it is undeliverable, for example to an invalid topic. This is logged as an error and counted
+    /// in `purlin_raft_messages_lost_total`. Later messages are still sent.
     pub fn send(&mut self, to: Destination, body: Bytes) -> Result<(), EffectError> {
         if body.len() > MESSAGE_BYTES_MAX {
             return Err(EffectError::Message { len: body.len() });
@@ -521,7 +524,7 @@ impl Effects {
         Ok(())
     }
 
-    /// Puts a command into the log behind what is there, to be applied exactly once.
+    /// Appends a follow-up command to the log, to be applied exactly once.
     ///
     /// # Errors
     /// [`EffectError::OutboxFull`].
@@ -535,10 +538,10 @@ impl Effects {
         Ok(())
     }
 
-    /// Calls [`Machine::timeout`] with `name` once, `after` from now on the group's clock. A timer of
-    /// that name which is set already is replaced.
+    /// Calls [`Machine::timeout`] with `name` once, `after` from now on the group's clock. A timer
+    /// of that name which is set already is replaced.
     ///
-    /// Never early; late by what it takes to commit an entry, and by as long as there is no leader.
+    /// A timer never fires early. It is late by one commit, plus any time without a leader.
     ///
     /// # Errors
     /// [`EffectError::TimerName`], [`EffectError::TooMany`].
@@ -554,13 +557,13 @@ impl Effects {
         Ok(())
     }
 
-    /// Forgets the timer `name`, if it is set. It does not fire afterwards.
+    /// Cancels the timer `name`, if it is set. It does not fire afterwards.
     pub fn cancel(&mut self, name: &str) {
         self.asked.push(Asked::Cancel(name.to_owned()));
     }
 
-    /// Has [`Machine::node_changed`] called whenever the leader sees `node` in another state, and once
-    /// with the state it is in.
+    /// Monitors `node`. [`Machine::node_changed`] is called once with its current status, and then
+    /// whenever the leader sees that change.
     ///
     /// # Errors
     /// [`EffectError::TooMany`].
@@ -570,15 +573,16 @@ impl Effects {
         Ok(())
     }
 
-    /// Watches `node` no more.
+    /// Stops monitoring `node`.
     pub fn demonitor(&mut self, node: NodeName) {
         self.asked.push(Asked::Demonitor(node));
     }
 
-    /// Has [`Machine::process_ended`] called once when `process` has ended; soon, if it has ended already.
+    /// Monitors `process`. [`Machine::process_ended`] is called once when it ends, or promptly if
+    /// it has already ended.
     ///
-    /// For processes that other nodes may send to. No end is missed because the leader is lost that would have
-    /// heard of it: the next one looks, and may then only know that there is no such process.
+    /// The process must be addressable from other nodes. A leader change never loses an exit, but
+    /// the new leader may only be able to report that the process does not exist.
     ///
     /// # Errors
     /// [`EffectError::TooMany`]: nodes and processes count together.
@@ -588,7 +592,7 @@ impl Effects {
         Ok(())
     }
 
-    /// Watches `process` no more.
+    /// Stops monitoring `process`.
     pub fn demonitor_process(&mut self, process: Process) {
         self.asked.push(Asked::DemonitorProcess(process));
     }

@@ -1,9 +1,9 @@
-//! A node's part in its groups: one log for all of them, one way in for their messages.
+//! Runs all groups of a node, with one shared log and one set of RPC handlers.
 //!
-//! Here groups are opened and looked at. `config` and `error` say what can be set and what can go wrong;
-//! `inbox` takes messages in; `orders` go to leaders. Members come by `admission` and `placing`, and go by
-//! `leaving`; a group comes back by `revival` and `recovery`, and goes by `ending`; `silence` is for those that
-//! nobody uses.
+//! This file opens groups and reports their status. `config` and `error` define settings and
+//! errors. `inbox` dispatches incoming messages, and `orders` sends management requests to leaders.
+//! `admission`, `placing` and `leaving` add, choose and remove members. `revival` and `recovery`
+//! restore a group, and `ending` deletes it. `silence` stops the heartbeats of idle groups.
 
 mod admission;
 mod config;
@@ -57,18 +57,18 @@ use orders::{HandOver, MANAGE, managed_as};
 pub use recovery::Recovery;
 use revival::{Before, Revival};
 
-/// The most bytes the name of a group may have.
+/// Maximum size of a group's name, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 63;
 
-/// Carries messages of machines: [`Effects::send`](crate::Effects::send).
+/// Delivers the messages that machines send with [`Effects::send`](crate::Effects::send).
 pub trait Courier: Send + Sync + fmt::Debug + 'static {
-    /// Carries one message until whoever is there to receive it has it, however often that takes.
+    /// Delivers one message, retrying until all current receivers have it.
     ///
-    /// It is dropped when its time is over ([`Effects::send`](crate::Effects::send)) or the leader another. The next
-    /// leader has it carried again, with the same key.
+    /// The future is dropped on timeout ([`Effects::send`](crate::Effects::send)) or when the
+    /// leader changes. The next leader delivers the message again, with the same key.
     ///
     /// # Errors
-    /// A sentence: it can never be delivered. It is not carried again.
+    /// A human-readable reason if the message can never be delivered. It is not retried.
     fn carry(
         &self,
         group: &str,
@@ -78,26 +78,26 @@ pub trait Courier: Send + Sync + fmt::Debug + 'static {
     ) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>>;
 }
 
-/// What a node's groups stand on.
+/// The dependencies of a node's groups.
 #[derive(Debug)]
 pub struct Ground {
-    /// Who is where.
+    /// The cluster membership.
     pub cluster: Cluster,
-    /// How members reach each other.
+    /// RPC to other members.
     pub rpc: MembersRpc,
-    /// Time.
+    /// The node's clock.
     pub clock: Arc<dyn Clock>,
-    /// Where the log and the snapshots are.
+    /// The disk for the log and the snapshots.
     pub disk: Arc<dyn Disk>,
-    /// Who carries messages of machines.
+    /// Delivers the messages that machines send.
     pub courier: Arc<dyn Courier>,
-    /// Processes elsewhere, which machines may watch.
+    /// Access to remote processes, which machines may monitor.
     pub remote: Remote,
     /// Randomness, for election timeouts.
     pub rng: Rng,
 }
 
-/// A node's part in its groups. Cheap to clone.
+/// Runs and manages all Raft groups of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Raft(Arc<Inner>);
 
@@ -113,13 +113,13 @@ struct Inner {
     rng: Mutex<Rng>,
     log: Mutex<Option<SharedLog>>,
     groups: RwLock<BTreeMap<u64, Running>>,
-    /// Those that have ended for good.
+    /// Tombstones of permanently ended groups.
     ended: Mutex<BTreeMap<u64, Epitaph>>,
     leader_zones: Arc<[String]>,
     handing_on: Arc<tokio::sync::Mutex<()>>,
-    /// Tells this start of the process from others.
+    /// A random ID for this incarnation of the node.
     start: u64,
-    /// Whose groups are quiet here.
+    /// Tracks the liveness of the nodes that lead this node's quiet groups.
     watch: Arc<Mutex<Watch>>,
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
@@ -129,17 +129,17 @@ struct Inner {
 struct Running {
     kind: Kind,
     shell: Arc<Shell>,
-    /// With whom the group begins, if this node is one of them.
+    /// The group's initial voters, if this node is one of them.
     founders: Option<BTreeSet<NodeName>>,
-    /// Of a member.
+    /// The background tasks, if this node is a member.
     attendants: Option<Arc<Attendants>>,
 }
 
-/// What machine a group runs.
+/// The type of state machine that a group runs.
 #[derive(Clone, Copy)]
 struct Kind {
     name: &'static str,
-    /// The highest version of it that this release knows.
+    /// The highest machine version that this release supports.
     supported: u32,
     make: fn() -> Box<dyn Erased>,
 }
@@ -150,7 +150,7 @@ impl Kind {
     }
 }
 
-/// The tasks that look after one engine.
+/// The background tasks of one engine.
 struct Attendants {
     duties: duties::Duties,
     #[expect(dead_code, reason = "it ends when it is dropped")]
@@ -183,8 +183,7 @@ pub fn group_id(name: &str) -> u64 {
 }
 
 impl Raft {
-    /// Opens the node's log and answers messages of groups from now on; the groups themselves begin with
-    /// [`Raft::group`].
+    /// Opens the node's log and registers the RPC handlers. Open groups with [`Raft::group`].
     ///
     /// # Errors
     /// [`StartError`].
@@ -245,19 +244,20 @@ impl Raft {
         Ok(raft)
     }
 
-    /// The group `name` with machine `M` and, if it does not exist yet, with these voters.
+    /// Opens the group `name` with machine `M`. A new group is created with `voters`.
     ///
-    /// Every voter calls it with the same voters; the group begins when all of them have, because one that
-    /// is not there might be the last to remember a group that the others have forgotten. Who is no voter
-    /// gets a handle that sends commands to the voters. Once the group has begun, its log knows its
-    /// members and `voters` only says whom to ask first. Who does not want to pick them asks
-    /// [`Coordinator::founders`](crate::client::Coordinator::founders), which says the same on every node.
+    /// Every voter must call this with the same `voters`. The group starts only after all have,
+    /// because a missing voter might hold the last log of an existing group. A non-voter gets a
+    /// handle that forwards commands. Once the group has started, its log defines the members, and
+    /// `voters` only lists the nodes to contact first. To choose voters automatically, use
+    /// [`Coordinator::founders`](crate::client::Coordinator::founders), which returns the same set
+    /// on every node.
     ///
     /// # Errors
     /// [`GroupError`].
     ///
     /// # Cancel safety
-    /// Dropping the future may leave the group running here; ask again.
+    /// Dropping the future may leave the group running on this node. Call again.
     pub async fn group<M: Machine>(
         &self,
         name: &str,
@@ -266,8 +266,8 @@ impl Raft {
         self.take_part_in::<M>(name, voters, false).await
     }
 
-    /// As [`Raft::group`], for a node that is to become a member: it waits for a leader to add it, and
-    /// does not begin the group itself. `members` are those to ask meanwhile.
+    /// As [`Raft::group`], for a node that will become a member. It never creates the group, and
+    /// waits for a leader to add it. `members` lists the nodes to contact until then.
     ///
     /// # Errors
     /// [`GroupError`].
@@ -281,7 +281,7 @@ impl Raft {
     ) -> Result<Group<M>, GroupError> {
         let group = self.take_part_in::<M>(name, members, true).await?;
         if !group.is_member() {
-            // It only asked before.
+            // This node had only a client handle, so start an engine.
             self.reopen(group.id(), Before::Nothing).await?;
         }
         Ok(group)
@@ -309,7 +309,7 @@ impl Raft {
         }
         let kind = Kind::of::<M>();
         let log = self.0.log.lock().clone().ok_or(GroupError::Stopped)?;
-        // As a configured voter, or because it has a log.
+        // Run an engine if this node is a configured voter, is joining or already has a log.
         let is_voter = voters.contains(&self.0.me);
         let engine = match is_voter || joins || log.groups().contains(&GroupId(id)) {
             true => Some(self.open(name, id, kind, &log).await?),
@@ -324,7 +324,7 @@ impl Raft {
         Ok(Group::new(shell))
     }
 
-    /// Has the group looked after from now on.
+    /// Registers the group, and starts its background tasks if it has an engine.
     fn attend(&self, mut running: Running, engine: Option<Engine>) {
         let (shell, founders) = (Arc::clone(&running.shell), running.founders.clone());
         running.attendants = engine.map(|engine| {
@@ -399,7 +399,7 @@ impl Raft {
         Snapshots::new(Arc::clone(&self.0.disk), &dir, id)
     }
 
-    /// The groups this node has handles on, by name.
+    /// Returns the sorted names of the groups that this node has opened.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<_> =
@@ -408,7 +408,7 @@ impl Raft {
         names
     }
 
-    /// How the groups stand that this node is a member of, by name.
+    /// Returns the status of each group that this node is a member of, sorted by name.
     #[must_use]
     pub fn statuses(&self) -> Vec<GroupStatus> {
         let shells: Vec<_> =
@@ -418,8 +418,8 @@ impl Raft {
         statuses
     }
 
-    /// Why this node is not fit for work that needs its groups, though others may be: one sentence per
-    /// group. Empty when all is well; a group without a leader is nobody's ailment.
+    /// Returns one sentence for each group that is unhealthy on this node, although it may be
+    /// healthy on others. A missing leader is not a fault of this node and is not reported.
     #[must_use]
     pub fn ailments(&self) -> Vec<String> {
         let mut ailments: Vec<_> =
@@ -443,8 +443,8 @@ impl Raft {
         }
     }
 
-    /// The last entry of group `name` that this node has applied, and a number that is equal on two
-    /// members with equal states. Costs as much as a snapshot.
+    /// Returns the last applied index of group `name` on this node, and a hash of its state for
+    /// comparison between members. Costs as much as a snapshot.
     ///
     /// # Errors
     /// [`ManageError::NoGroup`].
@@ -465,7 +465,7 @@ impl Raft {
         shell.engine().ok_or_else(|| ManageError::NoGroup(name.to_owned()))
     }
 
-    /// Publishes how the groups stand as metrics; call it now and then, for instance at every scrape.
+    /// Publishes the groups' status as metrics. Call it periodically, for example on every scrape.
     pub fn publish_metrics(&self) {
         for status in self.statuses() {
             let labels = [("group", status.name.clone())];
@@ -490,9 +490,9 @@ impl Raft {
         }
     }
 
-    /// Ends all groups on this node and closes the log. What was answered is on disk.
+    /// Stops all groups on this node and closes the log. All acknowledged commands are on disk.
     pub async fn stop(&self) {
-        // None is being opened any more, and none will be.
+        // Wait for any group that is being opened, and block further opens.
         let _alone = self.0.opening.lock().await;
         let groups = std::mem::take(&mut *self.0.groups.write());
         let shells: Vec<_> = groups.into_values().map(|running| running.shell).collect();

@@ -1,9 +1,10 @@
-//! Who is to vote in a group: as evenly over zones as can be, so that the loss of one costs no majority where
-//! that can be had.
+//! Chooses a group's voters evenly across zones, so that a majority survives the loss of one zone
+//! where possible.
 //!
-//! Nodes see different members, so two that choose would choose differently. One decides for all: for a group
-//! that runs its leader, [`Raft::choose_members`](crate::Raft::choose_members); for one that is yet to begin
-//! whoever writes it down first, [`Coordinator::founders`](crate::client::Coordinator::founders).
+//! Nodes have different views and would choose differently, so one node decides. For a running
+//! group that is its leader: [`Raft::choose_members`](crate::Raft::choose_members). For a new group
+//! it is the first node to store its choice:
+//! [`Coordinator::founders`](crate::client::Coordinator::founders).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,34 +13,35 @@ use purlin_core::NodeName;
 use purlin_ring::{Bucket, key_hash, rank, spread};
 use serde::{Deserialize, Serialize};
 
-/// Who is in a group, or is to be.
+/// The current or proposed members of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<NodeName>,
-    /// Who has the log without a vote.
+    /// The members that replicate the log but do not vote.
     pub learners: BTreeSet<NodeName>,
 }
 
-/// Why nobody was chosen.
+/// Why voters could not be chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {
-    /// One voter less can lose as many.
+    /// The number of voters is even. One voter fewer tolerates the same number of failures.
     #[error("{0} voters are not an odd number")]
     Even(usize),
-    /// There are not so many nodes that could vote.
+    /// Too few nodes are eligible to vote.
     #[error("{count} voters exceed limit {able}, the nodes that could vote now")]
     TooMany {
-        /// How many were asked for.
+        /// The requested number of voters.
         count: usize,
-        /// How many could.
+        /// The number of eligible nodes.
         able: usize,
     },
 }
 
-/// Chooses `count` of `able`, those of weight 0 left out, to vote in `group`: as evenly over zones as can be, then
-/// with the most of those that vote already, then in an order of the group's own.
+/// Chooses `count` voters for `group` from `able`, ignoring nodes of weight 0. It first spreads
+/// them evenly over zones, then keeps as many current voters as possible, then breaks ties by a
+/// per-group hash.
 ///
 /// ```
 /// use std::collections::BTreeSet;
@@ -78,7 +80,7 @@ pub fn choose(
     Ok(chosen.into_iter().map(|bucket| bucket.node.clone()).collect())
 }
 
-/// The zone of each of `names` that is in one, as far as `view` knows.
+/// Returns the zone of each of `names` that has a zone in `view`.
 pub fn zones<'a>(
     view: &View,
     names: impl IntoIterator<Item = &'a NodeName>,
@@ -87,7 +89,7 @@ pub fn zones<'a>(
     names.into_iter().filter_map(zone).collect()
 }
 
-/// The zones each of which has so many of `voters` that the others are no majority.
+/// Returns the zones whose loss would leave `voters` without a majority.
 #[must_use]
 pub fn critical_zones<'a>(
     voters: &BTreeSet<NodeName>,
@@ -113,7 +115,7 @@ mod tests {
         NodeName::parse(&format!("n{n}")).unwrap()
     }
 
-    /// Nodes `n0`, `n1` and so on in these zones; a space is none.
+    /// Nodes `n0`, `n1` and so on, with one character per zone. A space means no zone.
     fn able(zones: &str) -> Vec<Bucket<NodeName>> {
         let zone = |zone: char| (zone != ' ').then(|| zone.to_string());
         let bucket = |(n, zone)| Bucket { node: name(n), weight: 1, zone };
@@ -158,7 +160,7 @@ mod tests {
         );
     }
 
-    /// How uneven a choice is, and how many of those that voted go for it: less is better.
+    /// Returns how uneven a choice is and how many current voters it drops. Lower is better.
     fn cost(
         able: &[Bucket<NodeName>],
         votes: &BTreeSet<NodeName>,
@@ -166,7 +168,7 @@ mod tests {
     ) -> (Vec<usize>, usize) {
         let mut shares: BTreeMap<String, usize> = BTreeMap::new();
         for bucket in able.iter().filter(|bucket| chosen.contains(&bucket.node)) {
-            // A node without a zone is alone in one.
+            // A node without a zone counts as its own zone.
             let alone = || bucket.node.to_string();
             *shares.entry(bucket.zone.clone().unwrap_or_else(alone)).or_default() += 1;
         }

@@ -1,8 +1,8 @@
-//! Where leaders should be: in the zone that comes first.
+//! Zone preference for leaders.
 //!
-//! Clients of a group are served soonest near its leader, and a leader near a majority commits soonest. So
-//! the zones are put in order, and a leader hands on to a voter in an earlier one. Elections know nothing
-//! of it: who is able to lead does, and better places are a matter for quiet times.
+//! Clients near the leader have the lowest latency, and a leader near a majority commits fastest.
+//! Zones are therefore ranked, and a leader transfers leadership to a voter in a better zone.
+//! Elections ignore the ranking. Transfers happen later, when the group is stable.
 
 use std::time::Duration;
 
@@ -10,27 +10,26 @@ use purlin_core::NodeName;
 
 use crate::node::group_id;
 
-/// How long a member leads at least before it hands on, so that a node which comes and goes takes a
-/// leadership with it no more often than that (guess).
+/// The minimum time as leader before a transfer to a better zone. It limits how often a flapping
+/// node causes a leader change (a guess).
 pub(crate) const LEADS_FOR: Duration = Duration::from_secs(10);
 
-/// A node hands on one group after the other, with so much time between two.
+/// The delay between a node's transfers, which run one group at a time.
 pub(crate) const BETWEEN: Duration = Duration::from_millis(100);
 
-/// In which order the nodes come that are as good as each other: in another one for each group, or the
-/// first of them would lead all.
+/// A tie-breaker for equally good nodes. It differs per group, so that one node does not lead all.
 pub(crate) fn turn(group: u64, node: &NodeName) -> u64 {
     group_id(&format!("{node}/{group}"))
 }
 
-/// Of `others`, who are able to lead, the one that is to lead `group` instead of somebody in zone `own`.
+/// Returns the best of the eligible `others` to lead `group`, if its zone ranks above `own`.
 pub(crate) fn better<'a>(
     group: u64,
     zones: &[String],
     own: Option<&str>,
     others: impl IntoIterator<Item = (&'a NodeName, Option<&'a str>)>,
 ) -> Option<&'a NodeName> {
-    // Those that are not named come last, all alike.
+    // Unlisted zones share the last rank.
     let rank = |zone: Option<&str>| {
         zones.iter().position(|named| Some(named.as_str()) == zone).unwrap_or(zones.len())
     };

@@ -1,26 +1,24 @@
-//! Groups that nobody uses say nothing (quiescence).
+//! Quiescence: an idle group goes *quiet* and stops sending heartbeats.
 //!
-//! A leader that has to say every few moments that it is there costs a thousand idle groups tens of
-//! thousands of messages a second. But followers of a thousand groups on one node need to know one thing,
-//! that the node is there. So a leader whose followers all have all of its log offers them silence; from
-//! then on the node says once for all of its quiet groups that it lives, which of them there are, and since
-//! which start of the process ([`Beat`]).
+//! A thousand idle groups would send tens of thousands of heartbeats per second, although followers
+//! only need to know that the leader's node is alive. A leader whose followers are fully caught up
+//! therefore offers to go quiet. Its node then sends one heartbeat ([`Beat`]) for all quiet groups,
+//! which identifies those groups and the node's incarnation.
 //!
-//! Members whose nodes are seen down need not agree, nor have all of the log: their leader sends them nothing,
-//! whether it speaks or not. A majority must still have answered it within a lease. When a node comes or goes, the
-//! groups that have a member there speak until silence is agreed on anew. So who was away is brought up to
-//! date first, and a group that has lost its majority does not hide it.
+//! Members that are down need not agree or be caught up, because the leader sends them nothing
+//! anyway. A majority must still have replied within one lease period. When a node becomes
+//! reachable or unreachable, its groups wake until they agree to go quiet again. A returning member
+//! thus catches up first, and a lost majority is detected.
 //!
-//! Whoever uses a group, or misses its leader, makes it speak again. Nothing that is promised depends on
-//! silence: a quiet leader has no lease and so answers no read from one, votes are counted as ever, and when a
-//! beat does not fit what its receiver believes, both sides speak.
+//! A group wakes when it is used or its leader's node times out. No guarantee depends on
+//! quiescence. A quiet leader lets its lease expire and then serves no lease reads. Votes are
+//! counted as usual. If a node heartbeat does not match the receiver's state, both sides wake.
 //!
-//! What is decided from beats is [`Watch`], which has no clock and no task; what a group does about it is in
-//! the engine.
+//! [`Watch`] evaluates node heartbeats and has no clock or task. The engine acts on the result.
 //!
 //! # Source
-//! Range quiescence of CockroachDB (their RFC 20160407), where the leader's liveness is a record of the
-//! node's, too, and who is not live does not keep a range from it.
+//! CockroachDB's range quiescence (RFC 20160407), which also tracks leader liveness per node and
+//! lets a range quiesce without its non-live replicas.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,20 +29,20 @@ use purlin_core::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// A node lives, and leads groups that are quiet.
+/// The heartbeat of a node that leads quiet groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Beat {
-    /// The start of its process: after another one it leads nothing.
+    /// Identifies the sender's incarnation. A restarted node no longer leads its former groups.
     pub(crate) start: u64,
-    /// Which quiet groups it leads that the receiver is a member of.
+    /// The quiet groups that the sender leads and the receiver is a member of.
     pub(crate) groups: Groups,
 }
 
-/// A set of groups, as far as two nodes have to compare theirs.
+/// A digest of a set of groups, for comparison between two nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Groups {
     count: u64,
-    /// Of their numbers, which are hashes.
+    /// The wrapping sum of the group numbers, which are hashes.
     sum: u64,
 }
 
@@ -63,14 +61,15 @@ impl Groups {
     }
 }
 
-/// Silence is offered for these groups.
+/// A batch of offers to make groups quiet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offers {
     pub(crate) start: u64,
     pub(crate) groups: Vec<Offer>,
 }
 
-/// A group can be quiet where the leader of `term` is followed up to `last`, and all of it is applied.
+/// An offer to go quiet. A follower accepts if it follows the leader of `term` and has applied its
+/// whole log, which ends at `last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
     pub(crate) group: u64,
@@ -78,12 +77,12 @@ pub(crate) struct Offer {
     pub(crate) last: u64,
 }
 
-/// The nodes that lead groups which are quiet here, and when they were heard.
+/// Tracks the last heartbeat of each node that leads a quiet group on this node.
 #[derive(Debug)]
 pub(crate) struct Watch {
     patience: Duration,
     leaders: BTreeMap<NodeName, Heard>,
-    /// When it was last asked who is missed.
+    /// When `missed` was last called.
     asked: Option<Instant>,
 }
 
@@ -91,25 +90,25 @@ pub(crate) struct Watch {
 struct Heard {
     at: Instant,
     start: u64,
-    /// Since when it names other groups than are quiet here.
+    /// Since when the leader's set of quiet groups has differed from the local set.
     differs: Option<Instant>,
 }
 
 impl Watch {
-    /// Who is silent for longer than `patience` is missed.
+    /// A leader times out after `patience` without a heartbeat.
     pub(crate) fn new(patience: Duration) -> Self {
         Self { patience, leaders: BTreeMap::new(), asked: None }
     }
 
-    /// A group led by `leader` becomes quiet.
+    /// Starts tracking `leader` when one of its groups goes quiet.
     pub(crate) fn begin(&mut self, now: Instant, leader: &NodeName, start: u64) {
         let heard = Heard { at: now, start, differs: None };
         let known = self.leaders.entry(leader.clone()).or_insert(heard);
         (known.at, known.start) = (now, start);
     }
 
-    /// `leader` lives; `here` are the groups of its that are quiet here. Returns whether what is quiet
-    /// between the two is to speak again, on both sides.
+    /// Records a heartbeat from `leader`. `here` is the local set of its quiet groups. Returns
+    /// whether both nodes must wake the groups that they share.
     pub(crate) fn hear(
         &mut self,
         now: Instant,
@@ -127,7 +126,7 @@ impl Watch {
             known.differs = None;
             return false;
         }
-        // One may just have begun or ended, and the other not have heard of it.
+        // A brief mismatch is normal while a group goes quiet or wakes.
         let since = *known.differs.get_or_insert(now);
         let lasts = now.saturating_duration_since(since) > self.patience;
         if lasts {
@@ -136,15 +135,15 @@ impl Watch {
         lasts
     }
 
-    /// Whether `leader` was heard lately.
+    /// Whether a heartbeat from `leader` arrived within the timeout.
     pub(crate) fn hears(&self, now: Instant, leader: &NodeName) -> bool {
         self.leaders
             .get(leader)
             .is_some_and(|heard| now.saturating_duration_since(heard.at) <= self.patience)
     }
 
-    /// Who is missed: their groups are to speak again. They are forgotten. Ask often: a node that was kept
-    /// from asking was kept from hearing, too, and blames nobody for that time.
+    /// Removes and returns the leaders that timed out, whose groups must wake. Call it often. A
+    /// long gap between calls is treated as a local pause and does not count towards the timeout.
     pub(crate) fn missed(&mut self, now: Instant) -> BTreeSet<NodeName> {
         let patience = self.patience;
         let asked = self.asked.replace(now).unwrap_or(now);
@@ -236,7 +235,7 @@ mod tests {
     fn beats_for_groups_that_are_not_quiet_here_wake_them_where_they_come_from() {
         let (now, mut watch) = (Instant::now(), Watch::new(PATIENCE));
         let beat = Beat { start: 7, groups: groups(&[1]) };
-        // Silence may just be on offer.
+        // An offer to go quiet may still be in flight.
         assert!(!watch.hear(now, &n1(), &beat, groups(&[])));
         assert!(watch.hear(now + PATIENCE + BIT, &n1(), &beat, groups(&[])));
     }

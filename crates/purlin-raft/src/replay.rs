@@ -1,11 +1,11 @@
-//! Whether a machine is deterministic, found out in a test of its own.
+//! A test helper that checks whether a machine is deterministic.
 //!
-//! Members whose states differ answer differently once another of them leads, and nothing says so. What
-//! makes them differ shows soon when the same commands are applied twice, side by side: a clock, a random
-//! number, the order of a hash map, or a field that the snapshot leaves out.
+//! Diverged members silently give different answers after a leader change. Applying the same
+//! commands to two replicas quickly exposes the usual causes: a clock, a random number, hash map
+//! order, or a field missing from the snapshot.
 //!
 //! # Source
-//! Ra's rule that a machine must be pure, which it leaves to its users to keep.
+//! Ra requires machines to be pure, but does not check it.
 
 use std::{collections::VecDeque, fmt, time::Duration};
 
@@ -20,58 +20,58 @@ use crate::{
 /// The term in which everything is applied.
 const TERM: u64 = 1;
 
-/// So many entries are applied for one command. A machine may always append another; what is left waits for
-/// the next command.
+/// Maximum number of entries applied per command, because a machine may append follow-up commands
+/// endlessly. The rest are applied with the next command.
 const ENTRIES_MAX: usize = 1_000;
 
-/// What a machine does that it must not.
+/// A defect that a replay found in a machine.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplayError {
     /// Two members that applied the same entries differ.
     #[error("command {command} leaves two members with different {what}")]
     Differs {
-        /// Which command, from 0. It may have been a timer that was due before it, or a command that an
-        /// earlier one appended.
+        /// The command's position, from 0. The cause may also be a timer that was due before it, or
+        /// a follow-up of an earlier command.
         command: usize,
-        /// In what.
+        /// What differs.
         what: Difference,
     },
     /// A command panics, which would halt the group.
     #[error("command {command} panics: {why}")]
     Panics {
-        /// Which command, from 0.
+        /// The command's position, from 0.
         command: usize,
-        /// What the panic said.
+        /// The panic message.
         why: String,
     },
-    /// A command cannot be read back from what it was written as.
+    /// A command cannot be decoded from its own encoding.
     #[error("command {command} cannot be read back: {why}")]
     Undecodable {
-        /// Which command, from 0.
+        /// The command's position, from 0.
         command: usize,
-        /// What is wrong.
+        /// The decoding error.
         why: String,
     },
     /// A snapshot cannot be written or read back.
     #[error("the snapshot behind command {command} cannot be used: {why}")]
     Snapshot {
-        /// Behind which command, from 0.
+        /// The position of the command after which the snapshot was taken, from 0.
         command: usize,
-        /// What the machine or its reader said.
+        /// The error from writing or restoring the snapshot.
         why: String,
     },
 }
 
-/// In what two members differ.
+/// What differs between two members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Difference {
-    /// In what the command was answered.
+    /// The replies to the command.
     Replies,
-    /// In what is to be done in the world.
+    /// The issued effects.
     Effects,
-    /// In what a snapshot of them says.
+    /// The contents of their snapshots.
     States,
 }
 
@@ -85,14 +85,15 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Applies `commands` on two members and compares these after each; `Duration` is the time that passes
-/// before it. One of the two is replaced by its own snapshot each time. Returns the machine as it is then.
+/// Applies `commands` to two members and compares them after each. Each `Duration` is the time that
+/// passes before its command. One member is restored from a snapshot every time. Returns the final
+/// machine.
 ///
-/// The group is in the newest version of the machine. Timers fire, and what a command appends is applied
-/// behind it; messages go nowhere. Costs three snapshots for each command, so a state should be small.
+/// The group runs the machine's newest version. Timers fire, follow-up commands are applied, and
+/// messages are discarded. Each entry costs two snapshots and a restore, so keep the state small.
 ///
 /// # Errors
-/// [`ReplayError`] for the first command that is not as it has to be.
+/// [`ReplayError`] for the first command that shows a defect.
 ///
 /// # Example
 /// ```
@@ -141,7 +142,7 @@ struct Members<M> {
     other: Hosted<M>,
     index: u64,
     time: LogTime,
-    /// What the leader has to append.
+    /// The requests that the leader has yet to append.
     waiting: VecDeque<Request>,
 }
 
@@ -214,12 +215,12 @@ mod tests {
         snapshot::{Cut, SnapshotReader, SnapshotWriter},
     };
 
-    /// Does all that a machine must not, when it is asked to.
+    /// A machine whose commands break each of the rules.
     #[derive(Debug, Default)]
     struct Careless {
-        /// Written in the order of a hash map.
+        /// Written to snapshots in hash map order.
         seen: HashMap<u64, u64>,
-        /// Not written at all.
+        /// Missing from snapshots.
         lost: u64,
         sum: u64,
     }

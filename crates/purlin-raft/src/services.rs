@@ -1,9 +1,9 @@
-//! Keys, locks and elections as traits, for programs that do not ask who keeps them.
+//! Backend-independent traits for keys, locks and elections.
 //!
-//! A team that runs an etcd already keeps it: what is written against these traits runs over a group of this
-//! cluster, which is [`Coordinator`], and over an etcd, which is `Etcd` of the façade's feature `etcd`. The
-//! traits promise what both keep, and one suite of tests holds both to it. What only a group can do
-//! (shared locks, semaphores, sequences, barriers, stale reads) is on [`Coordinator`] alone.
+//! Code written against these traits runs on a group of this cluster ([`Coordinator`]) or on an
+//! existing etcd (`Etcd`, with the façade crate's `etcd` feature). The traits promise only what
+//! both backends guarantee, and one test suite checks both. Shared locks, semaphores, sequences,
+//! barriers and stale reads are available only on [`Coordinator`].
 //!
 //! ```
 //! use purlin_raft::{
@@ -21,8 +21,9 @@
 //! ```
 //!
 //! # Three outcomes
-//! Every error says whether it may have been done in spite of it: [`KvError::outcome`],
-//! [`LockError::outcome`]. A write that was sent and not answered in time is *unknown* whoever keeps the key.
+//! Every error reports whether the operation may have taken effect: [`KvError::outcome`],
+//! [`LockError::outcome`]. On either backend, a write that times out after it was sent is
+//! *unknown*.
 
 use std::{future::Future, time::Duration};
 
@@ -40,37 +41,36 @@ use crate::{
 /// Keys and values with revisions, transactions and watches.
 ///
 /// # Units and limits
-/// A request may hold as much as one to a group, [`limits`](crate::coordination::limits), whoever keeps the
-/// keys.
+/// The request size [`limits`](crate::coordination::limits) of a group apply to every backend.
 ///
 /// # Guarantees
-/// Linearizable: each call takes effect at one moment between its beginning and its end. Without a
-/// majority nothing is read or written. What was answered survives any failure that leaves a majority of the
-/// disks.
+/// Linearizable: each call takes effect at one point between its start and its end. Without a
+/// majority, reads and writes fail. An acknowledged write survives any failure that leaves a
+/// majority of the disks intact.
 pub trait KvStore: Clone + Send + Sync + 'static {
     /// What [`KvStore::watch`] returns.
     type Watch: Follow<Item = Change, Error = KvError>;
 
-    /// The value of `key`, as of a moment during this call.
+    /// Reads `key` linearizably.
     ///
     /// # Errors
     /// [`KvError::Ask`].
     fn get(&self, key: &str) -> impl Future<Output = Result<Got, KvError>> + Send;
 
-    /// Runs a transaction: whether its conditions held, what came of the operations of that branch, and
-    /// the store's revision now.
+    /// Runs a transaction. Returns whether its conditions held, the results of the branch that ran,
+    /// and the store's revision afterwards.
     ///
     /// # Errors
     /// [`KvError::Ask`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done.
+    /// If the future is dropped, the outcome is unknown.
     fn txn(
         &self,
         txn: Txn,
     ) -> impl Future<Output = Result<(bool, Vec<Outcome>, u64), KvError>> + Send;
 
-    /// Keys that begin with `prefix`, in order, behind `after`: a page of at most `most`.
+    /// Returns up to `most` keys that begin with `prefix`, in order, starting after `after`.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -81,8 +81,8 @@ pub trait KvStore: Clone + Send + Sync + 'static {
         most: usize,
     ) -> impl Future<Output = Result<Listing, KvError>> + Send;
 
-    /// What changes among the keys that begin with `prefix`, behind revision `after`; without one, from
-    /// now on.
+    /// Watches the keys that begin with `prefix` for changes after revision `after`. With `None`,
+    /// the watch starts at the current revision.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -92,7 +92,7 @@ pub trait KvStore: Clone + Send + Sync + 'static {
         after: Option<u64>,
     ) -> impl Future<Output = Result<Self::Watch, KvError>> + Send;
 
-    /// Writes `key`, whatever is there.
+    /// Writes `key` unconditionally.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -130,7 +130,7 @@ pub trait KvStore: Clone + Send + Sync + 'static {
         async move { written(self.txn(txn).await?) }
     }
 
-    /// Removes `key`; whether it was there.
+    /// Deletes `key` and returns whether it existed.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -153,7 +153,7 @@ fn put(key: &str, value: Bytes) -> Operation {
     Operation::Put { key: key.to_owned(), value, ttl_ms: None, lease: None }
 }
 
-/// What came of a transaction that writes a key, or else reads it.
+/// Interprets the result of a transaction that writes a key, or reads it on a conflict.
 fn written(done: (bool, Vec<Outcome>, u64)) -> Result<Written, KvError> {
     let (_, outcomes, revision) = &done;
     match outcomes.as_slice() {
@@ -170,23 +170,24 @@ fn odd(done: &(bool, Vec<Outcome>, u64)) -> KvError {
     CommandError::ReplyLost(format!("{done:?} is no answer to this transaction")).into()
 }
 
-/// Locks by name.
+/// Named, exclusive locks.
 pub trait LockService: Clone + Send + Sync + 'static {
-    /// What is held.
+    /// A held lock.
     type Guard: Holding;
 
-    /// Takes the lock `name` for oneself, waiting in the queue if it is taken.
+    /// Acquires the lock `name` exclusively, waiting in the queue if it is held.
     ///
     /// # Errors
     /// [`LockError`].
     ///
     /// # Guarantees
-    /// At most one guard of a name is held at any moment, as far as its holder asks [`Holding::is_held`] or
-    /// works inside [`Holding::run`], and processes are not paused in between: for those, tokens grow with
-    /// every grant. Who asked first is served first.
+    /// At most one guard per name is held at a time, provided that the holder checks
+    /// [`Holding::is_held`] or works inside [`Holding::run`], and is not paused after the check. To
+    /// protect against pauses, use the fencing token, which grows with every grant. Requests are
+    /// granted in arrival order.
     ///
     /// # Cancel safety
-    /// Dropping the future withdraws the claim; at worst it ends after its time to live.
+    /// Dropping the future withdraws the request. At worst it expires after its time to live.
     ///
     /// # Source
     /// Burrows 2006 (Chubby).
@@ -197,20 +198,20 @@ pub trait LockService: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Guard, LockError>> + Send;
 }
 
-/// Elections by name.
+/// Named leader elections.
 pub trait ElectionService: Clone + Send + Sync + 'static {
-    /// An office that is held.
+    /// Leadership of an election.
     type Leadership: Holding;
     /// What [`ElectionService::observe`] returns.
     type Observer: Follow<Item = Option<Leader>, Error = AskError>;
 
-    /// Stands in the election `name` and waits until elected.
+    /// Joins the election `name` as a candidate and waits until elected.
     ///
     /// # Errors
     /// [`LockError`].
     ///
     /// # Guarantees
-    /// As [`LockService::lock`]: candidates lead in the order in which they stood.
+    /// As [`LockService::lock`]. Candidates are elected in the order they joined.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidate; at worst after its time to live.
@@ -220,46 +221,49 @@ pub trait ElectionService: Clone + Send + Sync + 'static {
         options: LockOptions,
     ) -> impl Future<Output = Result<Self::Leadership, LockError>> + Send;
 
-    /// Who leads, as of a moment during this call.
+    /// Returns the current leader. The read is linearizable.
     ///
     /// # Errors
     /// [`AskError`].
     fn leader(&self, name: &str) -> impl Future<Output = Result<Option<Leader>, AskError>> + Send;
 
-    /// Follows who leads: now, and then each time that has changed; `None` for nobody. Of several changes in
-    /// a row only the last may be seen.
+    /// Yields the current leader and then each change. `None` means there is no leader. Of several
+    /// changes in quick succession, only the last may be reported.
     fn observe(&self, name: &str) -> Self::Observer;
 }
 
-/// Something that is held under a lease: a lock, or an office. Dropped, it is given back.
+/// A lock or leadership held under a lease. Dropping it releases it.
 ///
-/// Its lease is renewed in the background. If that fails until the lease is in doubt, [`Holding::lost`]
-/// completes and [`Holding::is_held`] is false, before it is given to another.
+/// The lease is renewed in the background. If it cannot be renewed in time, [`Holding::lost`]
+/// completes and [`Holding::is_held`] becomes false before the resource is granted to another
+/// client.
 pub trait Holding: Send + Sync + 'static {
-    /// The fencing token: greater than that of every grant before, for ever. Hand it on with every write
-    /// to what is protected; [`Fence`](crate::client::Fence) checks it there.
+    /// Returns the fencing token, which is greater than that of every earlier grant. Pass it with
+    /// every write to the protected resource, and check it there with
+    /// [`Fence`](crate::client::Fence).
     fn token(&self) -> u64;
 
-    /// The number of its lease, for keys that are to end with it: [`Operation::Put`].
+    /// Returns the lease ID. Pass it to [`Operation::Put`] for keys that should end with the lease.
     fn lease(&self) -> u64;
 
-    /// Whether it is held at this moment, by this node's own monotonic clock.
+    /// Returns whether the resource is still held, according to the local monotonic clock.
     fn is_held(&self) -> bool;
 
-    /// Completes when it is in doubt. May outlive what is held.
+    /// Completes when the lease is considered lost. The future may outlive `self`.
     ///
     /// # Cancel safety
     /// Safe.
     fn lost(&self) -> impl Future<Output = ()> + Send + 'static;
 
-    /// Runs `work` as long as it is held. When it is in doubt, `work` is dropped where it waits.
+    /// Runs `work` while the resource is held. If the lease is lost, `work` is dropped at its
+    /// current await point.
     ///
     /// # Errors
-    /// [`Lost`]. What `work` had asked of others before that may still be done: where that matters, hand
-    /// on [`Holding::token`].
+    /// [`Lost`]. Requests that `work` already sent may still take effect. If that matters, send
+    /// [`Holding::token`] with them.
     ///
     /// # Cancel safety
-    /// As that of `work`; what is held stays so.
+    /// The same as for `work`. Dropping the future does not release the resource.
     fn run<T>(
         &self,
         work: impl Future<Output = T> + Send,
@@ -274,43 +278,43 @@ pub trait Holding: Send + Sync + 'static {
         }
     }
 
-    /// Writes `key` if this is still held when that is done.
+    /// Writes `key` only if this grant is still held when the write is applied.
     ///
     /// # Errors
-    /// [`LockError::Lost`] when the token is of the past: nothing was written. [`LockError::Ask`].
+    /// [`LockError::Lost`] if the token is stale: nothing was written. [`LockError::Ask`].
     ///
     /// # Guarantees
-    /// No write of an earlier holder is accepted after a grant to a later one, whoever was paused for
-    /// however long in between.
+    /// No write by an earlier holder is accepted after a grant to a later holder, however long any
+    /// process is paused.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done.
+    /// If the future is dropped, the outcome is unknown.
     fn fenced_write(
         &self,
         key: &str,
         value: impl Into<Bytes> + Send,
     ) -> impl Future<Output = Result<Written, LockError>> + Send;
 
-    /// Gives it back: unlocks, or resigns. Waits for the answer for `within` at most. Not answered, it ends
-    /// when its time to live is over.
+    /// Unlocks or resigns. Waits up to `within` for the reply. If the release fails, the lease
+    /// expires after its time to live.
     fn release(self, within: Duration) -> impl Future<Output = ()> + Send;
 }
 
-/// What comes one after the other, for as long as anybody asks.
+/// An endless, ordered stream of updates.
 pub trait Follow: Send + 'static {
-    /// What comes.
+    /// The type of an update.
     type Item;
-    /// Why nothing comes any more.
+    /// The error that ends the stream.
     type Error;
 
-    /// The next one. Waits for it, however long that takes.
+    /// Waits for the next update, with no timeout.
     ///
     /// # Errors
-    /// When what follows cannot be told without a gap. Connections that were lost are no error: it goes on
-    /// where it was.
+    /// Fails if the stream cannot continue without a gap. A lost connection is not an error: the
+    /// stream resumes where it stopped.
     ///
     /// # Cancel safety
-    /// Safe: what was not returned comes next time.
+    /// Safe: the next call returns any change that this call did not.
     fn next(&mut self) -> impl Future<Output = Result<Self::Item, Self::Error>> + Send;
 }
 

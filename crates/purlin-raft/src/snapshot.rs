@@ -1,17 +1,17 @@
 //! State as a sequence of records, written and read back.
 //!
-//! A snapshot is read whole or not at all. So each says of what kind it is and how many records it has
-//! in a trailer: one that was cut short between two records would otherwise be a smaller, well-formed state.
-//! Checksums are the business of the store that keeps the bytes.
+//! A snapshot is restored completely or not at all. Its header names the machine, and its trailer
+//! holds the record count. Otherwise a snapshot truncated between two records would look like a
+//! smaller, valid state. The storage layer is responsible for checksums.
 
 use std::io::{self, Read, Write};
 
 use crate::machine::Stored;
 
-/// The most bytes one record may have. A map is written as a record per entry, not as one record.
+/// Maximum size of one record, in bytes. Write a map as one record per entry.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Where an ordinary record begins; the other mark is the trailer.
+/// The first byte of a record. The trailer starts with `MARK_END`.
 const MARK_RECORD: u8 = 1;
 const MARK_END: u8 = 2;
 
@@ -19,33 +19,33 @@ const MARK_END: u8 = 2;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Cut {
-    /// The bytes end, or cannot be read.
+    /// The snapshot is truncated, or reading it failed.
     #[error("snapshot ends after {records} records: {source}")]
     Short {
-        /// How many whole records there were.
+        /// The number of complete records read.
         records: u64,
-        /// What the reader said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A record is not what was expected at its place.
+    /// A record is invalid or has an unexpected type.
     #[error("record {record} of the snapshot is not what it should be: {why}")]
     Unexpected {
-        /// Which record, from 0.
+        /// The record's position, from 0.
         record: u64,
-        /// What is wrong.
+        /// The problem with the record.
         why: String,
     },
-    /// It is a snapshot of another kind of machine, or of a later format.
+    /// The snapshot is from another kind of machine, or has an unsupported version or format.
     #[error("snapshot is of {found}, and this group runs {expected}")]
     Kind {
-        /// What it is of.
+        /// The snapshot's machine, version and format.
         found: String,
-        /// What it should be of.
+        /// The machine, versions and format that this member supports.
         expected: String,
     },
 }
 
-/// Takes the records of a state, one after the other.
+/// Writes a snapshot as a sequence of records.
 pub struct SnapshotWriter<'a> {
     to: &'a mut dyn Write,
     records: u64,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for SnapshotWriter<'_> {
 }
 
 impl<'a> SnapshotWriter<'a> {
-    /// Writes to `to`. What is written is small pieces: buffer it.
+    /// Creates a writer. It makes many small writes, so `to` should be buffered.
     pub fn new(to: &'a mut dyn Write) -> Self {
         Self { to, records: 0, buffer: Vec::new() }
     }
@@ -67,7 +67,8 @@ impl<'a> SnapshotWriter<'a> {
     /// Writes one record.
     ///
     /// # Errors
-    /// Those of the writer behind; [`io::ErrorKind::InvalidData`] for one above [`RECORD_BYTES_MAX`].
+    /// Any error from the underlying writer, or [`io::ErrorKind::InvalidData`] for a record above
+    /// [`RECORD_BYTES_MAX`].
     pub fn record<T: Stored>(&mut self, value: &T) -> io::Result<()> {
         self.buffer.clear();
         minicbor::encode(value, &mut self.buffer)
@@ -85,7 +86,7 @@ impl<'a> SnapshotWriter<'a> {
         Ok(())
     }
 
-    /// Writes many records, with their number in front; read back by [`SnapshotReader::many`].
+    /// Writes a count followed by that many records. Read them with [`SnapshotReader::many`].
     ///
     /// # Errors
     /// As [`SnapshotWriter::record`].
@@ -100,14 +101,14 @@ impl<'a> SnapshotWriter<'a> {
     /// Writes the trailer.
     ///
     /// # Errors
-    /// Those of the writer behind.
+    /// Any error from the underlying writer.
     pub fn finish(self) -> io::Result<()> {
         self.to.write_all(&[MARK_END])?;
         self.to.write_all(&self.records.to_le_bytes())
     }
 }
 
-/// Hands out the records of a state, in the order in which they were written.
+/// Reads a snapshot's records in the order in which they were written.
 pub struct SnapshotReader<'a> {
     from: &'a mut dyn Read,
     records: u64,
@@ -121,12 +122,12 @@ impl std::fmt::Debug for SnapshotReader<'_> {
 }
 
 impl<'a> SnapshotReader<'a> {
-    /// Reads from `from`, in small pieces: buffer it.
+    /// Creates a reader. It makes many small reads, so `from` should be buffered.
     pub fn new(from: &'a mut dyn Read) -> Self {
         Self { from, records: 0, buffer: Vec::new() }
     }
 
-    /// The next record.
+    /// Reads the next record.
     ///
     /// # Errors
     /// [`Cut`].
@@ -142,7 +143,7 @@ impl<'a> SnapshotReader<'a> {
             let why = format!("record of {len} bytes exceeds limit {RECORD_BYTES_MAX}");
             return Err(self.unexpected(&why));
         }
-        // The length is not believed before the bytes are there.
+        // The length is untrusted, so grow the buffer only as bytes arrive.
         self.buffer.clear();
         let mut buffer = std::mem::take(&mut self.buffer);
         let read = Read::by_ref(&mut self.from).take(len as u64).read_to_end(&mut buffer);
@@ -162,7 +163,7 @@ impl<'a> SnapshotReader<'a> {
         Ok(value)
     }
 
-    /// What [`SnapshotWriter::many`] wrote, one by one.
+    /// Reads the records that [`SnapshotWriter::many`] wrote, and passes each to `each`.
     ///
     /// # Errors
     /// [`Cut`].

@@ -14,7 +14,7 @@ use crate::{
     error::ReadError,
 };
 
-/// Numbers that never come twice. Clones are the same.
+/// A sequence of numbers that never repeat. Clones refer to the same sequence.
 #[derive(Debug, Clone)]
 pub struct Sequence {
     on: Coordinator,
@@ -29,13 +29,13 @@ impl Sequence {
     /// Takes the next number.
     ///
     /// # Errors
-    /// [`AskError`]. A number whose answer was lost is lost with it.
+    /// [`AskError`]. If the reply is lost, its number is skipped.
     ///
     /// # Guarantees
-    /// Greater than every number that was answered before this call began, for ever.
+    /// The number is greater than every number ever returned before this call began.
     ///
     /// # Cancel safety
-    /// Dropping the future may lose numbers.
+    /// Dropping the future may skip numbers.
     pub async fn next(&self) -> Result<u64, AskError> {
         Ok(*self.take(1).await?.start())
     }
@@ -55,7 +55,7 @@ impl Sequence {
     }
 }
 
-/// Nobody goes on before all have arrived. Clones are the same.
+/// Blocks each party until all have arrived. Clones refer to the same barrier.
 #[derive(Debug, Clone)]
 pub struct Barrier {
     on: Coordinator,
@@ -68,17 +68,17 @@ impl Barrier {
         Self { on, name: name.to_owned(), parties }
     }
 
-    /// Arrives, and waits until all have, on any node.
+    /// Arrives at the barrier and waits for all other parties, which may be on any node.
     ///
-    /// `ttl` is the time to live of the lease under which this one waits: after that, one that was killed
-    /// has left.
+    /// `ttl` is the time to live of this party's lease. A party that is killed leaves the barrier
+    /// when its lease expires.
     ///
     /// # Errors
-    /// [`LockError::Lost`] when this node could not renew its lease: the others may have gone on, or wait
-    /// for another. [`LockError::Ask`].
+    /// [`LockError::Lost`] if this node could not renew its lease. The other parties may have
+    /// passed the barrier, or may be waiting for a replacement. Otherwise [`LockError::Ask`].
     ///
     /// # Guarantees
-    /// Returns only after as many as the barrier needs were waiting at one moment.
+    /// Succeeds only after the required number of parties were waiting at the same time.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the barrier.
@@ -89,7 +89,7 @@ impl Barrier {
             Reply::Leased { lease, .. } => lease,
             other => return Err(odd(&other).into()),
         };
-        // Ends with this call, and the arrival with it: the round, once open, stays open for the others.
+        // The lease and the arrival end with this call. An open round stays open for the others.
         let keeper = Keeper::of_group(&self.on, lease, asked, ttl, Ends::Lease);
         let barrier = self.name.clone();
         let arrive = Command::Arrive { barrier, parties: self.parties, lease };
@@ -106,7 +106,7 @@ impl Barrier {
         }
     }
 
-    /// Waits until a round is open in which this one has arrived.
+    /// Waits until `round`, which this party has joined, is open.
     async fn opened(&self, round: u64) -> Result<(), LockError> {
         let is_open = |machine: &Coordination| {
             machine.round(&self.name, round).filter(|round| round.is_open).map(|_| ())
@@ -119,7 +119,7 @@ impl Barrier {
         loop {
             match self.on.news(&question, &mut seen).await? {
                 Answer::Open(true) => return Ok(()),
-                // Not yet; that the lease is over its keeper sees.
+                // Not open yet. The keeper detects lease expiry.
                 Answer::Open(false) => {}
                 other => return Err(self.on.odd_answer(&other).into()),
             }

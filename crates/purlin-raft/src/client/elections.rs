@@ -1,4 +1,4 @@
-//! Elections: one of many leads, and everybody may know who.
+//! Leader elections for applications, with observers.
 
 use std::{future::Future, time::Duration};
 
@@ -15,20 +15,20 @@ use crate::{
     error::ReadError,
 };
 
-/// Elections by name. Clones are the same.
+/// A client for named elections. Clones refer to the same group.
 #[derive(Debug, Clone)]
 pub struct Elections {
     on: Coordinator,
 }
 
-/// Who leads.
+/// The leader of an election.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The token of its office: greater than that of every leader before.
+    /// The leader's fencing token, greater than that of every earlier leader.
     pub token: u64,
-    /// What it calls itself.
+    /// The leader's owner name.
     pub owner: String,
-    /// What it says of itself.
+    /// The value that the leader publishes.
     pub value: Bytes,
 }
 
@@ -42,13 +42,13 @@ impl Elections {
         Self { on }
     }
 
-    /// Stands in the election `name` and waits until elected.
+    /// Joins the election `name` as a candidate and waits until elected.
     ///
     /// # Errors
     /// [`LockError`].
     ///
     /// # Guarantees
-    /// As [`Locks::lock`](super::Locks::lock): candidates lead in the order in which they stood.
+    /// As [`Locks::lock`](super::Locks::lock). Candidates are elected in the order they joined.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidate; at worst after its time to live.
@@ -62,7 +62,7 @@ impl Elections {
         Ok(Leadership { guard })
     }
 
-    /// Who leads, as of a moment during this call.
+    /// Returns the current leader. The read is linearizable.
     ///
     /// # Errors
     /// [`AskError::Read`].
@@ -74,7 +74,7 @@ impl Elections {
         }
     }
 
-    /// Follows who leads, from now on.
+    /// Watches the election for leader changes.
     #[must_use]
     pub fn observe(&self, name: &str) -> Observer {
         let resource = Resource::new(Kind::Election, name);
@@ -82,31 +82,31 @@ impl Elections {
     }
 }
 
-/// An office that is held. Dropped, it is resigned.
+/// Leadership of an election. Dropping it resigns.
 #[derive(Debug)]
 pub struct Leadership {
     guard: Guard,
 }
 
 impl Leadership {
-    /// The fencing token of the office.
+    /// Returns the leader's fencing token.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.guard.token()
     }
 
-    /// Whether it is held at this moment, by this node's own clock.
+    /// Returns whether the leadership is still held, according to the local clock.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.guard.is_held()
     }
 
-    /// Completes when it is in doubt.
+    /// Completes when the lease is considered lost.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + 'static {
         self.guard.lost()
     }
 
-    /// Runs `work` as long as it is held: [`Guard::run`].
+    /// Runs `work` while the leadership is held. See [`Guard::run`].
     ///
     /// # Errors
     /// [`Lost`].
@@ -114,19 +114,19 @@ impl Leadership {
         self.guard.run(work).await
     }
 
-    /// The guard behind it, for [`Guard::fenced_write`].
+    /// Returns the underlying guard, for [`Guard::fenced_write`].
     #[must_use]
     pub fn guard(&self) -> &Guard {
         &self.guard
     }
 
-    /// The guard behind it, alone.
+    /// Converts the leadership into its underlying guard.
     #[must_use]
     pub fn into_guard(self) -> Guard {
         self.guard
     }
 
-    /// Says something else of itself to those who observe.
+    /// Publishes a new value to observers.
     ///
     /// # Errors
     /// [`LockError::Lost`] if it is not the leader any more, [`LockError::Ask`].
@@ -140,41 +140,41 @@ impl Leadership {
         }
     }
 
-    /// Lets the next one lead; waits for the answer for `within` at most.
+    /// Resigns so that the next candidate is elected. Waits up to `within` for the reply.
     pub async fn resign(self, within: Duration) {
         self.guard.release(within).await;
     }
 }
 
-/// Who leads, as it changes.
+/// Watches an election for leader changes.
 #[derive(Debug)]
 pub struct Observer {
     on: Coordinator,
     resource: Resource,
     told: Option<Office>,
-    /// The last entry behind what was told.
+    /// The log index of the last answer.
     seen: u64,
 }
 
 impl Observer {
-    /// Who leads now, the first time; then, each time, who leads when that has changed. `None` for
-    /// nobody. Of several changes in a row only the last may be seen.
+    /// Returns the current leader on the first call. Later calls wait for a change. `None` means
+    /// there is no leader. Of several changes in quick succession, only the last may be reported.
     ///
     /// # Errors
     /// [`ReadError`].
     ///
     /// # Guarantees
-    /// What this member has applied, or, where this node is none, another: in a minority it is of the past.
-    /// It never goes back.
+    /// Reports the applied state of this member, or of another member if this node is outside the
+    /// group. On the minority side the result is stale. It never moves backwards.
     ///
     /// # Cancel safety
-    /// Safe: what was not returned comes next time.
+    /// Safe: the next call returns any change that this call did not.
     pub async fn next(&mut self) -> Result<Option<Leader>, ReadError> {
         loop {
             let (resource, known) = (self.resource.clone(), self.told.clone());
             let question = Question::Leader { resource, known };
             match self.on.news(&question, &mut self.seen).await? {
-                // Nothing new for a while.
+                // The long poll ended without a change.
                 Answer::Leader(office) if self.told.as_ref() == Some(&office) => {}
                 Answer::Leader(office) => return Ok(leader(self.told.insert(office))),
                 other => return Err(self.on.odd_answer(&other)),

@@ -1,4 +1,4 @@
-//! With whom a group begins: chosen once, and written down for all.
+//! Chooses a group's initial members once and stores the choice for all nodes.
 
 use std::collections::BTreeSet;
 
@@ -8,31 +8,31 @@ use purlin_core::{Advice, NameError, NodeName, Outcome};
 use super::{Coordinator, KvError};
 use crate::placement::{PlacementError, choose};
 
-/// What the keys begin with that say with whom a group begins.
+/// Prefix of the keys that store the initial members of groups.
 const PREFIX: &str = "raft/founders/";
 
-/// Why nobody knows with whom a group begins.
+/// Why a group's initial members could not be determined.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FoundersError {
-    /// Nobody was chosen.
+    /// The members could not be chosen.
     #[error(transparent)]
     Placement(#[from] PlacementError),
     /// The key was not read or written.
     #[error(transparent)]
     Kv(#[from] KvError),
-    /// Somebody has written something else under the key.
+    /// The key holds something other than a list of node names.
     #[error("key {key} names no nodes: {why}")]
     Kept {
         /// The key.
         key: String,
-        /// What is wrong with the first name that is none.
+        /// The error for the first invalid name.
         why: NameError,
     },
 }
 
 impl FoundersError {
-    /// Whether somebody may have been written down.
+    /// Returns whether a choice may have been stored.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -41,14 +41,14 @@ impl FoundersError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
-            // More nodes may come.
+            // More nodes may join.
             Self::Placement(PlacementError::TooMany { .. }) => Advice::Retry,
             Self::Placement(PlacementError::Even(_)) | Self::Kept { .. } => Advice::GiveUp,
-            // Asking again finds what was written.
+            // A retry finds the key if it was written.
             Self::Kv(error) if error.outcome() == Outcome::Unknown => Advice::Retry,
             Self::Kv(error) => error.advice(),
         }
@@ -56,21 +56,23 @@ impl FoundersError {
 }
 
 impl Coordinator {
-    /// With whom the group `name` is to begin, for [`Raft::group`](crate::Raft::group) on every node: `count` of the
-    /// nodes that are there now, take part in groups and fit `among`, as evenly over zones as can be.
+    /// Returns the initial members of the group `name`, to pass to
+    /// [`Raft::group`](crate::Raft::group) on every node. Chooses `count` of the currently
+    /// available nodes that run Raft and match `among`, spread as evenly as possible over zones.
     ///
-    /// Whoever asks first chooses, and writes them to the key `raft/founders/NAME`. All others get the same
-    /// answer, whatever they see and ask for, until somebody removes the key. That is to be done when the group
-    /// has ended, or cannot begin because one of them never comes.
+    /// The first caller chooses the members and writes them to the key `raft/founders/NAME`. Later
+    /// callers get the same result, regardless of their view and arguments, until the key is
+    /// deleted. Delete it when the group has ended, or when the group cannot start because a chosen
+    /// node never joins.
     ///
     /// # Errors
     /// [`FoundersError`].
     ///
     /// # Guarantees
-    /// One answer for all nodes, partitioned or not; a side without a majority gets none.
+    /// All nodes get the same result, even during a partition. The minority side gets an error.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether they are written down; ask again.
+    /// If the future is dropped, the choice may or may not be stored. Call again.
     pub async fn founders(
         &self,
         name: &str,
@@ -88,7 +90,7 @@ impl Coordinator {
             let founders = choose(name, count, &able, &BTreeSet::new())?;
             let names: Vec<_> = founders.iter().map(NodeName::as_str).collect();
             match kv.put_if(&key, names.join(","), 0).await {
-                // Somebody was faster.
+                // Another caller wrote the key first.
                 Err(KvError::Conflict { .. }) => {}
                 written => return Ok(written.map(|_| founders)?),
             }

@@ -1,4 +1,4 @@
-//! A lease that is renewed in the background, and the moment from which nobody may rely on it.
+//! Renews a lease in the background and tracks when it must be considered lost.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -12,49 +12,49 @@ use tokio::{
 use super::Coordinator;
 use crate::coordination::{Command, Reply, Resource};
 
-/// Where a lease was granted: whom its [`Keeper`] asks.
+/// The service that granted a lease, to which its [`Keeper`] sends requests.
 ///
-/// A group of this cluster, or, behind the traits of [`crate::services`], a service of its own.
+/// This is a group in this cluster, or an external service behind [`crate::services`].
 pub trait Lessor: Send + Sync + 'static {
-    /// Asks that the lease goes on for another time to live, and waits for the answer for `within` at most.
+    /// Renews the lease for another time to live. Waits up to `within` for the reply.
     fn renew(&self, within: Duration) -> impl Future<Output = Renewal> + Send;
 
-    /// Gives the lease back, with all that it was made for, and waits for the answer for `within` at most.
-    /// If that fails, it ends by itself.
+    /// Releases the lease and everything attached to it. Waits up to `within` for the reply. On
+    /// failure the lease expires on its own.
     fn give_back(&self, within: Duration) -> impl Future<Output = ()> + Send;
 }
 
-/// What came of renewing a lease.
+/// The result of a lease renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
-    /// It goes on, counted from a moment after the lessor was asked.
+    /// The lease was renewed. Its time to live restarted at some point after the request was sent.
     Renewed,
-    /// It is over.
+    /// The lease has expired or was revoked.
     Over,
-    /// There was no answer that says so. It is asked for again while there is time.
+    /// No definite reply arrived. The keeper retries until the lease is considered lost.
     Unanswered,
 }
 
-/// The lease is over, or nobody here can tell that it is not. What it protected may be another's.
+/// The lease has ended or may have ended. Another client may now hold what it protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the lease is in doubt: it could not be renewed in time")]
 pub struct Lost;
 
-/// The moment from which a lease is in doubt that was asked for, or renewed, at `asked`.
+/// Returns when a lease that was requested or renewed at `asked` must be considered lost.
 ///
-/// The group counts it from when it took the request, so later than `asked`, and by a clock that does not
-/// run ahead. A tenth is taken off, because clocks of two machines do not run at quite one rate, and
-/// because what is to be stopped takes a moment to stop.
+/// The group counts from when it accepted the request, which is after `asked`, on a clock that
+/// never runs ahead. A tenth is subtracted to allow for clock drift between nodes and for the time
+/// that the protected work needs to stop.
 fn doubtful_from(asked: Instant, ttl: Duration) -> Instant {
     asked + (ttl - ttl / 10)
 }
 
-/// How often a lease is renewed: two attempts may fail before it is in doubt.
+/// The renewal interval. Two renewals may fail without losing the lease.
 fn renew_every(ttl: Duration) -> Duration {
     ttl / 4
 }
 
-/// What ends with a lease.
+/// What the keeper releases when it ends.
 #[derive(Debug, Clone)]
 pub(super) enum Ends {
     /// The lease itself.
@@ -63,7 +63,7 @@ pub(super) enum Ends {
     Claim(Resource),
 }
 
-/// A lease of the group.
+/// A lease granted by the coordination group.
 struct OfGroup {
     coordinator: Coordinator,
     lease: u64,
@@ -97,23 +97,23 @@ impl Lessor for OfGroup {
     }
 }
 
-/// A lease under renewal. Dropped, it is given back.
+/// Renews a lease in the background. Dropping the keeper releases the lease.
 ///
-/// It is in doubt from a moment on that lies before its end, by this node's clock alone, because whoever is cut
-/// off hears of nothing. That clock also counts the time during which the machine was suspended
-/// ([`Clock::continuous`]).
+/// Without renewal, the lease is considered lost shortly before it expires. Only the local clock
+/// decides this, because a partitioned node cannot be notified. That clock includes time during
+/// which the system was suspended ([`Clock::continuous`]).
 #[derive(Debug)]
 pub struct Keeper {
     lease: u64,
     clock: Arc<dyn Clock>,
-    /// From when on it is in doubt; in the past for ever once it is.
+    /// When the lease is considered lost. Once reached, this time stays in the past.
     until: watch::Receiver<Instant>,
     give_back: Option<mpsc::Sender<()>>,
     task: AbortHandle,
 }
 
 impl Keeper {
-    /// Goes on with a lease of the group.
+    /// Starts renewing a lease granted by the coordination group.
     pub(super) fn of_group(
         coordinator: &Coordinator,
         lease: u64,
@@ -126,8 +126,8 @@ impl Keeper {
         Self::start_by(clock, lessor, lease, asked, ttl)
     }
 
-    /// As [`Keeper::start_by`] with the system's clock. If the machine is suspended between `asked` and this
-    /// call, that time is not counted.
+    /// As [`Keeper::start_by`] with the system clock. A system suspend between `asked` and this
+    /// call is not counted.
     #[must_use]
     pub fn start(
         lessor: impl Lessor,
@@ -136,14 +136,15 @@ impl Keeper {
         ttl: Duration,
     ) -> Self {
         let clock = Arc::new(SystemClock::new());
-        // The lease ends as much earlier as it was asked for before this clock began.
+        // The lease was requested before this clock started, so subtract the elapsed time.
         let asked_ago = asked.elapsed();
         let until = clock.continuous() + (ttl - ttl / 10).saturating_sub(asked_ago);
         Self::keep(clock, lessor, lease, until, ttl)
     }
 
-    /// Goes on with the lease of number `lease`, which was asked for when the [continuous](Clock::continuous)
-    /// time of `clock` was `asked`, and lives for `ttl` after each renewal. Needs a runtime of tokio.
+    /// Starts renewing the lease with ID `lease`, which lasts `ttl` after each renewal. `asked` is
+    /// the [continuous](Clock::continuous) time of `clock` when the lease was requested. Requires a
+    /// tokio runtime.
     #[must_use]
     pub fn start_by(
         clock: Arc<dyn Clock>,
@@ -169,32 +170,32 @@ impl Keeper {
         Self { lease, clock, until, give_back: Some(give_back), task }
     }
 
-    /// The number of the lease.
+    /// Returns the lease ID.
     #[must_use]
     pub fn lease(&self) -> u64 {
         self.lease
     }
 
-    /// Whether it holds at this moment, by this node's own clock.
+    /// Returns whether the lease is still held, according to the local clock.
     #[must_use]
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }
 
-    /// How long it takes until it is in doubt, if it is not renewed.
+    /// Returns the time until the lease is considered lost, unless it is renewed.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         let until = Deadline { at: *self.until.borrow() };
         until.remaining(self.clock.continuous()).unwrap_or_default()
     }
 
-    /// When it will be in doubt, if it is not renewed and the machine is not suspended.
+    /// Returns when the lease will be considered lost, assuming no renewal and no system suspend.
     #[must_use]
     pub fn until(&self) -> tokio::time::Instant {
         tokio::time::Instant::now() + self.remaining()
     }
 
-    /// Completes when it is in doubt. May outlive the keeper.
+    /// Completes when the lease is considered lost. The future may outlive the keeper.
     ///
     /// # Cancel safety
     /// Safe.
@@ -206,7 +207,7 @@ impl Keeper {
                 tokio::select! {
                     biased;
                     () = reached(&*clock, at, sleep) => return,
-                    // The keeper is gone: nobody renews any more.
+                    // The renewal task has ended, so the deadline is final.
                     changed = until.changed() => if changed.is_err() {
                         return reached(&*clock, at, sleep).await;
                     },
@@ -215,20 +216,20 @@ impl Keeper {
         }
     }
 
-    /// Renews it no more, and does not give it back either.
+    /// Stops renewing the lease without releasing it.
     pub(super) fn leave(mut self) {
         self.task.abort();
         self.give_back = None;
     }
 
-    /// Gives it back and waits for the answer, `within` at most.
+    /// Releases the lease. Waits up to `within` for the reply.
     pub async fn end(mut self, within: Duration) {
         if let Some(give_back) = self.give_back.take() {
             let closed = give_back.clone();
             drop(give_back);
-            // It ends when the task does, which holds the other end.
+            // The task holds the receiver, so the channel closes when the task ends.
             if closed.send(()).await.is_ok() {
-                // Not answered in time, it ends by itself when its time is up.
+                // On timeout the lease expires on its own.
                 timeout(within, closed.closed()).await.unwrap_or_default();
             }
         }
@@ -237,8 +238,8 @@ impl Keeper {
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        // The task sees that nobody is there and gives the lease back. It ends at the latest when the
-        // lease is over; without a runtime there is nobody to ask.
+        // Dropping the sender makes the task release the lease. The task ends within one time to
+        // live. Without a runtime it cannot send the request, so it is aborted.
         if self.give_back.take().is_none() {
             return;
         }
@@ -268,13 +269,13 @@ impl<L: Lessor> Task<L> {
                 },
             }
         }
-        // From here on nobody may rely on it, whatever comes of giving it back.
+        // Mark the lease as lost first, whether or not the release succeeds.
         let now = self.clock.continuous();
         self.until.send_modify(|until| *until = now.min(*until));
         self.lessor.give_back(self.ttl).await;
     }
 
-    /// Waits a while and renews; whether it is over.
+    /// Waits one renewal interval and renews. Returns whether the lease has ended.
     async fn renew(&self) -> bool {
         sleep(renew_every(self.ttl)).await;
         let asked = self.clock.continuous();
@@ -300,7 +301,7 @@ mod tests {
 
     use super::*;
 
-    /// A clock of a machine that was suspended for so many seconds while its timers stood still.
+    /// A clock on a system that was suspended for this many seconds, with its timers stopped.
     #[derive(Debug, Default)]
     struct Suspended(AtomicU64);
 
@@ -318,7 +319,7 @@ mod tests {
         }
     }
 
-    /// Answers when it is told to.
+    /// A lessor that never replies to a renewal.
     struct Slow;
 
     impl Lessor for Slow {
@@ -341,7 +342,7 @@ mod tests {
         // No timer has fired, and nothing else has run.
         assert!(!keeper.is_held());
         assert!(lost.as_mut().now_or_never().is_some());
-        // Asked for before the machine was suspended, answered after.
+        // This lease was requested before the suspend and granted after it.
         let late = Keeper::start_by(clock, Slow, 2, Instant::ZERO, ttl);
         assert!(!late.is_held());
     }

@@ -17,21 +17,21 @@ use crate::{
     error::{CommandError, ReadError},
 };
 
-/// Keys and values with versions, transactions and watches. Clones are the same.
+/// A key-value store with versions, transactions and watches. Clones refer to the same store.
 ///
-/// Not for what is large, or written very often: every write is a round trip to a majority and a flush on
-/// each of its disks, and all of it is in memory on each. [`limits`] says how much there may be.
+/// Not suited to large or frequently written data. Every write needs a round trip to a majority and
+/// a disk flush on each of those members. Every member holds all data in memory. See [`limits`].
 ///
 /// # Guarantees
-/// Linearizable: each call takes effect at one moment between its beginning and its end. Without a
-/// majority nothing is written, and only [`Kv::get_stale`] and [`Kv::scan_stale`] read. What was answered
-/// survives any failure that leaves a majority of the disks.
+/// Linearizable: each call takes effect at one point between its start and its end. Without a
+/// majority, writes fail and only [`Kv::get_stale`] and [`Kv::scan_stale`] can read. An
+/// acknowledged write survives any failure that leaves a majority of the disks intact.
 #[derive(Debug, Clone)]
 pub struct Kv {
     on: Coordinator,
 }
 
-/// What came of a write.
+/// The result of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Written {
     /// The key's version now.
@@ -40,34 +40,34 @@ pub struct Written {
     pub revision: u64,
 }
 
-/// What was read.
+/// The result of reading a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Got {
     /// The key's entry; `None` when it is absent.
     pub entry: Option<Entry>,
-    /// The store's revision at that moment: watch from here, and nothing is missed.
+    /// The store's revision at the time of the read. A watch from this revision misses no change.
     pub revision: u64,
 }
 
-/// Some keys, read at one moment.
+/// A page of keys, all read at the same revision.
 pub type Listing = Page;
 
 /// Why a key was not read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvError {
-    /// The key is in another version than was asked for. Nothing was done.
+    /// The key does not have the expected version. Nothing was done.
     #[error("the key is in version {version}, not in the one asked for")]
     Conflict {
-        /// The one it is in; 0 when it is absent.
+        /// The key's actual version, or 0 if it is absent.
         version: u64,
         /// The store's revision.
         revision: u64,
     },
-    /// The changes asked for are no longer kept.
+    /// The requested changes have been compacted.
     #[error(transparent)]
     Compacted(#[from] Compacted),
-    /// The group could not be asked, or refused.
+    /// The request to the group failed or was refused.
     #[error(transparent)]
     Ask(#[from] AskError),
 }
@@ -85,7 +85,7 @@ impl From<ReadError> for KvError {
 }
 
 impl KvError {
-    /// Whether it may have been done.
+    /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn outcome(&self) -> Ended {
         match self {
@@ -94,11 +94,11 @@ impl KvError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
-            // Read again and decide anew.
+            // The caller must read the current state before it tries again.
             Self::Conflict { .. } | Self::Compacted(_) => Advice::GiveUp,
             Self::Ask(error) => error.advice(),
         }
@@ -110,14 +110,14 @@ impl Kv {
         Self { on }
     }
 
-    /// The value of `key`, as of a moment during this call.
+    /// Reads `key` linearizably.
     ///
     /// # Errors
     /// [`KvError::Ask`].
     ///
     /// # Guarantees
-    /// Sees every write that was answered before it began. A node that is no member of the group asks its
-    /// leader.
+    /// Sees every write that was acknowledged before the call began. A node outside the group
+    /// forwards the read to the leader.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -128,13 +128,15 @@ impl Kv {
         }
     }
 
-    /// As [`Kv::get`], answered by the leader under its lease, and elsewhere as [`Kv::get`].
+    /// Like [`Kv::get`], but reads locally if this node holds the leader lease. Otherwise falls
+    /// back to [`Kv::get`].
     ///
     /// # Errors
     /// As [`Kv::get`].
     ///
     /// # Guarantees
-    /// As [`Kv::get`], as long as no two members' monotonic clocks differ in rate by more than a tenth.
+    /// As [`Kv::get`], as long as no two members' monotonic clocks differ in rate by more than a
+    /// tenth.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
@@ -145,26 +147,26 @@ impl Kv {
         }
     }
 
-    /// The value of `key` as this member has it: of some moment in the past.
+    /// Reads `key` from this member's local state, which may be stale.
     ///
     /// # Errors
-    /// [`KvError::Ask`] on a node that is no member.
+    /// [`KvError::Ask`] if this node is not a member of the group.
     pub fn get_stale(&self, key: &str) -> Result<Got, KvError> {
         Ok(self.on.group.stale(|machine| got(machine, key))?.into_inner())
     }
 
-    /// Writes `key`, whatever is there.
+    /// Writes `key` unconditionally.
     ///
     /// # Errors
     /// [`KvError::Ask`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Written, KvError> {
         self.put_with(key, value.into(), None, None, None).await
     }
 
-    /// Writes `key` if it is in version `version`, where 0 means that it is absent.
+    /// Writes `key` if its version is `version`. Version 0 means that the key must be absent.
     ///
     /// # Errors
     /// [`KvError::Conflict`], [`KvError::Ask`].
@@ -180,8 +182,8 @@ impl Kv {
         self.put_with(key, value.into(), Some(version), None, None).await
     }
 
-    /// Writes `key` in one of all ways: if it is in a version; to be removed after a time, which begins
-    /// when it is written; to be removed with a lease, by its number.
+    /// Writes `key` with options. `if_version` is the version that the key must have. `ttl` expires
+    /// the key that long after the write. `lease` is the ID of a lease whose end deletes the key.
     ///
     /// # Errors
     /// [`KvError::Conflict`], [`KvError::Ask`].
@@ -205,10 +207,10 @@ impl Kv {
         }
     }
 
-    /// Removes `key`; whether it was there, and the store's revision now.
+    /// Deletes `key`. Returns whether it existed, and the store's revision afterwards.
     ///
     /// # Errors
-    /// [`KvError::Conflict`] if it is not in version `if_version`, [`KvError::Ask`].
+    /// [`KvError::Conflict`] if the key's version is not `if_version`, [`KvError::Ask`].
     ///
     /// # Cancel safety
     /// As [`Kv::put`].
@@ -220,8 +222,8 @@ impl Kv {
         }
     }
 
-    /// Runs a transaction: whether its conditions held, what came of the operations of that branch, and
-    /// the store's revision now.
+    /// Runs a transaction. Returns whether its conditions held, the results of the branch that ran,
+    /// and the store's revision afterwards.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -235,11 +237,11 @@ impl Kv {
         }
     }
 
-    /// Keys that begin with `prefix`, in order, behind `after`: a page.
+    /// Returns one page of the keys that begin with `prefix`, in order, starting after `after`.
     ///
     /// # Units and limits
-    /// At most `most` keys, at most [`limits::PAGE_MAX`], and about a megabyte. Each page is of one
-    /// moment, and of a later one than the page before.
+    /// A page is limited to `most` keys, to [`limits::PAGE_MAX`] keys and to about a megabyte. Each
+    /// page is read at one revision. The next page may be read at a later revision.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -259,10 +261,10 @@ impl Kv {
         }
     }
 
-    /// As [`Kv::scan`], of what this member has: of some moment in the past.
+    /// As [`Kv::scan`], but reads this member's local state, which may be stale.
     ///
     /// # Errors
-    /// [`KvError::Ask`] on a node that is no member.
+    /// [`KvError::Ask`] if this node is not a member of the group.
     pub fn scan_stale(
         &self,
         prefix: &str,
@@ -272,8 +274,8 @@ impl Kv {
         Ok(self.on.group.stale(|machine| machine.scan(prefix, after, most))?.into_inner())
     }
 
-    /// What changes among the keys that begin with `prefix`, behind revision `after`; without one, from
-    /// now on.
+    /// Watches the keys that begin with `prefix` for changes after revision `after`. With `None`,
+    /// the watch starts at the current revision.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -289,8 +291,8 @@ impl Kv {
         Ok(Watch { on, prefix, after, seen: 0, ready: VecDeque::new() })
     }
 
-    /// A lease that is renewed as long as what is returned lives, for keys that are to end with this
-    /// program.
+    /// Grants a lease that is renewed until the returned handle is dropped. Use it for keys that
+    /// should be deleted when this program ends.
     ///
     /// # Errors
     /// [`KvError::Ask`].
@@ -309,7 +311,7 @@ impl Kv {
         }
     }
 
-    /// Forgets the changes up to `revision`. Watches that have not come so far end with
+    /// Discards the change history up to `revision`. Watches that have not reached it fail with
     /// [`KvError::Compacted`].
     ///
     /// # Errors
@@ -328,31 +330,31 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Changes of keys, in order, none left out.
+/// An ordered, gap-free stream of key changes.
 #[derive(Debug)]
 pub struct Watch {
     on: Coordinator,
     prefix: String,
     after: u64,
-    /// The last entry behind an answer of another node.
+    /// The log index of the last answer from another node.
     seen: u64,
     ready: VecDeque<Change>,
 }
 
 impl Watch {
-    /// The next change. Waits for it, however long that takes.
+    /// Waits for the next change, with no timeout.
     ///
     /// # Errors
-    /// [`KvError::Compacted`] when this watch fell so far behind that changes are no longer kept: read
-    /// the keys again and watch from there. [`KvError::Ask`].
+    /// [`KvError::Compacted`] when this watch fell so far behind that changes are no longer kept:
+    /// read the keys again and watch from there. [`KvError::Ask`].
     ///
     /// # Guarantees
-    /// Each change once, in the order of revisions, as soon as this member has applied it; where this node is
-    /// no member, one of them. In a minority nothing comes until the partition heals, and then everything
-    /// does.
+    /// Returns each change once, in revision order, as soon as this member has applied it. A node
+    /// outside the group reads from a member. On the minority side the watch blocks until the
+    /// partition heals, then delivers all missed changes.
     ///
     /// # Cancel safety
-    /// Safe: what was not returned comes next time.
+    /// Safe: the next call returns any change that this call did not.
     pub async fn next(&mut self) -> Result<Change, KvError> {
         loop {
             if let Some(change) = self.ready.pop_front() {
@@ -378,7 +380,7 @@ impl Watch {
             self.ready.extend(found.changes);
             if self.ready.is_empty() && !is_new {
                 match self.on.group.applied_after(index).await {
-                    // Others have the rest.
+                    // If this node has left the group, the next iteration asks a member.
                     Ok(_) | Err(ReadError::NotMember { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -386,7 +388,7 @@ impl Watch {
         }
     }
 
-    /// Has a member look on.
+    /// Fetches the next changes from a member of the group.
     async fn look_elsewhere(&mut self) -> Result<(), KvError> {
         let question = Question::Changes { after: self.after, prefix: self.prefix.clone() };
         match self.on.news(&question, &mut self.seen).await? {
@@ -400,8 +402,8 @@ impl Watch {
         }
     }
 
-    /// All changes of the next revision, as far as this watch looks for them: those of one transaction come
-    /// together. Do not mix with [`Watch::next`], which may leave a revision half told.
+    /// Returns all watched changes of the next revision, so a transaction's changes arrive
+    /// together. Do not mix with [`Watch::next`], which may consume only part of a revision.
     ///
     /// # Errors
     /// As [`Watch::next`].
@@ -418,38 +420,38 @@ impl Watch {
         Ok(changes)
     }
 
-    /// Every change up to this revision has been returned or is ready: a watch from here goes on.
+    /// Returns the revision from which a new watch can resume without missing a change.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.ready.front().map_or(self.after, |change| change.revision.saturating_sub(1))
     }
 }
 
-/// A lease for keys, renewed as long as this lives. Dropped, it ends, and the keys with it.
+/// An automatically renewed lease for keys. Dropping it revokes the lease and deletes the keys.
 #[derive(Debug)]
 pub struct KvLease {
     keeper: Keeper,
 }
 
 impl KvLease {
-    /// Its number, for [`Kv::put_with`].
+    /// Returns the lease ID, for [`Kv::put_with`].
     #[must_use]
     pub fn number(&self) -> u64 {
         self.keeper.lease()
     }
 
-    /// Whether it holds at this moment, by this node's own clock.
+    /// Returns whether the lease is still held, according to the local clock.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.keeper.is_held()
     }
 
-    /// Completes when it is in doubt.
+    /// Completes when the lease is considered lost.
     pub async fn lost(&self) {
         self.keeper.lost().await;
     }
 
-    /// Ends it now, and the keys with it; waits for the answer for `within` at most.
+    /// Revokes the lease and deletes its keys. Waits up to `within` for the reply.
     pub async fn end(self, within: Duration) {
         self.keeper.end(within).await;
     }

@@ -19,18 +19,18 @@ use crate::{
     error::{CommandError, ReadError},
 };
 
-/// How a lock is taken.
+/// Options for acquiring a lock.
 #[derive(Debug, Clone)]
 pub struct LockOptions {
-    /// For how long the lease holds after each renewal; renewed four times in it. Shorter: a holder that
-    /// died is noticed sooner. Longer: a slow network takes away fewer locks. 100 ms to 30 days, 10 s by
-    /// default (guess).
+    /// The lease's time to live. The lease is renewed four times per `ttl`. A shorter value detects
+    /// a failed holder sooner. A longer value loses fewer locks on a slow network. The range is 100
+    /// ms to 30 days. The default is 10 s (a guess).
     pub ttl: Duration,
-    /// How long to wait in the queue; `None` for ever. Zero: not at all.
+    /// How long to wait in the queue. `None` waits forever, and zero does not wait.
     pub wait: Option<Duration>,
-    /// What the holder calls itself, for people: at most 256 bytes.
+    /// A human-readable name for the holder, at most 256 bytes.
     pub owner: String,
-    /// What the holder says of itself: at most 4 KiB.
+    /// A value that the holder publishes, at most 4 KiB.
     pub value: Bytes,
 }
 
@@ -41,32 +41,32 @@ impl Default for LockOptions {
     }
 }
 
-/// Why something is not held.
+/// Why a lock, permit or leadership is not held.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {
-    /// Another has it, and there was no time to wait. Nothing was done.
+    /// Another client holds the resource, and the wait time was zero. Nothing was done.
     #[error("{name:?} is held{}", if owner.is_empty() { String::new() } else { format!(" by {owner}") })]
     Taken {
-        /// What.
+        /// The name of the resource.
         name: String,
-        /// What its holder calls itself.
+        /// The holder's owner name.
         owner: String,
-        /// When its lease ends if it is not renewed.
+        /// Time until the holder's lease expires, unless it is renewed.
         ends_in: Duration,
     },
-    /// It was not granted in the time there was to wait. The claim is withdrawn.
+    /// The resource was not granted within the wait time. The request is withdrawn.
     #[error("{name:?} was not granted within {waited:?}")]
     TimedOut {
-        /// What.
+        /// The name of the resource.
         name: String,
-        /// How long was waited.
+        /// How long the call waited.
         waited: Duration,
     },
-    /// The lease ended while the claim waited in the queue.
+    /// The lease was lost, for example while the request waited in the queue.
     #[error(transparent)]
     Lost(#[from] Lost),
-    /// The group could not be asked, or refused.
+    /// The request to the group failed or was refused.
     #[error(transparent)]
     Ask(#[from] AskError),
 }
@@ -78,7 +78,8 @@ impl From<ReadError> for LockError {
 }
 
 impl LockError {
-    /// Whether it may be held in spite of this, until its lease ends.
+    /// Returns whether the resource may have been granted anyway. Such a grant lasts until its
+    /// lease expires.
     #[must_use]
     pub fn outcome(&self) -> Ended {
         match self {
@@ -87,7 +88,7 @@ impl LockError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -97,7 +98,7 @@ impl LockError {
     }
 }
 
-/// Locks by name. Clones are the same.
+/// A client for named locks. Clones refer to the same group.
 #[derive(Debug, Clone)]
 pub struct Locks {
     on: Coordinator,
@@ -108,23 +109,23 @@ impl Locks {
         Self { on }
     }
 
-    /// Takes the lock `name` for oneself, waiting in the queue if it is taken.
+    /// Acquires the lock `name` exclusively, waiting in the queue if it is held.
     ///
     /// # Units and limits
-    /// `name` has 1 to 256 bytes. [`LockOptions`] has the rest.
+    /// `name` has 1 to 256 bytes. See [`LockOptions`] for the other limits.
     ///
     /// # Errors
     /// [`LockError`].
     ///
     /// # Guarantees
-    /// At most one [`Guard`] of a name is held at any moment, as far as its holder asks
-    /// [`Guard::is_held`] or works inside [`Guard::run`], and processes are not paused in between: for
-    /// those, tokens grow with every grant. Who asked first is served first.
-    /// Partitioned: in a minority nothing is granted, and what is held is in doubt after its time to live.
-    /// Restarted: what the group granted stays granted.
+    /// At most one [`Guard`] per name is held at a time, provided that the holder checks
+    /// [`Guard::is_held`] or works inside [`Guard::run`], and is not paused after the check. To
+    /// protect against pauses, use the fencing token, which grows with every grant. Requests are
+    /// granted in arrival order. On the minority side of a partition nothing is granted, and a held
+    /// lock is considered lost within its time to live. Grants survive restarts of the group.
     ///
     /// # Cancel safety
-    /// Dropping the future withdraws the claim; at worst it ends after its time to live.
+    /// Dropping the future withdraws the request. At worst it expires after its time to live.
     ///
     /// # Source
     /// Burrows 2006 (Chubby).
@@ -132,14 +133,14 @@ impl Locks {
         claim(&self.on, Resource::new(Kind::Lock, name), Mode::Exclusive, options).await
     }
 
-    /// Takes the lock `name` together with others who want it shared.
+    /// Acquires the lock `name` in shared mode.
     ///
     /// # Errors
     /// [`LockError`].
     ///
     /// # Guarantees
-    /// As [`Locks::lock`]; it is not held for oneself by anybody at the same time. Who waits for it for
-    /// oneself is not overtaken.
+    /// As [`Locks::lock`]. No client holds the lock exclusively at the same time. A shared request
+    /// never overtakes a waiting exclusive request.
     ///
     /// # Cancel safety
     /// As [`Locks::lock`].
@@ -147,7 +148,7 @@ impl Locks {
         claim(&self.on, Resource::new(Kind::Lock, name), Mode::Shared, options).await
     }
 
-    /// Who holds the lock `name` and who waits; `None` if nobody does.
+    /// Returns the holders and waiters of the lock `name`, or `None` if it has none.
     ///
     /// # Errors
     /// [`AskError::Read`].
@@ -156,7 +157,7 @@ impl Locks {
     }
 }
 
-/// Some permits for those who want one of few places. Clones are the same.
+/// A distributed counting semaphore. Clones refer to the same semaphore.
 #[derive(Debug, Clone)]
 pub struct Semaphore {
     on: Coordinator,
@@ -169,13 +170,13 @@ impl Semaphore {
         Self { on, name: name.to_owned(), permits }
     }
 
-    /// Takes `take` permits, waiting in the queue if there are not so many.
+    /// Acquires `take` permits, waiting in the queue if too few are free.
     ///
     /// # Errors
     /// [`LockError`]; refused when others use the semaphore with another number of permits.
     ///
     /// # Guarantees
-    /// As [`Locks::lock`]: no more permits are held than there are, in the order they were asked for.
+    /// As [`Locks::lock`]. Held permits never exceed the total, and requests are granted in order.
     ///
     /// # Cancel safety
     /// As [`Locks::lock`].
@@ -184,7 +185,7 @@ impl Semaphore {
         claim(&self.on, resource, Mode::Permits { take, of: self.permits }, options).await
     }
 
-    /// Who holds permits and who waits; `None` if nobody does.
+    /// Returns the semaphore's holders and waiters, or `None` if it has none.
     ///
     /// # Errors
     /// [`AskError::Read`].
@@ -193,7 +194,7 @@ impl Semaphore {
     }
 }
 
-/// Claims `resource`: waits until it is granted, or the time for that is over.
+/// Requests `resource` and waits until it is granted or the wait time elapses.
 pub(super) async fn claim(
     on: &Coordinator,
     resource: Resource,
@@ -238,10 +239,11 @@ pub(super) async fn claim(
     }
 }
 
-/// Keeps the lease of a claim that was asked for at `asked`.
+/// Starts renewing the lease of a claim that was requested at `asked`.
 ///
-/// The answer may have been long under way, on a busy machine or over a change of leaders. How much of the
-/// lease is left only its renewal can tell then: it may well hold, and be counted from now.
+/// A busy node or a leader change can delay the reply, so that the lease's remaining time is
+/// unknown. In that case the lease is renewed first. If it is still valid, it counts from that
+/// renewal.
 async fn keep(
     on: &Coordinator,
     resource: &Resource,
@@ -257,11 +259,11 @@ async fn keep(
         }
     }
     let keeper = Keeper::of_group(on, lease, asked, ttl, Ends::Claim(resource.clone()));
-    // Dropped, it is given back.
+    // On error, dropping the keeper releases the lease.
     if keeper.is_held() { Ok(keeper) } else { Err(Lost.into()) }
 }
 
-/// Waits until the claim of a lease is granted: its token.
+/// Waits until the keeper's lease is granted `resource`, and returns the fencing token.
 async fn granted(on: &Coordinator, resource: &Resource, keeper: &Keeper) -> Result<u64, LockError> {
     let lease = keeper.lease();
     let find = |machine: &Coordination| {
@@ -275,7 +277,7 @@ async fn granted(on: &Coordinator, resource: &Resource, keeper: &Keeper) -> Resu
             loop {
                 match on.news(&question, &mut seen).await? {
                     Answer::Token(token) if token > 0 => return Ok(token),
-                    // Not yet; that the lease is over its keeper sees.
+                    // Not granted yet. The keeper detects lease expiry.
                     Answer::Token(_) => {}
                     other => return Err(on.odd_answer(&other).into()),
                 }
@@ -285,10 +287,11 @@ async fn granted(on: &Coordinator, resource: &Resource, keeper: &Keeper) -> Resu
     }
 }
 
-/// Something that is held: a lock or permits. Dropped, it is given back.
+/// A held lock or set of permits. Dropping the guard releases it.
 ///
-/// Its lease is renewed in the background. If that fails until the lease is in doubt, [`Guard::lost`]
-/// completes and [`Guard::is_held`] is false, before the group gives it to another.
+/// The lease is renewed in the background. If it cannot be renewed in time, [`Guard::lost`]
+/// completes and [`Guard::is_held`] becomes false before the group grants the resource to another
+/// client.
 #[derive(Debug)]
 pub struct Guard {
     pub(super) keeper: Keeper,
@@ -298,32 +301,32 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// The fencing token: greater than that of every grant before, for ever. Hand it on with every write
-    /// to what the lock protects.
+    /// Returns the fencing token, which is greater than that of every earlier grant. Pass it with
+    /// every write to the protected resource.
     #[must_use]
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// The number of its lease.
+    /// Returns the lease ID.
     #[must_use]
     pub fn lease(&self) -> u64 {
         self.keeper.lease()
     }
 
-    /// Whether it is held at this moment, by this node's own clock.
+    /// Returns whether the resource is still held, according to the local clock.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.keeper.is_held()
     }
 
-    /// For how long it is held from now on, if it cannot be renewed.
+    /// Returns the time until the lease is considered lost, unless it is renewed.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.keeper.remaining()
     }
 
-    /// Completes when it is in doubt. May outlive the guard.
+    /// Completes when the lease is considered lost. The future may outlive the guard.
     ///
     /// # Cancel safety
     /// Safe.
@@ -331,14 +334,15 @@ impl Guard {
         self.keeper.lost()
     }
 
-    /// Runs `work` as long as it is held. When it is in doubt, `work` is dropped where it waits.
+    /// Runs `work` while the resource is held. If the lease is lost, `work` is dropped at its
+    /// current await point.
     ///
     /// # Errors
-    /// [`Lost`]. What `work` had asked of others before that may still be done: where that matters, hand
-    /// on [`Guard::token`].
+    /// [`Lost`]. Requests that `work` already sent may still take effect. If that matters, send
+    /// [`Guard::token`] with them.
     ///
     /// # Cancel safety
-    /// As that of `work`; the guard stays.
+    /// The same as for `work`. Dropping the future does not release the guard.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Lost> {
         tokio::select! {
             biased;
@@ -347,17 +351,17 @@ impl Guard {
         }
     }
 
-    /// Writes `key` if this is still held when the group does it.
+    /// Writes `key` only if this grant is still held when the group applies the write.
     ///
     /// # Errors
-    /// [`LockError::Lost`] when the token is of the past: nothing was written. [`LockError::Ask`].
+    /// [`LockError::Lost`] if the token is stale: nothing was written. [`LockError::Ask`].
     ///
     /// # Guarantees
-    /// No write of an earlier holder is accepted after a grant to a later one, whoever was paused for
-    /// however long in between.
+    /// No write by an earlier holder is accepted after a grant to a later holder, however long any
+    /// process is paused.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done.
+    /// If the future is dropped, the outcome is unknown.
     pub async fn fenced_write(
         &self,
         key: &str,
@@ -384,23 +388,23 @@ impl Guard {
         }
     }
 
-    /// Renews it no more, without giving it back: for one whose holder is somebody else, who renews the
-    /// lease from here on.
+    /// Stops renewing the lease without releasing it. Use this after acquiring on behalf of another
+    /// client, which then renews the lease.
     pub fn leave(self) {
         self.keeper.leave();
     }
 
-    /// Gives it back; waits for the answer for `within` at most. Not answered, it ends when its time to
-    /// live is over.
+    /// Releases the resource. Waits up to `within` for the reply. If the release fails, the lease
+    /// expires after its time to live.
     pub async fn release(self, within: Duration) {
         self.keeper.end(within).await;
     }
 }
 
-/// Keeps the newest token that something outside has seen, and refuses older ones.
+/// Tracks the newest fencing token that an external resource has seen, and rejects older tokens.
 ///
-/// For whoever writes to what a lock protects: a file, a device, another service. Keep one beside each, at
-/// best inside, so that it survives what it protects.
+/// Use one `Fence` per protected resource, such as a file, a device or another service. Ideally,
+/// store its token in the resource so that both are equally durable.
 ///
 /// ```
 /// use purlin_raft::client::Fence;
@@ -416,24 +420,24 @@ pub struct Fence {
     newest: u64,
 }
 
-/// A token older than one that was seen already. The write must not be done.
+/// A fencing token older than the newest token seen. The write must be rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("token {token} is older than {newest}, which was seen already")]
 pub struct StaleToken {
-    /// The one that came.
+    /// The rejected token.
     pub token: u64,
-    /// The newest before.
+    /// The newest token seen so far.
     pub newest: u64,
 }
 
 impl Fence {
-    /// With the newest token that was kept.
+    /// Restores a `Fence` from the newest stored token.
     #[must_use]
     pub fn new(newest: u64) -> Self {
         Self { newest }
     }
 
-    /// Lets a write with `token` pass, and remembers it.
+    /// Accepts and records `token`, unless it is stale.
     ///
     /// # Errors
     /// [`StaleToken`].
@@ -445,7 +449,7 @@ impl Fence {
         Ok(())
     }
 
-    /// The newest so far, to be kept.
+    /// Returns the newest token seen, for the caller to store.
     #[must_use]
     pub fn newest(&self) -> u64 {
         self.newest

@@ -1,7 +1,8 @@
-//! Barriers: nobody goes on before all have arrived.
+//! Barriers, which block each party until all have arrived.
 //!
-//! A round opens for good when as many as it needs wait at once. One whose lease ends before that has
-//! left, and the others go on waiting. The next to arrive begins a new round.
+//! A round opens permanently when the required number of parties wait at the same time. A party
+//! whose lease ends earlier leaves the round, and the others keep waiting. After a round has
+//! opened, the next arrival starts a new round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,13 @@ use crate::machine::Refused;
 /// A round of a barrier.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Round {
-    /// How many it needs.
+    /// The number of parties required.
     #[n(0)]
     pub parties: u32,
-    /// The leases of those that arrived, and have not left since.
+    /// The leases of the parties that have arrived and not left.
     #[n(1)]
     pub arrived: BTreeSet<u64>,
-    /// Whether all have arrived.
+    /// Whether all parties have arrived.
     #[n(2)]
     pub is_open: bool,
 }
@@ -42,7 +43,7 @@ impl Barriers {
         Some((*id, round))
     }
 
-    /// A lease arrives; the round it is in, which may be open now.
+    /// Records an arrival. Returns its round, which may now be open.
     pub(super) fn arrive(
         &mut self,
         name: &str,
@@ -74,7 +75,7 @@ impl Barriers {
         Ok((id, round))
     }
 
-    /// A lease leaves; whether it was there.
+    /// Removes a lease from the barrier. Returns whether it had arrived.
     pub(super) fn leave(&mut self, name: &str, lease: u64) -> bool {
         let Some(rounds) = self.rounds.get_mut(name) else {
             return false;

@@ -1,8 +1,8 @@
-//! What changed, for those who watch: a bounded piece of the past.
+//! The bounded history of key changes that serves watches.
 //!
-//! A watch that lost its connection asks for what came behind the last revision it saw, on whatever node.
-//! So the past is state of the group. It is bounded, and a watch that comes too late is told so, instead of
-//! missing something.
+//! A watch that loses its connection resumes on any node from the last revision it saw, so the
+//! history is part of the replicated state. A watch that resumes from a compacted revision gets an
+//! error instead of silently missing changes.
 
 use std::collections::VecDeque;
 
@@ -11,16 +11,16 @@ use minicbor::{Decode, Encode};
 
 use super::limits::{HISTORY_BYTES_MAX, HISTORY_COUNT_MAX};
 
-/// One key changed.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Change {
-    /// In which revision. Those of one transaction have the same.
+    /// The revision of the change. All changes of a transaction share one revision.
     #[n(0)]
     pub revision: u64,
-    /// Which key.
+    /// The key that changed.
     #[n(1)]
     pub key: String,
-    /// To what, with its version; `None` when it was removed or its time was up.
+    /// The new value and version, or `None` if the key was deleted or expired.
     #[n(2)]
     pub value: Option<Versioned>,
 }
@@ -31,7 +31,7 @@ pub struct Versioned {
     /// The value.
     #[cbor(n(0), with = "crate::hosted::blob")]
     pub value: Bytes,
-    /// 1 for the first write since the key was absent, and one more with each after it.
+    /// 1 when the key is created, incremented by each later write.
     #[n(1)]
     pub version: u64,
 }
@@ -46,12 +46,12 @@ pub struct Compacted {
     pub compacted: u64,
 }
 
-/// Some changes, in order.
+/// An ordered batch of changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changes {
-    /// Those of the keys asked for.
+    /// The changes to the requested keys.
     pub changes: Vec<Change>,
-    /// All changes up to this revision were looked at: ask for what is behind it next.
+    /// The last revision scanned. Request the changes after it next.
     pub through: u64,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct History {
 
 impl Change {
     pub(super) fn bytes(&self) -> usize {
-        // What a change costs besides its text, roughly.
+        // 64 approximates the memory overhead of a change.
         64 + self.key.len() + self.value.as_ref().map_or(0, |value| value.value.len())
     }
 }
@@ -83,7 +83,7 @@ impl History {
         self.changes.push_back(change);
     }
 
-    /// Forgets what is beyond the bounds, whole revisions at a time.
+    /// Discards the oldest revisions, each as a whole, until the history is within its bounds.
     pub(super) fn trim(&mut self) {
         while self.changes.len() > HISTORY_COUNT_MAX || self.bytes > HISTORY_BYTES_MAX {
             let oldest = self.changes.front().expect("it is beyond a bound").revision;
@@ -91,7 +91,7 @@ impl History {
         }
     }
 
-    /// Forgets everything up to `revision`.
+    /// Discards all changes up to and including `revision`.
     pub(super) fn compact(&mut self, revision: u64) {
         while let Some(change) = self.changes.front()
             && change.revision <= revision
@@ -102,7 +102,7 @@ impl History {
         self.compacted = self.compacted.max(revision);
     }
 
-    /// Whole revisions behind `after`, until `most` changes were looked at.
+    /// Returns whole revisions after `after`, stopping once `most` changes have been scanned.
     pub(super) fn behind(
         &self,
         after: u64,

@@ -1,11 +1,11 @@
 //! Keys and values with versions, revisions and transactions.
 //!
-//! Every write makes a new *revision* of the whole store; every key counts its *version* from 1 since it
-//! was last absent. A condition on either turns a read and a write into one step.
+//! Every write creates a new *revision* of the whole store. Each key has a *version* that starts at
+//! 1 whenever the key is created. A condition on either makes a read-modify-write atomic.
 //!
 //! # Source
-//! etcd's data model (revision, version, compare-then-else, watch with compaction); Chubby's sequencers
-//! for a write that holds only while a lock is held.
+//! etcd's data model (revision, version, compare-then-else, watch with compaction); Chubby's
+//! sequencers for a write that holds only while a lock is held.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,110 +23,110 @@ use super::{
 };
 use crate::machine::{LogTime, Refused};
 
-/// A key's value and what is known about it.
+/// A key's value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Entry {
     /// The value.
     #[cbor(n(0), with = "crate::hosted::blob")]
     pub value: Bytes,
-    /// 1 for the first write since the key was absent, and one more with each after it.
+    /// 1 when the key is created, incremented by each later write.
     #[n(1)]
     pub version: u64,
-    /// The revision of that first write.
+    /// The revision at which the key was created.
     #[n(2)]
     pub created: u64,
     /// The revision of the last write.
     #[n(3)]
     pub modified: u64,
-    /// The lease it ends with.
+    /// The lease whose end deletes the key.
     #[n(4)]
     pub lease: Option<u64>,
-    /// When it ends by itself, on the group's clock.
+    /// When the key expires, on the group's clock.
     #[n(5)]
     pub until: Option<LogTime>,
 }
 
-/// What a transaction does.
+/// One operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Operation {
     /// Reads a key.
     #[n(0)]
     Get {
-        /// Which.
+        /// The key to read.
         #[n(0)]
         key: String,
     },
     /// Writes a key.
     #[n(1)]
     Put {
-        /// Which.
+        /// The key to write.
         #[n(0)]
         key: String,
-        /// What.
+        /// The new value.
         #[cbor(n(1), with = "crate::hosted::blob")]
         value: Bytes,
-        /// Removed by itself so many milliseconds from now; not together with `lease`.
+        /// The key's time to live in milliseconds. Cannot be combined with `lease`.
         #[n(2)]
         ttl_ms: Option<u64>,
-        /// Removed when this lease ends.
+        /// The lease whose end deletes the key.
         #[n(3)]
         lease: Option<u64>,
     },
     /// Removes a key, if it is there.
     #[n(2)]
     Delete {
-        /// Which.
+        /// The key to delete.
         #[n(0)]
         key: String,
     },
 }
 
-/// What a transaction asks before it decides.
+/// A condition that selects the branch of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Condition {
-    /// The key's version compares so with a number; an absent key has version 0.
+    /// Compares the key's version with a number. An absent key has version 0.
     #[n(0)]
     Version {
-        /// Which key.
+        /// The key to test.
         #[n(0)]
         key: String,
-        /// How it must compare.
+        /// The comparison operator.
         #[n(1)]
         is: Relation,
-        /// With what.
+        /// The version to compare with.
         #[n(2)]
         than: u64,
     },
-    /// The revision of the key's last write compares so with a number; that of an absent key is 0.
+    /// Compares the revision of the key's last write with a number. It is 0 for an absent key.
     #[n(1)]
     Modified {
-        /// Which key.
+        /// The key to test.
         #[n(0)]
         key: String,
-        /// How it must compare.
+        /// The comparison operator.
         #[n(1)]
         is: Relation,
-        /// With what.
+        /// The revision to compare with.
         #[n(2)]
         than: u64,
     },
-    /// The key's value compares so, byte by byte; an absent key has none, and only `NotEqual` holds.
+    /// Compares the key's value byte by byte. For an absent key only `NotEqual` holds.
     #[n(2)]
     Value {
-        /// Which key.
+        /// The key to test.
         #[n(0)]
         key: String,
-        /// How it must compare.
+        /// The comparison operator.
         #[n(1)]
         is: Relation,
-        /// With what.
+        /// The value to compare with.
         #[cbor(n(2), with = "crate::hosted::blob")]
         than: Bytes,
     },
-    /// The grant with this fencing token is held at this moment. A token from the past fails.
+    /// Holds if the grant with this fencing token is still held. A stale token fails.
     #[n(3)]
     Held {
-        /// Of what.
+        /// The granted resource.
         #[n(0)]
         resource: Resource,
         /// The token of the grant.
@@ -135,19 +135,19 @@ pub enum Condition {
     },
 }
 
-/// How two things compare.
+/// A comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Relation {
-    /// They are equal.
+    /// The operands are equal.
     #[n(0)]
     Equal,
-    /// They are not.
+    /// The operands differ.
     #[n(1)]
     NotEqual,
-    /// The first is less.
+    /// The stored operand is less than the given one.
     #[n(2)]
     Less,
-    /// The first is greater.
+    /// The stored operand is greater than the given one.
     #[n(3)]
     Greater,
 }
@@ -163,44 +163,44 @@ impl Relation {
     }
 }
 
-/// If all conditions hold, then the first operations, else the second: in one revision.
+/// A transaction. Runs `then` if all conditions hold and `otherwise` if not, in one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Txn {
-    /// All must hold. None: they do.
+    /// The conditions, which must all hold. An empty list always holds.
     #[n(0)]
     pub conditions: Vec<Condition>,
-    /// What is done if they do. No key is written twice.
+    /// The operations to run if all conditions hold. A branch may write each key only once.
     #[n(1)]
     pub then: Vec<Operation>,
-    /// What is done if one does not.
+    /// The operations to run if any condition fails.
     #[n(2)]
     pub otherwise: Vec<Operation>,
 }
 
-/// What one operation of a transaction came to.
+/// The result of one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     /// What was read, as it was before the transaction; `None` for an absent key.
     #[n(0)]
     Got(#[n(0)] Option<Entry>),
-    /// Written; this is the key's version now.
+    /// The key was written. Contains its new version.
     #[n(1)]
     Written(#[n(0)] u64),
-    /// Removed; whether it was there.
+    /// The key was deleted. Contains whether it existed.
     #[n(2)]
     Deleted(#[n(0)] bool),
 }
 
-/// Some keys in order.
+/// One page of an ordered key listing.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Page {
     /// The keys with their values.
     #[n(0)]
     pub entries: Vec<(String, Entry)>,
-    /// Whether more follow the last of them.
+    /// Whether more keys follow this page.
     #[n(1)]
     pub has_more: bool,
-    /// The revision of the store at this moment. The next page may be of a later one.
+    /// The revision at which this page was read. The next page may have a later revision.
     #[n(2)]
     pub revision: u64,
     /// The group's time when the last command was applied.
@@ -209,7 +209,7 @@ pub struct Page {
 }
 
 impl Txn {
-    /// What can be told without the state.
+    /// Runs the checks that do not need the state.
     pub(super) fn check(&self) -> Result<(), Refused> {
         let parts = limits::TXN_PARTS_MAX as u64;
         limits::at_most("conditions", self.conditions.len() as u64, parts)?;
@@ -350,11 +350,11 @@ impl Kv {
         }
     }
 
-    /// Whether `operations` can be done, before anything is.
+    /// Checks the leases and limits for all `operations` before any of them runs.
     fn check_room(&self, operations: &[Operation], leases: &Leases) -> Result<(), Refused> {
         let (mut bytes, mut keys) = (self.bytes, self.entries.len() as u64);
         let (mut freed, mut gone) = (0, 0);
-        // One lease may be named by several.
+        // Several operations may attach keys to the same lease.
         let mut attached: BTreeMap<u64, u64> = BTreeMap::new();
         for operation in operations {
             let Some(key) = operation.writes() else {
@@ -387,8 +387,8 @@ impl Kv {
         limits::room("keys", keys - gone, limits::KEYS_MAX as u64)
     }
 
-    /// Runs a transaction: whether the conditions held, and what came of the operations. Refused, it did
-    /// nothing.
+    /// Runs a transaction. Returns whether the conditions held, and the operations' results. A
+    /// refused transaction changes nothing.
     pub(super) fn txn(
         &mut self,
         txn: &Txn,
@@ -456,7 +456,7 @@ impl Kv {
         there
     }
 
-    /// Takes a key out of everything that names it; whether it was there.
+    /// Removes a key from the map, its lease and the expiry index. Returns whether it existed.
     fn detach(&mut self, key: &str, leases: &mut Leases) -> bool {
         let Some((key, entry)) = self.entries.remove_entry(key) else {
             return false;
@@ -497,7 +497,7 @@ impl Kv {
         self.ends.first().map(|(until, _)| *until)
     }
 
-    /// Removes keys whose time is up, at most `most`, in one revision; how many.
+    /// Removes up to `most` expired keys in one revision and returns their count.
     pub(super) fn expire(&mut self, now: LogTime, most: usize, leases: &mut Leases) -> usize {
         let due = self.ends.iter().take(most).take_while(|(until, _)| *until <= now);
         let keys: BTreeSet<String> = due.map(|(_, key)| key.clone()).collect();
@@ -505,7 +505,7 @@ impl Kv {
         keys.len()
     }
 
-    /// Forgets the changes up to `revision`, which must have been.
+    /// Discards the changes up to `revision`, which must not exceed the current revision.
     pub(super) fn compact(&mut self, revision: u64) -> Result<(), Refused> {
         limits::at_most("revision", revision, self.revision)?;
         self.history.compact(revision);

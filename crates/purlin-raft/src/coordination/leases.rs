@@ -1,8 +1,8 @@
-//! Leases: what somebody has as long as he goes on asking for it.
+//! Leases, which stay valid as long as their holder renews them.
 //!
-//! A lease ends when its time is up on the group's clock, which never runs ahead of real time: its holder,
-//! who counts from before he asked, has stopped by then. With it end the keys, claims and barriers that
-//! were attached to it.
+//! A lease expires by the group's clock, which never runs ahead of real time. The holder counts
+//! from before it sent the request, so it has stopped by then. Expiry removes the keys, claims and
+//! barrier arrivals attached to the lease.
 //!
 //! # Source
 //! Gray and Cheriton 1989.
@@ -20,13 +20,13 @@ use crate::machine::{LogTime, Refused};
 /// A lease.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Lease {
-    /// For how long it holds after each renewal.
+    /// The time to live after each renewal, in milliseconds.
     #[n(0)]
     pub ttl_ms: u64,
-    /// When it ends, on the group's clock.
+    /// When the lease expires, on the group's clock.
     #[n(1)]
     pub until: LogTime,
-    /// What its owner calls itself, for people.
+    /// A human-readable name for the holder.
     #[n(2)]
     pub owner: String,
     #[n(3)]
@@ -35,7 +35,7 @@ pub struct Lease {
     pub(super) claims: BTreeSet<Resource>,
     #[n(5)]
     pub(super) barriers: BTreeSet<String>,
-    /// Made for a claim, and ends with its release.
+    /// Whether the lease was created for a claim and ends when that claim is released.
     #[n(6)]
     pub(super) is_of_claim: bool,
 }
@@ -82,7 +82,7 @@ impl Leases {
         self.open.insert(id, lease);
     }
 
-    /// Holds a lease for its time to live from now on, or for another one; whether there is one.
+    /// Restarts a lease's time to live, optionally with a new value. Returns whether it exists.
     pub(super) fn renew(&mut self, id: u64, now: LogTime, ttl_ms: Option<u64>) -> bool {
         let Some(lease) = self.open.get_mut(&id) else {
             return false;
@@ -104,7 +104,7 @@ impl Leases {
         self.ends.first().map(|(until, _)| *until)
     }
 
-    /// The next that is over.
+    /// Returns the expired lease with the earliest deadline.
     pub(super) fn due(&self, now: LogTime) -> Option<u64> {
         self.ends.first().filter(|(until, _)| *until <= now).map(|(_, id)| *id)
     }

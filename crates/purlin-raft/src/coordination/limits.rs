@@ -1,54 +1,55 @@
-//! How much of everything there may be. What is beyond is refused, naming field, value and bound.
+//! Size and count limits. A request that exceeds one is refused with the field, value and limit.
 
 use crate::machine::Refused;
 
-/// The most bytes of a key.
+/// Maximum size of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 512;
-/// The most bytes of a value.
+/// Maximum size of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
-/// The most keys.
+/// Maximum number of keys.
 pub const KEYS_MAX: usize = 1_000_000;
-/// The most bytes of all keys and values together.
+/// Maximum total size of all keys and values, in bytes.
 pub const KV_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// The most comparisons, and the most operations of each branch, of a transaction.
+/// Maximum number of conditions in a transaction, and of operations in each branch.
 pub const TXN_PARTS_MAX: usize = 128;
-/// The most changes kept for watches. Beyond it the oldest are compacted.
+/// Maximum number of changes kept for watches. Beyond it the oldest are compacted.
 pub const HISTORY_COUNT_MAX: usize = 100_000;
-/// The most bytes of changes kept for watches.
+/// Maximum total size of the changes kept for watches, in bytes.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The most entries of one page of a scan or of a watch.
+/// Maximum number of entries in one page of a scan or watch.
 pub const PAGE_MAX: usize = 1_000;
-/// The most leases.
+/// Maximum number of leases.
 pub const LEASES_MAX: usize = 100_000;
-/// The most keys that end with one lease.
+/// Maximum number of keys attached to one lease.
 pub const LEASE_KEYS_MAX: usize = 10_000;
 /// The shortest and the longest time to live of a lease or of a key, in milliseconds.
 pub const TTL_MS: (u64, u64) = (100, 30 * 24 * 3600 * 1000);
-/// The most bytes of the name of a lock, an election, a semaphore, a sequence or a barrier.
+/// Maximum size of the name of a lock, election, semaphore, sequence or barrier, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
-/// The most bytes of what an owner calls itself.
+/// Maximum size of an owner name, in bytes.
 pub const OWNER_BYTES_MAX: usize = 256;
-/// The most bytes of what a candidate says of itself.
+/// Maximum size of the value that a candidate or holder publishes, in bytes.
 pub const ELECTION_VALUE_BYTES_MAX: usize = 4 * 1024;
-/// The most locks, elections and semaphores that are held or waited for.
+/// Maximum number of locks, elections and semaphores that have holders or waiters.
 pub const RESOURCES_MAX: usize = 100_000;
-/// The most claims that wait for one of them.
+/// Maximum number of claims waiting for one resource.
 pub const QUEUE_MAX: usize = 10_000;
-/// The most claims of all of them together, held or waiting.
+/// Maximum number of claims on all resources, granted or waiting.
 pub const CLAIMS_MAX: usize = 200_000;
-/// The most bytes that all claimants together say of themselves.
+/// Maximum total size of the values of all claims, in bytes.
 pub const CLAIM_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The most leases that are at barriers, each counted as often as it is at one.
+/// Maximum number of arrivals at all barriers. A lease counts once per barrier.
 pub const ARRIVALS_MAX: usize = 200_000;
-/// The most bytes that one transaction reads.
+/// Maximum number of bytes that one transaction reads.
 pub const TXN_READ_BYTES_MAX: u64 = 2 * 1024 * 1024;
-/// The most sequences. They stay for ever: their numbers must never come again.
+/// Maximum number of sequences. They are never removed, because their numbers must not repeat.
 pub const SEQUENCES_MAX: usize = 100_000;
-/// The most numbers taken at once.
+/// Maximum count of numbers allocated by one command.
 pub const NUMBERS_MAX: u64 = 1 << 32;
-/// The most parties of a barrier.
+/// Maximum number of parties of a barrier.
 pub const PARTIES_MAX: u32 = 10_000;
-/// The most leases and keys that one entry ends. Those left over are due at once, with the next.
+/// Maximum number of leases and keys that one log entry expires. The next entry, which is due
+/// immediately, continues with the rest.
 pub const ENDED_MAX: usize = 1_000;
 
 pub(super) fn at_most(field: &str, value: u64, limit: u64) -> Result<(), Refused> {
@@ -70,7 +71,7 @@ pub(super) fn malformed(field: &str, value: impl ToString, why: &str) -> Refused
     Refused::Malformed { field, value, why: why.to_owned() }
 }
 
-/// Keys and names: some text without control characters.
+/// Checks that a key or name is non-empty, within `limit` and free of control characters.
 pub(super) fn text(field: &str, value: &str, limit: usize) -> Result<(), Refused> {
     if value.is_empty() {
         return Err(malformed(field, value, "is empty"));

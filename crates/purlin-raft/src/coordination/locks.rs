@@ -1,12 +1,13 @@
-//! Locks, semaphores and elections: permits, who has them, and who waits, in order.
+//! Locks, semaphores and elections, with their holders and wait queues.
 //!
-//! The three are one thing. A resource has so many permits; a claim takes some of them: an exclusive lock
-//! all, a shared one a single one of very many, a semaphore what is asked for, and an election has one
-//! permit, whose holder leads. Who comes first is served first: a claim that would fit waits nevertheless
-//! behind one that does not, so that readers cannot starve a writer.
+//! All three use one mechanism. A resource has a number of permits, and a *claim* is a request for
+//! some of them. An exclusive lock takes all permits, a shared lock one of very many, and a
+//! semaphore the requested number. An election is an exclusive lock whose holder is the leader.
+//! Claims are granted strictly in arrival order, even if a later claim would fit, so readers cannot
+//! starve a writer.
 //!
-//! Every grant carries a fencing token greater than any before, for ever and for all resources: they are
-//! counted for the whole machine, so nothing has to be remembered about a resource that nobody holds.
+//! Every grant carries a fencing token greater than all earlier tokens of all resources. The
+//! counter is machine-wide, so a resource without holders needs no state.
 //!
 //! # Source
 //! Burrows 2006 (Chubby: sequencers); Courtois et al. 1971 (readers and writers, no starvation).
@@ -22,16 +23,16 @@ use minicbor::{Decode, Encode};
 use super::limits;
 use crate::machine::Refused;
 
-/// What kind of thing is claimed. Names of different kinds do not meet.
+/// The kind of a resource. Each kind has its own namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Kind {
     /// A lock, exclusive or shared.
     #[n(0)]
     Lock,
-    /// Some permits.
+    /// A counting semaphore.
     #[n(1)]
     Semaphore,
-    /// An office that one at a time holds.
+    /// An election, which has one leader at a time.
     #[n(2)]
     Election,
 }
@@ -39,10 +40,10 @@ pub enum Kind {
 /// A lock, a semaphore or an election, by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Resource {
-    /// Which of them.
+    /// The kind of resource.
     #[n(0)]
     pub kind: Kind,
-    /// What it is called: 1 to 256 bytes without control characters.
+    /// The name: 1 to 256 bytes without control characters.
     #[n(1)]
     pub name: String,
 }
@@ -62,26 +63,26 @@ impl Resource {
 /// How a resource is claimed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Mode {
-    /// A lock for oneself, or the office of an election.
+    /// An exclusive lock, or leadership of an election.
     #[n(0)]
     Exclusive,
-    /// A lock with others who want it shared.
+    /// A shared lock.
     #[n(1)]
     Shared,
     /// Some permits of a semaphore.
     #[n(2)]
     Permits {
-        /// How many.
+        /// The number of permits to acquire.
         #[n(0)]
         take: u32,
-        /// How many the semaphore has. All who claim it at a time must say the same.
+        /// The semaphore's total permits. All concurrent claims must pass the same number.
         #[n(1)]
         of: u32,
     },
 }
 
 impl Mode {
-    /// The permits there are and those that it takes.
+    /// Returns the total number of permits and the number that this mode takes.
     fn permits(self) -> (u32, u32) {
         match self {
             Self::Exclusive => (u32::MAX, u32::MAX),
@@ -109,29 +110,29 @@ impl Mode {
     }
 }
 
-/// A claim, granted or waiting.
+/// A request for a resource, either granted or waiting.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Claim {
-    /// The lease it lives as long as.
+    /// The lease whose end removes the claim.
     #[n(0)]
     pub lease: u64,
-    /// How much of it.
+    /// Exclusive, shared or a number of permits.
     #[n(1)]
     pub mode: Mode,
     /// The fencing token of the grant; 0 while it waits.
     #[n(2)]
     pub token: u64,
-    /// What the claimant says of itself, for observers.
+    /// A value published to observers.
     #[cbor(n(3), with = "crate::hosted::blob")]
     pub value: Bytes,
 }
 
-/// Who holds a resource and who waits.
+/// The holders and waiters of a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Held {
-    /// In the order of their tokens.
+    /// The granted claims, in token order.
     pub granted: Vec<Claim>,
-    /// In the order in which they will be served.
+    /// The waiting claims, in the order in which they will be granted.
     pub queue: VecDeque<Claim>,
 }
 
@@ -182,11 +183,11 @@ pub(super) struct Claims {
     value_bytes: u64,
 }
 
-/// What became of a claim.
+/// The state of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claimed {
     Granted(u64),
-    /// So many are in front.
+    /// Queued behind this many claims.
     Waits(usize),
 }
 
@@ -204,7 +205,7 @@ impl Claims {
         token > 0 && held.is_some_and(|held| held.granted.iter().any(|claim| claim.token == token))
     }
 
-    /// What a lease has of a resource already.
+    /// Returns the mode and state of a lease's existing claim on `resource`.
     pub(super) fn of_lease(&self, resource: &Resource, lease: u64) -> Option<(Mode, Claimed)> {
         let held = self.get(resource)?;
         let claim = held.of_lease(lease)?;
@@ -217,7 +218,7 @@ impl Claims {
         Some((claim.mode, claimed))
     }
 
-    /// Whether a claim can be taken, before anything is done for it; and whether it would be granted at
+    /// Validates a new claim without changing anything. Returns whether it would be granted at
     /// once.
     pub(super) fn check(
         &self,
@@ -245,7 +246,7 @@ impl Claims {
         Ok(held.fits(mode))
     }
 
-    /// Takes a claim that was checked.
+    /// Adds a claim that has passed `check`.
     pub(super) fn claim(
         &mut self,
         resource: &Resource,
@@ -262,8 +263,8 @@ impl Claims {
         if held.grant_next(numbers) { Claimed::Granted(*numbers) } else { Claimed::Waits(ahead) }
     }
 
-    /// Gives up what a lease has of a resource, and grants what can be granted then; whether it had
-    /// something.
+    /// Removes a lease's claim on `resource` and grants the waiting claims that now fit. Returns
+    /// whether the lease had a claim.
     pub(super) fn release(&mut self, resource: &Resource, lease: u64, numbers: &mut u64) -> bool {
         let Some(held) = self.held.get_mut(resource) else {
             return false;
@@ -280,7 +281,7 @@ impl Claims {
         gone.is_some()
     }
 
-    /// Changes what the holder of a grant says of itself; whether it is held.
+    /// Replaces the published value of the grant with `token`. Returns whether that grant is held.
     pub(super) fn proclaim(
         &mut self,
         resource: &Resource,
@@ -299,21 +300,20 @@ impl Claims {
         Ok(true)
     }
 
-    /// Those of a kind, by name, behind `after`.
+    /// Lists the resources of `kind` by name, starting after `after`.
     pub(super) fn of_kind<'a>(
         &'a self,
         kind: Kind,
         after: &str,
     ) -> impl Iterator<Item = (&'a str, &'a Held)> + use<'a> {
-        // No name is empty, so behind the empty one are all.
+        // Names are never empty, so an empty `after` lists them all.
         let from = Bound::Excluded(Resource::new(kind, after));
         let behind = self.held.range((from, Bound::Unbounded));
         let of_kind = behind.take_while(move |(resource, _)| resource.kind == kind);
         of_kind.map(|(resource, held)| (resource.name.as_str(), held))
     }
 
-    /// Every claim: those of a resource that are granted in the order of their tokens, then those that
-    /// wait in theirs.
+    /// Returns all claims. Per resource, granted claims come first in token order, then the queue.
     pub(super) fn all(&self) -> Vec<(Resource, Claim)> {
         let all = self.held.iter().flat_map(|(resource, held)| {
             let claims = held.granted.iter().chain(&held.queue);
@@ -322,7 +322,7 @@ impl Claims {
         all.collect()
     }
 
-    /// Puts back what [`Claims::all`] gave, in its order.
+    /// Restores a claim returned by [`Claims::all`]. Must be called in the same order.
     pub(super) fn put_back(&mut self, resource: Resource, claim: Claim) {
         self.count += 1;
         self.value_bytes += claim.value.len() as u64;

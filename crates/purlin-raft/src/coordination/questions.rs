@@ -1,165 +1,165 @@
-//! What is asked of the machine without changing it.
+//! Read-only queries of the coordination machine.
 //!
-//! A member looks for itself. A node that has no copy sends the question to one that has, so both are
-//! values; and a watch there must not cost an answer for every entry, so a member says which answers are
-//! news.
+//! A member answers a query locally. A node outside the group sends it to a member, so queries and
+//! answers are serializable. A remote watch must not cost one reply per log entry, so each answer
+//! is flagged with whether it should wake a watcher.
 
 use minicbor::{Decode, Encode};
 
 use super::{Change, Claim, Compacted, Coordination, Entry, Held, Kind, Page, Resource, limits};
 use crate::machine::{LogTime, Told};
 
-/// The most claims on one thing that are named, of those that hold it and of those that wait.
+/// Maximum number of holders, and of waiters, listed for one resource.
 pub const CLAIMS_NAMED_MAX: usize = 100;
-/// An answer is complete when it has so many bytes; of changes, unless one revision has more.
+/// The size at which an answer is full. A list of changes exceeds it only if one revision does.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// What is asked.
+/// A read-only query.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Question {
-    /// A key: [`Answer::Key`].
+    /// Reads a key: [`Answer::Key`].
     #[n(0)]
     Key {
-        /// Which.
+        /// The key to read.
         #[n(0)]
         key: String,
     },
-    /// Keys in order: [`Answer::Keys`].
+    /// Lists keys in order: [`Answer::Keys`].
     #[n(1)]
     Keys {
-        /// Those that begin with this.
+        /// The prefix of the keys to list.
         #[n(0)]
         prefix: String,
-        /// Those behind this one.
+        /// The key after which the page starts.
         #[n(1)]
         after: Option<String>,
-        /// How many at most.
+        /// The maximum number of keys.
         #[n(2)]
         most: u64,
     },
     /// The store's revision: [`Answer::Revision`].
     #[n(2)]
     Revision,
-    /// Changes of keys: [`Answer::Changes`] or [`Answer::Compacted`]. News if there are any, or if many of
-    /// other keys were looked through.
+    /// Reads key changes: [`Answer::Changes`] or [`Answer::Compacted`]. Wakes a watcher if any
+    /// change matches, or if many changes to other keys were scanned.
     #[n(3)]
     Changes {
-        /// Behind this revision.
+        /// The revision after which to start.
         #[n(0)]
         after: u64,
-        /// Of keys that begin with this.
+        /// The prefix of the watched keys.
         #[n(1)]
         prefix: String,
     },
-    /// Who holds something and who waits: [`Answer::Claimants`], of one or none.
+    /// Reads a resource's holders and waiters: [`Answer::Claimants`] with at most one element.
     #[n(4)]
     Held {
-        /// What.
+        /// The resource to read.
         #[n(0)]
         resource: Resource,
     },
-    /// The same of all of a kind, in order of their names: [`Answer::Claimants`].
+    /// Lists the holders and waiters of all resources of a kind, by name: [`Answer::Claimants`].
     #[n(5)]
     AllHeld {
-        /// Of which.
+        /// The kind of resource to list.
         #[n(0)]
         kind: Kind,
-        /// Those behind this one.
+        /// The name after which the page starts.
         #[n(1)]
         after: Option<String>,
-        /// How many at most.
+        /// The maximum number of resources.
         #[n(2)]
         most: u64,
     },
-    /// The token of a claim: [`Answer::Token`]. News once it is granted.
+    /// Reads a claim's token: [`Answer::Token`]. Wakes a watcher once the claim is granted.
     #[n(6)]
     Granted {
-        /// On what.
+        /// The claimed resource.
         #[n(0)]
         resource: Resource,
-        /// Of which lease.
+        /// The ID of the claim's lease.
         #[n(1)]
         lease: u64,
     },
-    /// Who leads an election: [`Answer::Leader`]. News if it is another than the one known.
+    /// Reads an election's leader: [`Answer::Leader`]. Wakes a watcher if it differs from `known`.
     #[n(7)]
     Leader {
-        /// Which.
+        /// The election.
         #[n(0)]
         resource: Resource,
-        /// What was answered before, if anything was.
+        /// The previous answer, if any.
         #[n(1)]
         known: Option<Office>,
     },
-    /// Whether a round of a barrier is open: [`Answer::Open`]. News once it is.
+    /// Reads whether a barrier round is open: [`Answer::Open`]. Wakes a watcher once it is.
     #[n(8)]
     Open {
-        /// Of which barrier.
+        /// The name of the barrier.
         #[n(0)]
         barrier: String,
-        /// Which round.
+        /// The ID of the round.
         #[n(1)]
         round: u64,
     },
 }
 
-/// What is answered.
+/// The result of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Answer {
-    /// A key, or none.
+    /// The result of reading a key.
     #[n(0)]
     Key {
-        /// What it holds.
+        /// The key's entry, or `None` if it is absent.
         #[n(0)]
         entry: Option<Entry>,
         /// The store's revision at that moment.
         #[n(1)]
         revision: u64,
     },
-    /// Some keys.
+    /// A page of keys.
     #[n(1)]
     Keys(#[n(0)] Page),
     /// The store's revision.
     #[n(2)]
     Revision(#[n(0)] u64),
-    /// Some changes, and the revision up to which all were looked at.
+    /// A batch of key changes.
     #[n(3)]
     Changes {
-        /// In order.
+        /// The changes, in revision order.
         #[n(0)]
         changes: Vec<Change>,
-        /// What is behind it is to be asked for next.
+        /// The last revision scanned. Request the changes after it next.
         #[n(1)]
         through: u64,
     },
     /// Changes up to this revision are no longer kept.
     #[n(4)]
     Compacted(#[n(0)] u64),
-    /// Who holds what.
+    /// A page of resources with their holders and waiters.
     #[n(5)]
     Claimants {
-        /// In order of their names.
+        /// The resources, ordered by name.
         #[n(0)]
         all: Vec<Claimants>,
-        /// Whether more follow the last of them.
+        /// Whether more resources follow this page.
         #[n(1)]
         has_more: bool,
     },
     /// The token of a claim; 0 if it is not granted.
     #[n(6)]
     Token(#[n(0)] u64),
-    /// Who leads.
+    /// The leader of an election.
     #[n(7)]
     Leader(#[n(0)] Office),
-    /// Whether all have arrived.
+    /// Whether all parties have arrived at the barrier.
     #[n(8)]
     Open(#[n(0)] bool),
 }
 
-/// An office, and who holds it.
+/// The current leadership of an election.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Office {
-    /// The leader's claim and what it calls itself; `None` for nobody.
+    /// The leader's claim and owner name, or `None` if there is no leader.
     #[n(0)]
     pub holder: Option<(Claim, String)>,
 }
@@ -167,30 +167,30 @@ pub struct Office {
 /// A lock, a semaphore or an election that is held or waited for.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Claimants {
-    /// What it is called.
+    /// The name of the resource.
     #[n(0)]
     pub name: String,
-    /// Those that hold it, at most [`CLAIMS_NAMED_MAX`].
+    /// The holders, at most [`CLAIMS_NAMED_MAX`].
     #[n(1)]
     pub holders: Vec<Claimant>,
-    /// Those that wait, the next one first, at most [`CLAIMS_NAMED_MAX`].
+    /// The waiters in queue order, at most [`CLAIMS_NAMED_MAX`].
     #[n(2)]
     pub queue: Vec<Claimant>,
-    /// How many wait.
+    /// The total number of waiters.
     #[n(3)]
     pub waiting: u64,
 }
 
-/// Who has a claim.
+/// A holder or waiter of a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Claimant {
     /// The claim.
     #[n(0)]
     pub claim: Claim,
-    /// What it calls itself.
+    /// The owner name of the claim's lease.
     #[n(1)]
     pub owner: String,
-    /// How long its lease holds if it is not renewed, in milliseconds, as of the last entry.
+    /// The lease's remaining time in milliseconds, as of the last applied entry.
     #[n(2)]
     pub left_ms: u64,
 }
@@ -205,7 +205,7 @@ impl Claimants {
 }
 
 impl Coordination {
-    /// Answers a question, and says whether somebody who waits for news wants to hear it.
+    /// Answers a query. Also returns whether the answer should wake a watcher.
     #[must_use]
     pub fn answer(&self, question: &Question) -> (Answer, bool) {
         let count = |most: u64| usize::try_from(most).unwrap_or(usize::MAX);

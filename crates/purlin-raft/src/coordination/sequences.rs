@@ -1,4 +1,4 @@
-//! Numbers that never come twice.
+//! Sequences of numbers that never repeat.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::machine::Refused;
 pub(super) struct Sequences(BTreeMap<String, u64>);
 
 impl Sequences {
-    /// Takes the next `count` numbers: the first and the last.
+    /// Allocates the next `count` numbers and returns the first and the last.
     pub(super) fn take(&mut self, name: &str, count: u64) -> Result<(u64, u64), Refused> {
         let last = self.last(name);
         if last.is_none() {

@@ -1,4 +1,4 @@
-//! The coordination machine, as its group hosts it.
+//! Tests of the coordination machine inside its `Hosted` wrapper.
 
 use purlin_core::WallTime;
 
@@ -13,7 +13,7 @@ mod histories;
 mod keys;
 mod model;
 
-/// A group of one: time passes when it is told to.
+/// A single-member group with a manually advanced clock.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) hosted: Hosted<Coordination>,
@@ -43,7 +43,7 @@ impl Group {
         reply
     }
 
-    /// Lets `millis` pass, and has the leader do what is due then.
+    /// Advances the clock by `millis` and applies the ticks that become due.
     pub(super) fn pass(&mut self, millis: u64) {
         self.time += millis;
         while self.hosted.status().due.is_some_and(|due| due.as_millis() <= self.time) {
@@ -64,10 +64,10 @@ impl Group {
         Self { hosted, ..*self }
     }
 
-    /// What must hold at any moment.
+    /// Checks the machine's invariants.
     fn check_whole(&self) {
         let machine = self.machine();
-        // A snapshot holds everything, also the counts that are not written.
+        // A snapshot round trip restores everything, including derived counters.
         let mut bytes = Vec::new();
         let mut into = SnapshotWriter::new(&mut bytes);
         machine.snapshot(&mut into).unwrap();
@@ -101,7 +101,7 @@ impl Held {
         });
         let (taken, of) = permits.fold((0, 0), |(taken, _), (take, of)| (taken + take, of));
         assert!(taken <= of, "{resource:?}: {taken} of {of}");
-        // Nobody waits for what is free.
+        // No claim waits for a resource that is free.
         assert!(!self.queue.front().is_some_and(|next| {
             let mut without = self.clone();
             without.queue.clear();

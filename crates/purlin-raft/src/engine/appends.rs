@@ -1,15 +1,15 @@
-//! How entries and heartbeats of a leader reach the engine of a follower.
+//! Passes the leader's entries and heartbeats to openraft on a follower.
 //!
 //! # Heartbeats
-//! The engine answers a heartbeat when everything it took in before is on disk. With a slow disk, answers
-//! would come so late that a leader with a sound majority loses its lease. A heartbeat asks for less: that this
-//! member follows, and has the entries it has confirmed already. So as soon as the engine has taken the
-//! heartbeat in, and still follows that leader, it is answered.
+//! openraft answers a heartbeat only after all earlier entries are on disk. With a slow disk, a
+//! leader with a healthy majority would lose its lease. A heartbeat only needs to confirm that this
+//! member follows the leader and has the entries it already acknowledged. It is therefore answered
+//! as soon as openraft has processed it and still follows that leader.
 //!
-//! # A machine that applies nothing
-//! Each time a follower learns that entries are committed, the engine queues a command for the state machine. A
-//! machine that hangs would let that queue grow for ever. So while it is long, this member is not told how far the
-//! log is committed. The next heartbeat tells it.
+//! # A hung state machine
+//! Each time a follower's commit index advances, openraft queues a command for the state machine. A
+//! hung machine would make that queue grow without bound. While the queue is long, the commit index
+//! is removed from incoming requests. A later heartbeat delivers it.
 
 use std::{
     pin::pin,
@@ -31,19 +31,18 @@ use super::{
 /// How many commands to apply entries may wait for the state machine of a follower.
 pub(super) const BACKLOG_MAX: u64 = 1_024;
 
-/// What came of a message of the leader.
 type Appended = Result<AppendEntriesResponse<Types>, RaftError<Types>>;
 
-/// What this member has taken in, and what it has confirmed.
+/// Tracks this member's in-flight writes and acknowledged entries.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
     /// Requests whose entries, or snapshots, may not be on disk yet.
     under_way: AtomicUsize,
-    /// Up to which entry it has confirmed the log of the leader with this vote.
+    /// The leader's vote, and the last entry acknowledged to that leader.
     confirmed: Mutex<Option<(Vote, Option<LogId>)>>,
 }
 
-/// Something is being written until this is dropped.
+/// Marks a write as in flight until it is dropped.
 pub(super) struct UnderWay<'a>(&'a Appends);
 
 impl Drop for UnderWay<'_> {
@@ -58,30 +57,29 @@ impl Appends {
         UnderWay(self)
     }
 
-    /// This member has told the leader that it has everything up to `last`.
+    /// Records that this member has acknowledged all entries up to `last`.
     pub(super) fn confirm(&self, vote: Vote, last: Option<LogId>) {
         let mut confirmed = self.confirmed.lock();
         let before = confirmed.filter(|(known, _)| *known == vote).and_then(|(_, last)| last);
         *confirmed = Some((vote, last.max(before)));
     }
 
-    /// Whether this member has confirmed the entry `last` to the leader with this vote. `None` while something is
-    /// being written that may contain it.
+    /// Whether this member has acknowledged entry `last` to the leader with `vote`. Returns `None`
+    /// while an in-flight write may contain it.
     pub(super) fn has(&self, vote: Vote, last: Option<LogId>) -> Option<bool> {
         let has_it =
             self.confirmed.lock().is_some_and(|(known, up_to)| known == vote && last <= up_to);
         (has_it || self.under_way.load(Ordering::SeqCst) == 0).then_some(has_it)
     }
 
-    /// Whether a heartbeat that ends with `last` asks for nothing but what was confirmed, and would have to
-    /// wait all the same.
+    /// Whether a heartbeat at `last` covers only acknowledged entries but would wait for a flush.
     fn is_known(&self, vote: Vote, last: Option<LogId>) -> bool {
         self.under_way.load(Ordering::SeqCst) > 0 && self.has(vote, last) == Some(true)
     }
 }
 
 impl Engine {
-    /// Has the engine take in what the leader sent, and answers as soon as that is true.
+    /// Passes an append request to openraft, and replies as early as is safe.
     pub(super) async fn append(&self, mut request: AppendEntriesRequest<Types>) -> Appended {
         let (raft, appends) = (&self.0.raft, &self.0.appends);
         if self.0.applied.backlog() >= BACKLOG_MAX {
@@ -94,7 +92,7 @@ impl Engine {
                 return raft.append_entries(request).await;
             }
             let mut answer = pin!(raft.append_entries(request));
-            // The engine has it when this returns, and takes the question in after it.
+            // The first poll queues the heartbeat, so openraft handles the vote query after it.
             if let Some(answer) = answer.as_mut().now_or_never() {
                 return answer;
             }

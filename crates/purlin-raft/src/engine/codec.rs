@@ -71,10 +71,10 @@ struct StoredConfig {
 struct StoredEntry<'a> {
     #[n(0)]
     term: u64,
-    /// For the machine.
+    /// A command for the state machine.
     #[b(1)]
     body: Option<&'a ByteSlice>,
-    /// A change of members. With neither it is the mark with which a leader begins its term.
+    /// A membership change. An entry with neither field is a new leader's blank entry.
     #[n(2)]
     members: Option<StoredConfig>,
 }
@@ -155,7 +155,7 @@ fn config_of(stored: StoredConfig) -> io::Result<Membership> {
     Membership::new(voters, places).map_err(invalid)
 }
 
-/// An entry as it is stored; its index is where it is stored.
+/// Encodes an entry for storage. The index is omitted, because the log stores it.
 pub(super) fn encode_entry(entry: &Entry) -> Bytes {
     let (body, members) = match &entry.payload {
         EntryPayload::Blank => (None, None),
@@ -177,7 +177,7 @@ pub(super) fn decode_entry(index: u64, bytes: &Bytes) -> io::Result<Entry> {
     Ok(Entry { log_id: log_id(stored.term, index), payload })
 }
 
-/// What a snapshot is of, as it is stored beside it.
+/// Encodes a snapshot's metadata for storage.
 pub(super) fn encode_meta(meta: &SnapshotMeta) -> Bytes {
     encode(&StoredMeta {
         last: meta.last_log_id.as_ref().map(stored_id),

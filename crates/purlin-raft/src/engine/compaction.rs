@@ -1,11 +1,11 @@
-//! When a group's log is shortened.
+//! Decides when to compact a group's log.
 //!
-//! The engine takes a snapshot after so many entries. That bounds nothing where an entry may have a hundred
-//! bytes or a million, so their bytes are counted here, too. It also purges by number alone, and must not be
-//! asked for other purges beside that: so all of them are asked for here.
+//! openraft takes a snapshot after a fixed number of entries. Entries range from a hundred bytes to
+//! a million, so this module also counts bytes. openraft's automatic purging also counts only
+//! entries and must not be mixed with manual purges, so this module requests all purges.
 //!
-//! Of a heavy log a snapshot keeps what came since the one before. From there a member goes on whose newest
-//! is damaged.
+//! When the byte limit triggers a snapshot, the log keeps the entries since the previous snapshot.
+//! A member whose newest snapshot is damaged recovers from those.
 
 use std::sync::atomic::Ordering;
 
@@ -13,10 +13,11 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 
 use super::Engine;
 
-/// So many entries are purged at once, or none: each time costs a flush. Heavy ones go in any number.
+/// Minimum number of entries per purge, because each purge costs a flush. Does not apply once the
+/// byte limit is reached.
 const PURGED_MIN: u64 = 256;
 
-/// Through which entry a log can be purged that has a snapshot up to `snapshot`.
+/// Returns the last index that can be purged, given a snapshot at index `snapshot`.
 fn needless(
     snapshot: Option<u64>,
     purged: Option<u64>,
@@ -33,8 +34,8 @@ fn needless(
 }
 
 impl Engine {
-    /// Drops what the log does not need, and has a snapshot taken if too many bytes were applied since the
-    /// last. To be called now and then while there is something to apply.
+    /// Purges unneeded entries, and triggers a snapshot if too many bytes were applied since the
+    /// last one. Call it periodically while entries are being applied.
     pub(crate) async fn compact(&self) {
         let inner = &self.0;
         let bytes = inner.applied.bytes_since_snapshot.load(Ordering::Relaxed);
@@ -45,7 +46,7 @@ impl Engine {
             (steps.snapshot.map(|id| id.index), steps.purged.map(|id| id.index))
         };
         let trigger = inner.raft.trigger();
-        // When it has ended, there is nothing to do.
+        // The triggers fail only if the group has stopped.
         if let Some(through) = needless(snapshot, purged, inner.config.keep_behind, is_heavy) {
             drop(trigger.purge_log(through).await);
         }

@@ -1,15 +1,15 @@
-//! Whether a leader still leads, asked of the others directly.
+//! Confirms leadership for linearizable reads by asking the voters directly.
 //!
-//! A read from a leader's state is linearizable if nobody else has been elected when it begins: then
-//! every command that was answered until now was answered by this leader, which applied it before. The
-//! paper's way is a round of heartbeats; the engine's takes it through its own task on both sides. But
-//! all that has to be known of another member is whether it has promised its vote for a later term, which
-//! is one number. So it is kept in one ([`Promised`]), raised before a vote is written down and thus
-//! before anybody hears of it, and read on the reader task of the connection that asks.
+//! A read of the leader's state is linearizable if no newer leader existed when the read began.
+//! Every acknowledged command has then been applied by this leader. The paper confirms this with a
+//! round of heartbeats, which openraft routes through its own task on both sides. But the leader
+//! only needs to know whether a member has voted in a later term. That term is kept in an atomic
+//! ([`Promised`]), which is raised before a vote is persisted or sent. The connection's reader task
+//! reads it directly.
 //!
-//! Why it suffices: a later leader needs a majority of votes, and so does a confirmation. Some member is
-//! in both. It confirmed after the read began; had it promised by then, it would not have. So it promised
-//! later, and nobody was elected before.
+//! This is safe because an election and a confirmation each need a majority, so some member is in
+//! both. That member confirmed after the read began, and had not voted in a later term by then. No
+//! newer leader can therefore have been elected before the read began.
 //!
 //! # Source
 //! Ongaro 2014 §6.4 (read index).
@@ -35,7 +35,7 @@ use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
 
 use super::{Engine, ReadError, wire};
 
-/// The highest term in which this member has given its vote, and how many entries it has had.
+/// The highest term in which this member has voted, and the furthest its log has reached.
 #[derive(Debug, Default)]
 pub(super) struct Promised {
     term: AtomicU64,
@@ -53,17 +53,17 @@ impl Promised {
         self.next.fetch_max(next, Ordering::SeqCst);
     }
 
-    /// The number behind the last entry that it has had.
+    /// The index after the highest entry that this log has held.
     pub(super) fn next(&self) -> u64 {
         self.next.load(Ordering::SeqCst)
     }
 
-    /// Whether it has promised nothing yet.
+    /// Whether this member has no vote and no entries.
     pub(super) fn is_nothing(&self) -> bool {
         self.follows(0) && self.next() == 0
     }
 
-    /// Whether it has given no vote for a term after `term`.
+    /// Whether this member has not voted in any term after `term`.
     pub(super) fn follows(&self, term: u64) -> bool {
         self.term.load(Ordering::SeqCst) <= term
     }
@@ -71,20 +71,21 @@ impl Promised {
 
 type Outcome = Shared<BoxFuture<'static, Result<(), ReadError>>>;
 
-/// Rounds of asking: whoever comes before a round has begun shares it.
+/// Batches confirmations. All reads that arrive before a round starts share that round.
 #[derive(Default)]
 pub(super) struct Rounds(Mutex<Option<Round>>);
 
 #[derive(Clone)]
 struct Round {
     term: u64,
-    /// Set just before the others are asked; from then on nobody may join.
+    /// Set just before the requests are sent. No read may join the round after that.
     has_begun: Arc<AtomicBool>,
     outcome: Outcome,
 }
 
 impl Rounds {
-    /// Nobody asks any more. A round whose readers have gone would keep the engine, which keeps it.
+    /// Drops the last round. An abandoned round and the engine would otherwise keep each other
+    /// alive.
     pub(super) fn end(&self) {
         let last = self.0.lock().take();
         drop(last);
@@ -92,7 +93,7 @@ impl Rounds {
 }
 
 impl Engine {
-    /// Has a majority confirm that nobody was elected after `term` when this was called.
+    /// Confirms with a majority that no leader after `term` had been elected when this was called.
     pub(super) async fn confirm(&self, term: u64) -> Result<(), ReadError> {
         let outcome = {
             let mut latest = self.0.rounds.0.lock();
@@ -101,7 +102,7 @@ impl Engine {
                     round.outcome.clone()
                 }
                 before => {
-                    // One round at a time: the next one gathers while this one is under way.
+                    // One round runs at a time. The next one collects reads in the meantime.
                     let before = before.map(|round| round.outcome.clone());
                     let round = self.round(term, before);
                     latest.insert(round).outcome.clone()
@@ -118,7 +119,7 @@ impl Engine {
             if let Some(before) = before
                 && before.peek().is_none()
             {
-                // However it ends: it was another question.
+                // The previous round's result does not apply to these reads.
                 drop(before.await);
             }
             begins.store(true, Ordering::SeqCst);
@@ -158,7 +159,7 @@ impl Engine {
                 None => return Err(self.no_lease()),
             }
         }
-        // It may have handed its leadership on or lost it meanwhile; then its state may be behind.
+        // If leadership was transferred or lost during the round, the local state may be stale.
         match inner.gate.standing() {
             Some(standing) if standing.term == term => Ok(()),
             _ => Err(self.not_leader()),

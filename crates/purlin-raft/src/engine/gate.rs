@@ -1,4 +1,4 @@
-//! What a leader may still do without hearing from its group: nothing for long.
+//! Tracks the leader lease, and stops a leader without a quorum from sending.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,42 +15,42 @@ use purlin_core::{Clock, Deadline, Instant};
 
 use super::{runtime::ValueReceiver, types::Types};
 
-/// How long a lease is taken for, of the time after which a follower might vote for another: clocks may
-/// differ in rate by the rest, a tenth.
+/// The usable fraction of the time during which followers refuse to vote for another candidate. The
+/// remaining tenth allows for clock drift.
 const LEASE_PARTS: (u32, u32) = (9, 10);
 
-/// What the leader of one group goes by when it reads from its lease, and when it keeps silent.
+/// Decides whether a group's leader may serve lease reads and whether it may send.
 ///
-/// # Silence
-/// A leader whose messages arrive but which hears no answers keeps its followers waiting for it, and
-/// commits nothing: with it alone the group would stand still for as long as the cut lasts. So, once no
-/// majority has answered for a lease, it says nothing for so long that the others elect one of themselves;
-/// then it speaks again for as long, in case it was the network after all. The engine does the same with
-/// its heartbeats; here it is entries.
+/// # Quorum loss
+/// A leader that can send but not receive commits nothing, yet its messages prevent an election.
+/// The group would stall for as long as the partition lasts. After one lease period without a
+/// majority, the leader therefore stops sending long enough for the others to elect a new leader.
+/// It then sends again for the same time, in case the network has recovered. openraft does this for
+/// heartbeats. The gate also covers entries.
 ///
 /// # Leases
-/// An answer confirms the moment at which *its* request was sent. The engine goes by how far logs agree
-/// instead, and takes the answer to an old request for one to the newest with the same last entry: a leader that
-/// was paused and finds such an answer would believe in a lease that others have long ended. So answers are
-/// counted here, by a clock that goes on while the machine is suspended: the others' clocks do, too.
+/// A reply confirms leadership as of the time when *its own* request was sent. openraft matches
+/// replies by log position, so it can credit an old reply to a newer request with the same last
+/// entry. A leader that resumes from a pause could then trust an expired lease. The gate therefore
+/// tracks replies itself. Its clock runs during a system suspend, as the other members' clocks do.
 pub(crate) struct Gate {
     clock: Arc<dyn Clock>,
     lease: Duration,
-    /// The length of a phase of silence, and of one of trying.
+    /// The length of each alternating phase of not sending and retrying.
     phase: Duration,
     metrics: OnceLock<ValueReceiver<RaftMetrics<Types>>>,
-    /// The last term whose lease was given up because leadership was handed on.
+    /// The last term whose lease was released by a leadership transfer.
     given_up: AtomicU64,
-    /// Whether this log was given up: then it leads no more, whatever it believes.
+    /// Whether a recovery has excluded this log. If so, it never acts as the leader again.
     is_closed: AtomicBool,
     answers: Mutex<Answers>,
-    /// In which term something was sent first, and when.
+    /// The latest term in which this leader has sent, and the time of its first send in that term.
     began: Mutex<(u64, Option<Instant>)>,
-    /// When it last ended a silence that was agreed on.
+    /// When the group last woke from being quiet.
     spoke: Mutex<Option<Instant>>,
 }
 
-/// When the members were asked what they answered last, by the numbers of their logs, in one term.
+/// For one term, the send time of the latest acknowledged request, by log number.
 #[derive(Debug, Default)]
 struct Answers {
     term: u64,
@@ -58,8 +58,7 @@ struct Answers {
 }
 
 impl Answers {
-    /// The latest moment at which a majority of each of `configs`, `me` included, was asked what it has
-    /// answered.
+    /// Returns the latest send time acknowledged by a majority of each of `configs`, counting `me`.
     fn confirmed(&self, me: u64, configs: &[BTreeSet<u64>]) -> Option<Instant> {
         let of_one = |voters: &BTreeSet<u64>| {
             let others = (voters.len() / 2 + 1).checked_sub(usize::from(voters.contains(&me)))?;
@@ -67,28 +66,28 @@ impl Answers {
                 let others = voters.iter().filter(|voter| **voter != me);
                 others.map(|voter| self.asked.get(voter).copied())
             };
-            // Each is compared with each: they are few, and this is done for every command.
+            // Quadratic but allocation-free: there are few voters, and this runs for every command.
             let is_by_enough =
                 |at: &Option<Instant>| asked().filter(|other| other >= at).count() >= others;
-            // None, where it is a majority by itself.
+            // `None` if this node alone is a majority.
             if others == 0 { None } else { asked().filter(is_by_enough).max() }
         };
         configs.iter().filter_map(of_one).min().flatten()
     }
 }
 
-/// A leader's standing.
+/// A leader's term and quorum status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Standing {
     pub(crate) term: u64,
-    /// When a majority last confirmed, by the time at which it was asked.
+    /// The send time of the latest request that a majority has acknowledged.
     pub(crate) confirmed: Option<Instant>,
-    /// It is the only voter.
+    /// Whether this node is the only voter.
     pub(crate) is_alone: bool,
 }
 
 impl Gate {
-    /// `lease`: how long a follower that has heard of a leader votes for nobody else.
+    /// `lease` is how long a follower refuses other candidates after a message from its leader.
     pub(super) fn new(clock: Arc<dyn Clock>, lease: Duration, phase: Duration) -> Self {
         Self {
             clock,
@@ -109,11 +108,11 @@ impl Gate {
     }
 
     pub(super) fn watch(&self, metrics: ValueReceiver<RaftMetrics<Types>>) {
-        // Once, when the group starts.
+        // Called only once, when the group starts.
         drop(self.metrics.set(metrics));
     }
 
-    /// What this node leads, if it does.
+    /// Returns the leader status, or `None` if this node is not the leader.
     pub(crate) fn standing(&self) -> Option<Standing> {
         let metrics = self.metrics.get()?.borrow_watched();
         let is_closed = self.is_closed.load(Ordering::SeqCst);
@@ -130,7 +129,7 @@ impl Gate {
         Some(Standing { term: metrics.current_term, confirmed, is_alone })
     }
 
-    /// The member with the log `log` follows this node in `term`, as it said when asked at `asked`.
+    /// Records that the member with log `log` acknowledged a request of `term` sent at `asked`.
     pub(super) fn answered(&self, term: u64, log: u64, asked: Instant) {
         let mut answers = self.answers.lock();
         if answers.term < term {
@@ -142,7 +141,7 @@ impl Gate {
         }
     }
 
-    /// The term in which this node may answer reads by itself now.
+    /// Returns the current term if this node holds a valid leader lease.
     pub(crate) fn leased(&self) -> Option<u64> {
         let Standing { term, confirmed, is_alone } = self.standing()?;
         if self.given_up.load(Ordering::SeqCst) >= term {
@@ -158,22 +157,22 @@ impl Gate {
         standing.is_alone || standing.confirmed.is_some_and(|at| self.now() < at + self.lease)
     }
 
-    /// No read is answered from the lease of `term` any more.
+    /// Disables lease reads for `term`.
     pub(super) fn give_up_lease(&self, term: u64) {
         self.given_up.fetch_max(term, Ordering::SeqCst);
     }
 
-    /// This node leads no more, and sends nothing.
+    /// Permanently stops this node from acting as the leader and from sending entries.
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
     }
 
-    /// Until now nobody was asked anything, so that nobody had to answer.
+    /// Records that a quiet group woke up, so that the quiet period does not count as quorum loss.
     pub(super) fn speaks_from_now(&self) {
         *self.spoke.lock() = Some(self.now());
     }
 
-    /// For how long an answer may still be waited for that was asked for only just now.
+    /// Returns the time left to wait for the first replies after a quiet group woke up.
     pub(super) fn awaits_for(&self) -> Option<Duration> {
         let spoke = (*self.spoke.lock())?;
         Deadline::after(spoke, self.lease).remaining(self.now())
@@ -202,7 +201,7 @@ impl Gate {
     }
 }
 
-/// Phases of silence and of trying alternate, beginning with silence.
+/// Whether a leader without a quorum is in a retry phase. Phases alternate, starting with a pause.
 fn is_trying(since: Duration, phase: Duration) -> bool {
     (since.as_nanos() / phase.as_nanos().max(1)) % 2 == 1
 }
@@ -219,7 +218,7 @@ mod tests {
         assert_eq!(answers.confirmed(1, std::slice::from_ref(&three)), Some(at(3)));
         let five = BTreeSet::from([1, 2, 3, 4, 5]);
         assert_eq!(answers.confirmed(1, &[three.clone(), five.clone()]), Some(at(2)));
-        // A leader without a vote is no part of the majority.
+        // A leader that is not a voter does not count towards the majority.
         assert_eq!(answers.confirmed(9, std::slice::from_ref(&three)), Some(at(2)));
         assert_eq!(answers.confirmed(1, &[BTreeSet::from([1]), three.clone()]), Some(at(3)));
         answers.asked.remove(&2);

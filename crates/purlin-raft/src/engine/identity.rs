@@ -1,27 +1,29 @@
-//! Who a member is: not a machine, but a log on a disk.
+//! Identifies a member by its log instead of its node name.
 //!
-//! What a voter has promised, its votes and the entries it confirmed, is in its log. One that comes back
-//! with an emptied disk has its old name and has promised nothing. Counted as the same voter it could vote
-//! twice in a term, or help somebody to the leadership who lacks what it had once confirmed. So groups
-//! count logs, not names: each log draws a number when it begins, members are known by it, every message
-//! says which log it is for, and any other refuses it.
+//! A voter's votes and acknowledged entries are in its log. A node that returns with an empty disk
+//! has the same name but none of that state. As the same voter, it could vote twice in a term, or
+//! elect a leader that lacks entries it once acknowledged. Each log therefore gets a random number
+//! when it is created, which serves as the member ID. Every message names its target log, and any
+//! other log rejects it.
 //!
-//! # Coming back
-//! A log with another number is another member. Who has one and finds its name among the members asks
-//! the leader to let it in: it gets the log without a vote, and once it has caught up it takes the place of the
-//! old one, in one change of members. That this is safe needs no argument of its own: it is a server that is
-//! gone for good, replaced by a new one. Until then the lost log counts as a voter that is dead. So, of five
-//! voters, two may lose their disks at once. When a majority has, nobody is elected and nothing is
-//! committed any more: what is left is in the hands of an operator.
+//! # Readmission
+//! A log with a new number is a new member. If its node's name is already in the group, the node
+//! asks the leader for readmission. It joins as a learner, catches up, and then replaces the old
+//! log in one membership change. This is Raft's ordinary replacement of a permanently failed
+//! server, so it is safe. Until then the lost log counts as a voter that is down. Two of five
+//! voters may thus lose their disks at once. If a majority does, the group can neither elect nor
+//! commit, and an operator must recover it.
 //!
-//! # Beginning
-//! Who has no log cannot tell a group that is yet to begin from one that it has forgotten. So the first
-//! of the founders, by name, begins the group, and only when every other founder has said that it has no log
-//! either, and no other node that it sees has one. All founders have to be there once for that.
+//! # Initializing a group
+//! A node without a log cannot tell whether the group is new or its own log was lost. Only the
+//! first founder by name initializes the group. It does so only when every other founder has
+//! reported an empty log, and no other visible node has a log. All founders must therefore be
+//! reachable once.
 //!
 //! # Source
-//! Ongaro 2014 §4 (changes of members) and §11.7.3 (what a server must not forget); Liskov and Cowling 2012
-//! §4.3 (recovery without a disk), which keeps the identity and has to ask a majority instead.
+//! Ongaro 2014 §4 (changes of members) and §11.7.3 (what a server must not forget); Liskov and
+//! Cowling 2012 §4.3 (recovery without a disk), which keeps the identity and has to ask a majority
+//! instead.
 
 use std::{collections::BTreeSet, io, sync::atomic::Ordering, time::Duration};
 
@@ -43,39 +45,39 @@ use super::{
     wire,
 };
 
-/// Where the number is kept beside the entries.
+/// Metadata key of the log's number.
 const ID: u8 = 2;
 
-/// Where it is kept that this log has had entries that are gone, so that it never passes for a new one.
+/// Metadata key that marks a log whose entries were discarded, so that it is never treated as new.
 const FORGOTTEN: u8 = 6;
 
-/// Where it is kept that the group has ended.
+/// Metadata key that marks the group as ended.
 const ENDED: u8 = 7;
 
-/// What a member says of its log.
+/// A member's description of its log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
-    /// The number its log has.
+    /// The number of the log.
     pub(crate) id: u64,
-    /// Whether it holds nothing, no entry and no vote, and never did.
+    /// Whether the log has never held an entry or a vote.
     pub(crate) is_blank: bool,
-    /// Up to which committed entry it knows the log of whoever asked to reach.
+    /// The highest committed index that this member knows the requester's log to contain.
     pub(crate) knows: u64,
     /// The term and the index of its last entry.
     pub(crate) last: Option<(u64, u64)>,
     pub(crate) epoch: Epoch,
 }
 
-/// The number of `log`. One that has none yet gets `drawn`, and has it for good when this returns.
+/// Returns the number of `log`. A log without a number durably gets `drawn`.
 pub(super) async fn id_of(log: &GroupLog, drawn: u64) -> io::Result<u64> {
     let is_repaired = log.meta(REPAIRED).is_some_and(|told| !told.is_empty());
     let known = log.meta(ID).filter(|_| !is_repaired);
     let Some(known) = known else {
         if is_repaired {
-            // What it had promised may be what was lost.
+            // A repaired log may have lost votes or acknowledged entries, so it gets a new number.
             log.note_meta(REPAIRED, Bytes::new());
         }
-        // Before anything else is: what it promises is promised under this number.
+        // Persist the number first, because all later votes and acknowledgements depend on it.
         let bytes = Bytes::copy_from_slice(&drawn.to_le_bytes());
         durable(|done| log.put_meta(ID, bytes, done)).await?;
         return Ok(drawn);
@@ -87,28 +89,28 @@ pub(super) async fn id_of(log: &GroupLog, drawn: u64) -> io::Result<u64> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Gives `log` another number: it does not hold all that it promised under the one it has.
+/// Gives `log` a new number, because it has lost state that it acknowledged under the old one.
 pub(crate) async fn renumber(log: &GroupLog, drawn: u64) -> io::Result<()> {
     let bytes = Bytes::copy_from_slice(&drawn.to_le_bytes());
     durable(|done| log.put_meta(ID, bytes, done)).await
 }
 
-/// Marks `log`, which was thrown away and is empty, as one that has had entries.
+/// Records that `log` is empty because its entries were discarded.
 pub(crate) async fn mark_forgotten(log: &GroupLog) -> io::Result<()> {
     durable(|done| log.put_meta(FORGOTTEN, Bytes::from_static(&[1]), done)).await
 }
 
-/// Marks `log` as that of a group that has ended. `how` is what is remembered of it.
+/// Records that the group has ended. `how` is the encoded record of the ending.
 pub(crate) async fn mark_ended(log: &GroupLog, how: Bytes) -> io::Result<()> {
     durable(|done| log.put_meta(ENDED, how, done)).await
 }
 
-/// What is remembered of the group, if it has ended.
+/// Returns the record of the group's ending, if it has ended.
 pub(crate) fn ended(log: &GroupLog) -> Option<Bytes> {
     log.meta(ENDED)
 }
 
-/// Drops all entries of `log`, and none of its marks.
+/// Drops all entries of `log` and keeps its metadata.
 pub(crate) async fn drop_entries(log: &GroupLog) -> io::Result<()> {
     let Some(last) = log.bounds().next_back() else { return Ok(()) };
     durable(|done| log.purge_through(last, Bytes::new(), done)).await
@@ -118,7 +120,7 @@ pub(super) fn is_forgotten(log: &GroupLog) -> bool {
     log.meta(FORGOTTEN).is_some()
 }
 
-/// The members called `name`: two while one log takes the place of another.
+/// Returns the log numbers of the node `name`. It has two while one log replaces another.
 pub(super) fn ids_of<'a>(
     members: &'a Membership,
     name: &'a NodeName,
@@ -126,8 +128,7 @@ pub(super) fn ids_of<'a>(
     members.nodes().filter(move |(_, place)| place.0 == *name).map(|(id, _)| *id)
 }
 
-/// Refuses `name` with the log `id` if the group knows that as the log of another member: then the disk was
-/// copied from there.
+/// Fails if the log `id` belongs to a member other than `name`, which means a disk was copied.
 pub(super) fn check_owner(
     members: &Membership,
     name: &NodeName,
@@ -142,7 +143,7 @@ pub(super) fn check_owner(
 }
 
 impl Engine {
-    /// What this member's log is, and what is known here of `log`.
+    /// Describes this member's log, and how far the requester's log `log` is known to reach.
     pub(crate) fn identity(&self, log: u64) -> Identity {
         let is_blank = self.is_new();
         Identity {
@@ -159,7 +160,8 @@ impl Engine {
         self.0.promised.is_nothing() && self.0.applied.index() == 0
     }
 
-    /// Whether it holds nothing and never did, as far as it knows: with others like it it may begin a group.
+    /// Whether the log is empty and not known to have held entries. Only such logs may found a
+    /// group.
     pub(crate) fn is_new(&self) -> bool {
         self.is_blank() && !self.0.has_forgotten
     }
@@ -169,14 +171,14 @@ impl Engine {
         self.0.id
     }
 
-    /// The logs of all members, as far as this one knows.
+    /// Returns the log numbers of all members in the local configuration.
     pub(crate) fn logs(&self) -> Vec<u64> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
     }
 
-    /// Whether the group has taken this log in, and no other one has this node's name any more.
+    /// Whether this log is a committed member, and the only one under this node's name.
     pub(crate) fn is_admitted(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -184,7 +186,7 @@ impl Engine {
         ids_of(members, &self.0.me).eq([self.0.id])
     }
 
-    /// Whether the group knows this log, and not as this node's.
+    /// Whether the group lists this log under another node's name.
     pub(crate) fn is_anothers(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -192,7 +194,7 @@ impl Engine {
         check_owner(members, &self.0.me, self.0.id).is_err()
     }
 
-    /// Whether the log `id` is that of the member `name`, as far as this one knows.
+    /// Whether the log `id` belongs to the member `name` in the local configuration.
     pub(super) fn is_log_of(&self, id: u64, name: &NodeName) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -200,7 +202,7 @@ impl Engine {
         members.get_node(&id).is_some_and(|place| place.0 == *name)
     }
 
-    /// Whether the group has a member `name`, as far as this one knows.
+    /// Whether the local configuration has a member `name`.
     pub(crate) fn has_member(&self, name: &NodeName) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -208,17 +210,17 @@ impl Engine {
         ids.next().is_some()
     }
 
-    /// A leader has said that this node is no member. It would not hear that by itself.
+    /// Records a leader's report that this node is not a member. Replication would not reveal that.
     pub(crate) fn leave_out(&self) {
         self.0.is_outside.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node is no member, as far as it was told.
+    /// Whether a leader has reported that this node is not a member.
     pub(crate) fn is_outside(&self) -> bool {
         self.0.is_outside.load(Ordering::Relaxed)
     }
 
-    /// Asks `name` what its log is. `None`: it did not answer, or takes no part in the group.
+    /// Asks `name` to describe its log. Returns `None` if it does not reply or has no such group.
     pub(crate) async fn identify(&self, name: &NodeName, within: Duration) -> Option<Identity> {
         if *name == self.0.me {
             return Some(self.identity(self.0.id));
@@ -226,12 +228,12 @@ impl Engine {
         let peer = self.0.rpc.peer(name).ok()?;
         let said = self.tell_log(&peer, wire::IDENTIFY, within).await?;
         let said: Identity = postcard::from_bytes(&said).ok()?;
-        // Whoever of the two was given up hears of it.
+        // If a recovery has excluded either log, this notifies it.
         let _is_of_ours = said.is_blank || self.meets(said.epoch, Some(&peer));
         Some(said)
     }
 
-    /// Has `name` keep a log of the group from now on, and asks what it is.
+    /// Asks `name` to open a log for the group, and returns that log's description.
     pub(crate) async fn invite(&self, name: &NodeName, within: Duration) -> Option<Identity> {
         let peer = self.0.rpc.peer(name).ok()?;
         self.tell_log(&peer, wire::INVITE, within).await?;
@@ -253,7 +255,7 @@ impl Engine {
         call.ok()?.await.ok()
     }
 
-    /// Lets the log `id` take the place of the one that the member `name` had.
+    /// Replaces the previous log of the member `name` with the log `id`.
     pub(crate) async fn readmit(&self, name: &NodeName, id: u64) -> Result<(), ChangeError> {
         let term = self.settles().await.map_err(ChangeError::Propose)?;
         let members = {

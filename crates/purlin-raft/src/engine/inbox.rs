@@ -1,4 +1,4 @@
-//! Messages of other members: votes, entries and pieces of snapshots.
+//! Handles messages from other members: votes, entries and snapshot chunks.
 
 use std::{
     future::Future,
@@ -26,10 +26,10 @@ use super::{
     wire::{self, Garbled, HigherVote, Received},
 };
 
-/// How long a leader waits for the answer to a snapshot that cannot be used here.
+/// How long the rejection of a snapshot is delayed, to throttle the leader's retries.
 const REFUSES_FOR: Duration = Duration::from_secs(5);
 
-/// A snapshot on its way in.
+/// A partially received snapshot.
 pub(super) struct Incoming {
     meta: Vec<u8>,
     total: u64,
@@ -37,7 +37,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    /// Takes a piece that follows what is there, and is as it was sent. Any other is asked for again.
+    /// Appends a chunk if it is the next one and its checksum matches. Otherwise the expected chunk
+    /// is requested again.
     fn take(&mut self, piece: &wire::Piece, bytes: &[u8]) {
         let follows = piece.offset == self.bytes.len() as u64;
         let fits = piece.offset.saturating_add(bytes.len() as u64) <= self.total;
@@ -53,17 +54,17 @@ pub(super) enum Pieces {
     Whole(Vec<u8>, Vec<u8>),
 }
 
-/// What became of a snapshot that has come whole.
+/// The result of trying to install a completely received snapshot.
 pub(super) enum Taken {
     Installed(Result<SnapshotResponse<Types>, Fatal<Types>>),
-    /// Another one is being installed, or entries are being written.
+    /// Another snapshot is being installed, or entries are being written.
     Busy(Stored),
     LacksRoom(Stored, io::Error),
     Garbled(io::Error),
 }
 
-/// Runs what answers a message. It sends to the engine at its first poll, so messages of one sender
-/// reach the engine in order.
+/// Polls a message handler once, then spawns it if it is pending. The first poll passes the message
+/// to openraft, which keeps each sender's messages in order.
 pub(super) fn answer(then: impl Future<Output = ()> + Send + 'static) {
     let mut then = Box::pin(then);
     if then.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
@@ -72,7 +73,7 @@ pub(super) fn answer(then: impl Future<Output = ()> + Send + 'static) {
 }
 
 pub(super) fn reply(responder: Responder, write: impl FnOnce(&mut PayloadBuf<'_>)) {
-    // It did not leave: its caller hears of the end of the connection, or of its deadline.
+    // If the reply cannot be sent, the caller sees a closed connection or a timeout.
     drop(responder.reply(write));
 }
 
@@ -102,7 +103,7 @@ impl Engine {
             Err(garbled) => return Err((garbled, responder)),
         };
         if log != self.0.id {
-            // What that one promised is not known here.
+            // This log does not have the votes and entries of the addressed log.
             responder.reject(&Rejection::here("the log this is for is not here any more"));
             return Ok(());
         }
@@ -132,7 +133,7 @@ impl Engine {
                         Err(_) => stopped(responder),
                     }
                 });
-                // Not before the engine has it: until then it would vote for another.
+                // Wake only after openraft has the message, or it could vote for another candidate.
                 if ends_silence {
                     self.speak();
                 }
@@ -181,7 +182,7 @@ impl Engine {
                         reply(responder, |into| into.encode(&Received::Next(next)));
                     }
                     Pieces::Refused(why) => answer(async move {
-                        // It is sent again as soon as this is heard.
+                        // The leader resends as soon as it is rejected, so delay the rejection.
                         tokio::time::sleep(REFUSES_FOR).await;
                         responder.reject(&Rejection::new(why));
                     }),
@@ -206,14 +207,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Hears that the group was recovered by hand.
+    /// Handles a notification that the group was recovered manually.
     pub(crate) fn hear_epoch(&self, body: &[u8]) -> Result<(), Garbled> {
-        // What follows from it is done there.
+        // `meets` acts on the new epoch.
         let _is_of_ours = self.meets(postcard::from_bytes(body)?, None);
         Ok(())
     }
 
-    /// Answers a request with what `what` comes to, when it has.
+    /// Replies to a request with the result of the future that `what` returns.
     pub(crate) fn serve<R, F>(&self, mut request: RawRequest<'_, '_>, what: impl FnOnce(Self) -> F)
     where
         R: serde::Serialize + Send,
@@ -232,11 +233,11 @@ impl Engine {
         if total > max {
             return Pieces::Refused(format!("snapshot of {total} bytes exceeds limit {max}"));
         }
-        // The engine would end with one that cannot be used, be started again, and be sent the same.
+        // An unusable snapshot would make openraft stop, restart and receive it again.
         if let Err(why) = self.0.applied.can_use(piece.offset, bytes) {
             return Pieces::Refused(why);
         }
-        // It writes no vote until the machine has taken the snapshot.
+        // openraft persists no vote until the machine has installed the snapshot.
         if let Some(owed) = self.overdue() {
             return Pieces::Refused(format!("the state machine has applied nothing for {owed:?}"));
         }
@@ -275,13 +276,13 @@ impl Engine {
         }
     }
 
-    /// Has the engine install a snapshot.
+    /// Installs a snapshot through openraft.
     ///
-    /// - One at a time: a second one would wait in the engine's queue until the first is installed, and the engine
-    ///   applies entries ahead of that queue, also those that it has dropped from the log because the second one
-    ///   has them.
-    /// - None of what the log has already: the engine would take the snapshot's last entry for the last one that it
-    ///   has written.
+    /// - Installs one snapshot at a time. A second would wait in openraft's queue, and openraft
+    ///   applies entries ahead of that queue, including entries it has purged because the second
+    ///   snapshot covers them.
+    /// - Skips a snapshot that the log already covers. openraft would treat the snapshot's last
+    ///   entry as the last entry written.
     pub(super) async fn take_snapshot(&self, vote: Vote, stored: Stored) -> Taken {
         let Ok(_alone) = self.0.installing.try_lock() else { return Taken::Busy(stored) };
         let meta = match codec::decode_meta(&stored.meta) {
@@ -293,11 +294,11 @@ impl Engine {
             Some(true) if self.vote() == vote => {
                 return Taken::Installed(Ok(SnapshotResponse::new(vote)));
             }
-            // Of a leader that this member has left, which the engine tells so.
+            // Either the snapshot is new, or its leader is deposed and openraft rejects it.
             Some(_) => {}
             None => return Taken::Busy(stored),
         }
-        // The engine would end with one that it cannot keep, be started again, and be sent the same.
+        // Stage it first. A failed write would make openraft stop, restart and receive it again.
         if let Err(error) = self.0.snapshots.stage(&stored).await {
             return Taken::LacksRoom(stored, error);
         }
@@ -309,12 +310,12 @@ impl Engine {
         if installed.as_ref().is_ok_and(|response| response.vote == vote) {
             self.0.appends.confirm(vote, last);
         }
-        // It may have been an old one.
+        // openraft may have ignored the snapshot as outdated, which leaves it staged.
         self.0.snapshots.unstage().await;
         Taken::Installed(installed)
     }
 
-    /// Refuses a snapshot that cannot be written here. It is asked for again, without being sent again.
+    /// Refuses a snapshot that cannot be written to disk. The leader retries without resending it.
     async fn lack_room_for(&self, stored: Stored, error: &io::Error, responder: Responder) {
         let total = stored.bytes.len();
         let why = format!("a snapshot of {total} bytes cannot be kept here: {error}");
@@ -323,8 +324,8 @@ impl Engine {
         self.refuse_for_now(stored, why, responder).await;
     }
 
-    /// Keeps a snapshot that cannot be installed yet, so that it need not be sent again, and has it asked for
-    /// again after a while.
+    /// Rejects a snapshot after a delay, but keeps it in memory so that the retry need not resend
+    /// it.
     async fn refuse_for_now(&self, stored: Stored, why: String, responder: Responder) {
         let total = stored.bytes.len();
         let (meta, bytes) = (stored.meta.into(), stored.bytes.into());
@@ -333,7 +334,7 @@ impl Engine {
         responder.reject(&Rejection::new(why));
     }
 
-    /// Why this member does not get what it lacks, if that was so a moment ago.
+    /// Returns the reason if a received snapshot recently could not be written to disk.
     pub(super) fn lacks_room_for(&self) -> Option<String> {
         let lacked = self.0.lacked_room_for.lock();
         let lately = lacked.as_ref().filter(|(at, _)| at.elapsed() < REFUSES_FOR * 3);
@@ -346,7 +347,7 @@ mod tests {
     use super::*;
     use crate::engine::types::LeaderId;
 
-    /// A piece of `whole`, of which a bit may have been flipped on its way.
+    /// Builds the header of a chunk of `whole`, with the checksum of the original bytes.
     fn piece(whole: &[u8], offset: usize, len: usize) -> wire::Piece {
         let vote = Vote { leader_id: LeaderId { term: 1, voted_for: 1 }, committed: true };
         let (total, part) = (whole.len() as u64, &whole[offset..offset + len]);
@@ -358,7 +359,7 @@ mod tests {
         let whole = b"0123456789";
         let mut incoming = Incoming { meta: b"meta".to_vec(), total: 10, bytes: Vec::new() };
         incoming.take(&piece(whole, 0, 4), b"0123");
-        // Flipped on its way, doubled, ahead, and too long: none counts.
+        // Corrupt, duplicate, out-of-order and oversized chunks are all ignored.
         incoming.take(&piece(whole, 4, 4), b"4567".map(|byte| byte ^ 1).as_slice());
         incoming.take(&piece(whole, 0, 4), b"0123");
         incoming.take(&piece(whole, 8, 2), b"89");

@@ -1,4 +1,4 @@
-//! Who leads, and who may.
+//! Leader tracking, leadership transfer and election control.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -11,22 +11,22 @@ use super::{
     types::{Membership, Types},
 };
 
-/// What a member does in a group.
+/// A member's role in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It leads, and a majority follows.
+    /// The leader, followed by a majority.
     Leader,
-    /// It leads, and has heard no majority for an election timeout: it takes no commands, and answers no
-    /// reads from its lease.
+    /// A leader with no reply from a majority for an election timeout. It refuses commands and
+    /// lease reads.
     LeaderWithoutQuorum,
-    /// It follows.
+    /// A voter that replicates the leader's log.
     Follower,
-    /// It stands for election.
+    /// A voter that is running for election.
     Candidate,
-    /// It has the log, and no vote.
+    /// A member that replicates the log but does not vote.
     Learner,
-    /// The group has stopped here, because its disk failed or the node ends.
+    /// The group has stopped on this node, because the disk failed or the node is shutting down.
     Stopped,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// What changes when leadership or membership does.
+/// A group's current leader and members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) term: u64,
@@ -59,18 +59,18 @@ pub(crate) struct Leadership {
     pub(crate) is_me: bool,
     pub(crate) voters: BTreeSet<NodeName>,
     pub(crate) learners: BTreeSet<NodeName>,
-    /// Whether the members are committed.
+    /// Whether the membership is committed.
     pub(crate) is_settled: bool,
 }
 
-/// Follows who leads.
+/// Watches a group's leader and members.
 pub(crate) struct Leaderships {
     engine: Engine,
     changes: runtime::ValueReceiver<openraft::metrics::RaftServerMetrics<Types>>,
 }
 
 impl Leaderships {
-    /// How it is now; the next [`Leaderships::changed`] waits for something else.
+    /// Returns the current state and marks it as seen for [`Leaderships::changed`].
     pub(crate) fn now(&mut self) -> Leadership {
         let metrics = self.changes.borrow_and_update();
         let members = metrics.membership_config.membership();
@@ -86,7 +86,7 @@ impl Leaderships {
         }
     }
 
-    /// As [`Leaderships::now`], but only who leads: this is asked for every command.
+    /// As [`Leaderships::now`], but returns only the leader, because this runs for every command.
     pub(crate) fn leader(&mut self) -> Option<NodeName> {
         let metrics = self.changes.borrow_and_update();
         let members = metrics.membership_config.membership();
@@ -96,20 +96,19 @@ impl Leaderships {
     /// Waits for a change; `false` when the group has ended.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn changed(&mut self) -> bool {
         self.changes.changed().await.is_ok()
     }
 }
 
 impl Engine {
-    /// Waits for leadership or membership to change from what it was when `seen` was taken, or, first,
-    /// takes what it is.
+    /// Returns a watcher for changes of the leader and the members.
     pub(crate) fn leaderships(&self) -> Leaderships {
         Leaderships { engine: self.clone(), changes: self.0.raft.server_metrics() }
     }
 
-    /// Asks `to` to take over. Whether it does shows in [`Engine::standing`].
+    /// Starts a leadership transfer to `to`. [`Engine::standing`] shows whether it succeeded.
     pub(crate) async fn transfer(&self, to: &NodeName) -> Result<(), ProposeError> {
         self.leads().await?;
         let Some(to) = self.voter(to) else { return Err(ProposeError::NotLeader(self.leader())) };
@@ -117,29 +116,29 @@ impl Engine {
         still_runs(&sent)
     }
 
-    /// The leader is known to be gone: stands for election as soon as a lease allows it.
+    /// Starts an election as soon as the leader lease allows. Called when the leader is down.
     pub(crate) async fn stand(&self) {
         if self.abstains() {
             return;
         }
         self.speak();
-        // It has stopped: then it does not stand.
+        // Fails only if the group has stopped.
         drop(self.0.raft.trigger().elect(true).await);
     }
 
-    /// Waits until somebody stands who cannot win here, because entries are here that he lacks: then it is for
-    /// this member to stand.
+    /// Waits until this member rejects a candidate whose log is behind its own. This member should
+    /// then start an election.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn needed(&self) {
         self.0.needed.notified().await;
     }
 
-    /// Lets it stand when it misses a leader, and waits until it has.
+    /// Enables elections and waits until this member starts one.
     ///
     /// # Cancel safety
-    /// Safe: it may stand still.
+    /// Safe, but elections stay enabled.
     pub(crate) async fn stood(&self) {
         let mut stands = std::pin::pin!(self.0.stands.notified());
         stands.as_mut().enable();
@@ -147,21 +146,21 @@ impl Engine {
         stands.await;
     }
 
-    /// Whether it may stand when it misses a leader.
+    /// Sets whether this member starts an election when its election timeout expires.
     pub(crate) fn may_stand(&self, may: bool) {
         if !self.abstains() {
             self.0.raft.runtime_config().elect(may);
         }
     }
 
-    /// Who leads, as far as this member has heard.
+    /// Returns the last known leader.
     pub(crate) fn leader(&self) -> Option<NodeName> {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         self.name_of_leader(metrics.current_leader, metrics.membership_config.membership())
     }
 
-    /// Whose log `id` is, if that may lead: not one that this node had before.
+    /// Returns the node name of the leader `id`, or `None` if `id` is a former log of this node.
     pub(super) fn name_of_leader(&self, id: Option<u64>, members: &Membership) -> Option<NodeName> {
         let id = id?;
         let name = members.get_node(&id)?.0.clone();

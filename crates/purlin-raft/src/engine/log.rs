@@ -1,4 +1,4 @@
-//! The engine's log, kept in the node's shared one.
+//! openraft's log storage, backed by the node's shared log.
 
 use std::{
     fmt::Debug,
@@ -28,19 +28,19 @@ use super::{
     witness::Witness,
 };
 
-/// Where the vote is kept beside the entries.
+/// Metadata key of the vote.
 const VOTE: u8 = 0;
-/// Where it is kept how far entries are committed.
+/// Metadata key of the commit index.
 const COMMITTED: u8 = 1;
 
-/// Where it is kept how far the logs of all members are known to reach.
+/// Metadata key of the known committed index of each member's log.
 const WITNESS: u8 = 3;
 
-/// How long to wait when too much waits for the disk already.
+/// Delay before an append is retried when the write queue is full.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
 
-/// The most bytes of entries that are read at once, for a message or to be applied. Entries are at
-/// most 4 MiB each, and one is read whatever its size.
+/// Maximum bytes read at once for replication or applying. At least one entry is always read, and
+/// an entry is at most 4 MiB.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// One group's part of the shared log.
@@ -97,7 +97,7 @@ pub(super) async fn durable(
 ) -> io::Result<()> {
     let (done, wait) = oneshot::channel();
     begin(Box::new(move |result| {
-        // Nobody waits any more: the group was stopped.
+        // The receiver is dropped if the group was stopped.
         drop(done.send(result));
     }));
     match wait.await {
@@ -161,26 +161,26 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        // Before anybody can hear of it: see `Promised`.
+        // Raise the term before any other member can see the vote. See `Promised`.
         self.promised.raise(vote.leader_id.term);
         let bytes = encode_vote(vote);
         durable(|done| self.log.put_meta(VOTE, bytes, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // A hint: it spares a restarted member from serving an older state than it had. What matters is
-        // decided anew by whoever leads, so it costs no flush.
+        // Only a hint that keeps a restarted member from serving older state than before. The
+        // leader determines the real commit index, so no flush is needed.
         self.log.note_meta(COMMITTED, encode_log_id(committed.as_ref()));
         if let Some(news) = self.witness.news() {
             self.log.note_meta(WITNESS, news);
         }
-        // The engine does this just before it has the state machine apply them.
+        // openraft calls this just before it queues the entries for the state machine.
         self.applied.is_told_to_apply();
         Ok(())
     }
 
-    /// At most the last entry here: a full disk may have refused entries that the leader had committed with the
-    /// others, and the engine does not start when committed entries are missing.
+    /// Capped at the last local entry. A full disk may have refused entries that the others
+    /// committed, and openraft does not start if committed entries are missing.
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
         Ok(decode_log_id(&bytes)?.min(self.get_log_state().await?.last_log_id))
@@ -208,7 +208,8 @@ impl RaftLogStorage<Types> for Log {
                     }
                 }
             });
-            // It says so at once. The engine then waits with all else it has: that is the push-back.
+            // `Busy` is reported synchronously. Retrying here blocks openraft, which is the
+            // backpressure.
             if !is_busy.load(Ordering::SeqCst) {
                 return Ok(());
             }

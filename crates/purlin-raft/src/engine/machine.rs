@@ -1,4 +1,4 @@
-//! The engine's state machine: a hosted one, behind a lock that readers share.
+//! openraft's state machine: a hosted machine behind a read-write lock.
 
 use std::{
     io,
@@ -28,38 +28,38 @@ use crate::{
     hosted,
 };
 
-/// Entries that are applied under one lock. Readers wait for so many at most.
+/// Maximum number of entries applied per write lock, which bounds how long readers wait.
 const BATCH_MAX: usize = 256;
 
-/// Who asks how a group stands does not wait for a machine that hangs.
+/// How long a status query waits for the lock, so that a hung machine does not block it.
 const STATUS_WITHIN: Duration = Duration::from_millis(20);
-/// How long a task holds its thread for a machine that is busy, and how long it lets others have it then.
+/// A task blocks its thread this long on a busy machine, then sleeps for `BUSY_PAUSE`.
 const BUSY_FOR: Duration = Duration::from_millis(1);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// What a group's log has made of its machine so far.
+/// The applied state of a group's machine.
 pub(crate) struct Applied {
     pub(super) group: u64,
     state: RwLock<State>,
-    /// Of whoever waits for the state in a task.
+    /// Held by the one task that may block its thread on `state`.
     looking: tokio::sync::Mutex<()>,
-    /// The last entry applied, for who must not wait for the state.
+    /// The last applied entry, readable without locking `state`.
     last: Mutex<Option<LogId>>,
-    /// Its index, for whoever waits for one.
+    /// The last applied index, for tasks that wait for an index.
     index: watch::Sender<u64>,
     /// How many snapshots were installed from a leader.
     pub(super) installed: AtomicU64,
     /// Bytes of commands that were applied since a snapshot was last begun or installed.
     pub(super) bytes_since_snapshot: AtomicU64,
-    /// How often the engine has told the machine to apply entries, and it has not begun to.
+    /// Number of apply commands that openraft has queued and the machine has not started.
     backlog: Mutex<u64>,
-    /// Why nothing is applied any more, if so.
+    /// Why this member has stopped applying entries, if it has.
     stuck: RwLock<Option<String>>,
     /// Whether the group has ended.
     over: watch::Sender<bool>,
-    /// What waits to be run when this node leads.
+    /// Notified when the outbox may have new effects for the leader to run.
     issued: tokio::sync::Notify,
-    /// What the machine was, and how it stood when it was last asked.
+    /// The machine's kind and its cached status.
     seen: Mutex<(&'static str, Status)>,
 }
 
@@ -75,7 +75,7 @@ impl State {
         self.last.map(|id| (term_of(&id), id.index))
     }
 
-    /// What `read` finds, and after which entry.
+    /// Returns the last applied index and the result of `read`.
     pub(super) fn show<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
         (self.position().map_or(0, |(_, index)| index), read(&*self.machine))
     }
@@ -101,18 +101,17 @@ impl Applied {
         })
     }
 
-    /// The state, locked against change: keep it short.
+    /// Takes the read lock on the state. Hold it only briefly.
     pub(crate) fn read(&self) -> parking_lot::RwLockReadGuard<'_, State> {
         self.state.read()
     }
 
-    /// As [`Applied::read`], for tasks: a machine that hangs in a command must not take the node's threads
-    /// with it, one for everybody who looks at it.
+    /// As [`Applied::read`], for async tasks. A hung machine does not block one thread per reader.
     pub(crate) async fn look(&self) -> parking_lot::RwLockReadGuard<'_, State> {
         if let Some(state) = self.state.try_read() {
             return state;
         }
-        // One at a time holds its thread for it: many would hold them all.
+        // Only one task at a time blocks its thread, or readers could block all runtime threads.
         let _alone = self.looking.lock().await;
         loop {
             if let Some(state) = self.state.try_read_for(BUSY_FOR) {
@@ -122,7 +121,8 @@ impl Applied {
         }
     }
 
-    /// What the machine is, and how it stands; how it stood, when it has been busy for a while.
+    /// Returns the machine's kind and status. The status is the cached one if the machine stays
+    /// busy.
     pub(crate) fn status(&self) -> (&'static str, Status) {
         let state = self.state.try_read_for(STATUS_WITHIN);
         let mut seen = self.seen.lock();
@@ -132,23 +132,23 @@ impl Applied {
         seen.clone()
     }
 
-    /// The last entry applied. Who reads the state after this returned sees it.
+    /// Returns the last applied entry. Any later read of the state includes it.
     pub(super) fn last(&self) -> Option<LogId> {
         *self.last.lock()
     }
 
-    /// The state contains everything up to `last` now.
+    /// Publishes that all entries up to `last` are applied.
     fn reaches(&self, last: Option<LogId>) {
         *self.last.lock() = last;
         self.index.send_replace(last.map_or(0, |id| id.index));
     }
 
-    /// The engine is about to tell the machine to apply entries.
+    /// Records that openraft is about to queue an apply command.
     pub(super) fn is_told_to_apply(&self) {
         *self.backlog.lock() += 1;
     }
 
-    /// How many times it was told to and has not begun to.
+    /// Returns the number of queued apply commands that have not started.
     pub(super) fn backlog(&self) -> u64 {
         *self.backlog.lock()
     }
@@ -158,18 +158,19 @@ impl Applied {
         *self.index.borrow()
     }
 
-    /// Why nothing is applied any more, if so.
+    /// Returns why this member has stopped applying entries, if it has.
     pub(crate) fn stuck(&self) -> Option<String> {
         self.stuck.read().clone()
     }
 
-    /// This member goes on with its log and its votes; only the state stands still.
+    /// Records that this member has stopped applying entries. It still replicates and votes.
     fn stick(&self, why: String) {
         tracing::error!(group = self.group, why, "this member applies nothing more");
         *self.stuck.write() = Some(why);
     }
 
-    /// Whether a snapshot can be used here of which `bytes` are a piece. What it is of is said in the first.
+    /// Checks whether this member can use the snapshot that the chunk `bytes` belongs to. The first
+    /// chunk names the machine and its version.
     pub(super) fn can_use(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
         if let Some(why) = self.stuck() {
             return Err(why);
@@ -189,36 +190,36 @@ impl Applied {
         })
     }
 
-    /// Waits until there is something new in the outbox, or may be.
+    /// Waits until the outbox may have new effects.
     ///
     /// # Cancel safety
-    /// Safe: what was told to nobody ends the next wait.
+    /// Safe: a notification without a waiter completes the next call.
     pub(crate) async fn issued(&self) {
         self.issued.notified().await;
     }
 
-    /// Waits until the last entry of the group has been applied.
+    /// Waits until the entry that ends the group has been applied.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn over(&self) {
         let mut changes = self.over.subscribe();
-        // The sender lives in `self`.
+        // Cannot fail, because `self` owns the sender.
         drop(changes.wait_for(|over| *over).await);
     }
 
     /// Waits until entry `index` has been applied.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn reached(&self, index: u64) {
         let mut changes = self.index.subscribe();
-        // The sender lives in `self`.
+        // Cannot fail, because `self` owns the sender.
         drop(changes.wait_for(|applied| *applied >= index).await);
     }
 }
 
-/// The engine's side of it.
+/// Implements openraft's state machine trait.
 pub(super) struct Machine {
     applied: Arc<Applied>,
     snapshots: Snapshots,
@@ -229,7 +230,7 @@ impl Machine {
         Self { applied, snapshots }
     }
 
-    /// Applies `batch` and answers whoever waits for it.
+    /// Applies `batch` and replies to its proposers.
     fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), CannotApply> {
         let mut answers = Vec::with_capacity(batch.len());
         let mut has_issued = false;
@@ -245,7 +246,7 @@ impl Machine {
                     state.members = StoredMembership::new(Some(id), members);
                     Bytes::new()
                 }
-                // Nobody can say that it was done: no member keeps it.
+                // The group has ended and no member keeps this command, so it gets no reply.
                 EntryPayload::Normal(_) if is_over => {
                     state.last = Some(id);
                     continue;
@@ -279,7 +280,7 @@ impl Machine {
         if has_issued {
             self.applied.issued.notify_one();
         }
-        // Behind the lock: who hears the answer and reads sees what it speaks of.
+        // Reply after the state is published, so that a read after the reply sees the command.
         for (responder, answer) in answers {
             responder.send(answer);
         }
@@ -304,7 +305,7 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         {
-            // At its start the engine applies what was committed before, without saying so first.
+            // Saturates because, at startup, openraft applies entries without announcing them.
             let mut backlog = self.applied.backlog.lock();
             *backlog = backlog.saturating_sub(1);
         }
@@ -318,8 +319,8 @@ impl RaftStateMachine<Types> for Machine {
             }
             if let Err(error) = self.apply_batch(std::mem::take(&mut batch)) {
                 self.applied.stick(error.to_string());
-                // An error would end the log and the votes, too. The node is restarted with a release that
-                // can go on.
+                // Block instead of returning an error, which would also stop replication and
+                // voting. The operator must restart the node with a newer release.
                 std::future::pending::<()>().await;
             }
             if is_last {
@@ -330,14 +331,14 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let state = self.applied.read();
-        // Whatever becomes of it: one that cannot be kept is not tried again at once.
+        // Reset even if the snapshot fails, so that it is not retried immediately.
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let meta = SnapshotMeta { last_log_id: state.last, last_membership: state.members.clone() };
         let mut bytes = Vec::new();
         let taken = match *self.applied.over.borrow() {
-            // It would hide from a restarted member that the group has ended.
+            // A snapshot would hide the end of the group from a restarted member.
             true => Err(io::Error::other("the group has ended")),
-            // Into memory: it cannot fail but for a record above its bound, which is told when it is used.
+            // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
             false => state.machine.snapshot(&mut bytes).map(|()| Bytes::from(bytes)),
         };
         let group = self.applied.group;
@@ -391,8 +392,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
             io::Result::Ok(Snapshot { meta: self.meta.clone(), snapshot })
         };
         Ok(kept.await.unwrap_or_else(|error| {
-            // An error would end the group here, which has lost nothing: its log has all of it. One of
-            // nothing is no news to the engine, and the next is taken after as many entries again.
+            // An error would stop the group on this node, although its log is intact. openraft
+            // ignores an empty snapshot and tries again after the usual number of entries.
             let group = self.group;
             tracing::error!(group, %error, "no snapshot could be taken: the log goes on growing");
             Snapshot { meta: SnapshotMeta::default(), snapshot: Bytes::new() }
@@ -436,7 +437,7 @@ mod tests {
         machine.snapshot(&mut snapshot).expect("memory takes it");
         let applied = Applied::new(1, Box::new(machine));
         assert_eq!(applied.can_use(0, &snapshot), Ok(()));
-        // A release that knows no version yet.
+        // Simulates a release older than the snapshot.
         applied.seen.lock().1.supported = 0;
         assert_eq!(applied.can_use(0, &[]), Ok(()), "a question how far it got");
         let why = applied.can_use(0, &snapshot).expect_err("it is of version 1");

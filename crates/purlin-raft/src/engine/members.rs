@@ -1,4 +1,4 @@
-//! Who is a member, and under which number of its log.
+//! Membership changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,13 +21,13 @@ use super::{
     types::{CommittedLeaderId, LogId, Membership, Place, Types},
 };
 
-/// How long a new member has to say which log it has.
+/// How long to wait for a new member to report its log number.
 const IDENTIFY_WITHIN: Duration = Duration::from_secs(2);
 
-/// What came of one step of a change.
+/// The result of one step of a membership change.
 type Step = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
 
-/// Why members were not changed, or nobody knows.
+/// Why a membership change was not done or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ChangeError {
     /// The engine refused the change. Nothing was done.
@@ -48,7 +48,7 @@ impl Engine {
             metrics.borrow_watched().membership_config.membership().clone()
         };
         let ids = self.ids_for(&members, voters.union(learners)).await?;
-        // They catch up first: a voter that is behind is a majority's weakest.
+        // New voters first catch up as learners, because a lagging voter would delay commits.
         for (new, id) in ids.iter().filter(|(_, id)| members.get_node(id).is_none()) {
             let catches_up = voters.contains(new);
             let added = self.add(term, *id, new, catches_up).await;
@@ -69,9 +69,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits until an entry of this leader's own term is applied, and returns that term. Only then may
-    /// members change: before, the leader does not know which earlier change is committed. It could append one
-    /// whose majority has no member in common with that of a change that a later leader still commits.
+    /// Waits until an entry of this leader's term is applied, and returns the term. Membership may
+    /// change only after that. Until then the leader does not know which earlier change is
+    /// committed. It could append a configuration whose majority is disjoint from that of a
+    /// configuration that a later leader commits.
     ///
     /// # Source
     /// Ongaro, "bug in single-server membership changes", raft-dev, 2015.
@@ -92,15 +93,14 @@ impl Engine {
 
     /// Changes members as the leader of `term`; in any other term it does nothing.
     pub(super) async fn step(&self, term: u64, change: ChangeMembers<u64, Place>) -> Step {
-        // Who votes no more stays as a learner until it is removed.
+        // A demoted voter stays as a learner until it is removed.
         let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
         let committed_leader_id = CommittedLeaderId::new(term);
         let leads = Precondition::CommittedLeaderId { committed_leader_id };
         self.0.raft.change_membership_if(change, retain, [leads]).await
     }
 
-    /// Makes the log `id` of `name` a learner, and waits until it has almost all entries if it
-    /// `catches_up`.
+    /// Adds the log `id` of `name` as a learner. If `catches_up`, waits until it is nearly current.
     pub(super) async fn add(&self, term: u64, id: u64, name: &NodeName, catches_up: bool) -> Step {
         let nodes = BTreeMap::from([(id, Place(name.clone()))]);
         let added = self.step(term, ChangeMembers::AddNodes(nodes)).await?;
@@ -110,8 +110,8 @@ impl Engine {
         Ok(added)
     }
 
-    /// Waits until the log `id`, which became a member by the entry `since`, has almost all entries; or until it is
-    /// removed or this node leads no more.
+    /// Waits until the log `id`, added by the entry `since`, is nearly current. Also returns if it
+    /// is removed or this node loses leadership.
     async fn caught_up(&self, id: u64, since: LogId) {
         let mut changes = self.0.raft.metrics();
         loop {
@@ -136,7 +136,7 @@ impl Engine {
         }
     }
 
-    /// The log of each of these, asked for where the group does not know it.
+    /// Returns the log number of each node, asking the node unless the group knows exactly one.
     async fn ids_for(
         &self,
         members: &Membership,
@@ -165,14 +165,15 @@ impl Engine {
         Ok(ids)
     }
 
-    /// What came of a step of a change that began with the members `before`.
+    /// Classifies the result of a step. `before` is the membership at the start of the change.
     pub(super) async fn changed<T>(
         &self,
         step: Result<T, RaftError<Types, ClientWriteError<Types>>>,
         before: &Membership,
     ) -> Result<(), ChangeError> {
         let Err(error) = step else { return Ok(()) };
-        // A step may be two entries, of which the second failed. An engine that has ended tells nothing.
+        // A step may write two entries and fail on the second, so check whether anything changed.
+        // If openraft has stopped, the outcome is unknown.
         let members = |state: &RaftState<Types>| Arc::clone(state.membership_state.effective());
         let now = self.0.raft.with_raft_state(members).await;
         let is_as_it_was = now.is_ok_and(|now| now.membership() == before);
@@ -180,7 +181,7 @@ impl Engine {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) if is_as_it_was => {
                 ChangeError::Refused(error.to_string())
             }
-            // Another has led since the change began.
+            // The leader has changed since the membership change began.
             RaftError::APIError(ClientWriteError::PreconditionFailed(_)) if is_as_it_was => {
                 ChangeError::Propose(ProposeError::NotLeader(self.leader()))
             }

@@ -1,13 +1,13 @@
-//! The engine's way to the other members: calls between the nodes of the cluster.
+//! openraft's network layer, built on RPC between cluster nodes.
 //!
-//! A member is found by its name in the cluster's view each time, so a node that came back at another
-//! address is reached at once. Who is seen down is not called at all; that is only a saving, because
-//! membership is an opinion: nothing here concludes from it that a member is gone.
+//! Each call looks up the member by name in the cluster view, so a node with a new address is
+//! reached immediately. Members that are down are not called. That is only an optimization: the
+//! view is local, and nothing here treats such a member as removed.
 //!
-//! # Who applies first
-//! A leader that hears that an entry is committed would tell the others at once, and they might apply it before
-//! the leader has. Whoever had read it there would then go back in time with a read on the leader. So a leader
-//! says of no entry that it is committed before it has applied it.
+//! # The leader applies first
+//! If the leader announced a commit immediately, a follower could apply the entry first. A client
+//! could then read the entry on the follower and miss it in a later read on the leader. The leader
+//! therefore announces a commit only after it has applied the entry.
 
 use std::{
     future::Future,
@@ -55,37 +55,37 @@ use super::{
     },
 };
 
-/// Requests to append that may be under way to one member: enough to fill a wide link, and each is
-/// answered by one flush there.
+/// Maximum in-flight append requests per member, enough to saturate a high-bandwidth link. The
+/// member answers each after one flush.
 const PIPELINE_MAX: usize = 64;
 
-/// How long news of how far the log is committed wait for entries to go with: under load there are some
-/// soon, and a message less for each of them. Timers are no finer than this.
+/// How long a commit index update waits to piggyback on entries. Under load this saves one message
+/// per update. The value equals the timer resolution.
 const NEWS_WAIT: Duration = Duration::from_millis(1);
 
-/// How long to wait before entries are sent again to who did not take them, at first and at most.
+/// Initial and maximum backoff after a failed append.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// At most while it is seen down. When it is back it is tried at once.
+/// Maximum backoff while the member is down. The backoff is reset when it returns.
 const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// How long a piece of a snapshot may be. Between two of them other messages of the channel go.
+/// Maximum size of a snapshot chunk. Other messages on the channel are sent between chunks.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// How long one piece may take.
+/// Timeout for sending one snapshot chunk.
 const PIECE_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the members of one group are reached by.
+/// Creates the links to the members of one group.
 pub(super) struct Network {
     pub(super) group: u64,
     pub(super) rpc: MembersRpc,
     pub(super) gate: Arc<Gate>,
     pub(super) applied: Arc<Applied>,
     pub(super) history: Arc<Mutex<History>>,
-    /// Pieces and bytes of snapshots sent.
+    /// Bytes of snapshots sent.
     pub(super) snapshot_bytes: Arc<AtomicU64>,
-    /// Told whenever this member asks whether it would be voted for.
+    /// Notified whenever this member sends a pre-vote request.
     pub(super) stands: Arc<Notify>,
-    /// Told when another member waits for what is committed.
+    /// Notified when another member is waiting for the commit index.
     pub(super) hurry: Arc<Notify>,
 }
 
@@ -123,11 +123,11 @@ impl Network {
     }
 }
 
-/// The way to one member.
+/// An RPC client for one member.
 #[derive(Clone)]
 pub(super) struct Link {
     group: u64,
-    /// The log at the other end.
+    /// The number of the target member's log.
     log: u64,
     history: Arc<Mutex<History>>,
     to: NodeName,
@@ -155,7 +155,7 @@ impl Link {
         let options = CallOptions {
             within,
             trace: None,
-            // One key per group: its messages stay in order, those of others do not wait for them.
+            // One key per group keeps its messages in order without blocking other groups.
             key: PartitionKey(self.group),
             channel: self.channel,
         };
@@ -168,7 +168,8 @@ impl Link {
         within: Duration,
     ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<>
     {
-        // The rest is told with the next entry, or as news: see `with_news`.
+        // Announce only applied entries as committed. A later request has the rest: see
+        // `with_news`.
         request.leader_commit = request.leader_commit.min(self.applied.last());
         let prev = request.prev_log_id;
         let last = last_of(&request);
@@ -191,8 +192,8 @@ impl Link {
     }
 }
 
-/// Leaves out requests without entries that only tell how far the log is committed, where the next one
-/// tells it, too. An answer stands for all requests before it, so nobody misses theirs.
+/// Drops a request that only updates the commit index if the next request follows soon enough.
+/// Replies are cumulative, so openraft does not miss the dropped request's reply.
 fn with_news<S>(
     input: S,
     hurry: Arc<Notify>,
@@ -201,7 +202,7 @@ fn with_news<S>(
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
-    // Until something was sent, one without entries asks where the logs agree.
+    // An empty first request probes where the logs match, so it is never dropped.
     let state = (input.fuse(), None, hurry, applied);
     futures_util::stream::unfold(state, async move |(mut input, sent, hurry, applied)| {
         let mut request = input.next().await?;
@@ -235,7 +236,7 @@ where
     })
 }
 
-/// The last entry that the other end has once it has taken this in.
+/// Returns the last entry that the member has after it accepts `request`.
 fn last_of(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id))
 }
@@ -250,7 +251,8 @@ fn answer_of(
     Ok(response.into_stream_result(prev, last))
 }
 
-/// Nothing is known to be wrong with the member: try again at once.
+/// Converts a call error. openraft retries at once if the outcome is unknown, and otherwise backs
+/// off.
 fn failed(error: &MemberCallError) -> RPCError<Types> {
     match error.outcome() {
         purlin_core::Outcome::NotDone => unreachable(error),
@@ -279,8 +281,8 @@ impl NetStreamAppend<Types> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        // Longer than the engine's own idea for appends, which is a heartbeat: a full disk queue at the
-        // other end is no reason to send everything again.
+        // openraft's append timeout is one heartbeat interval. Allow longer, so that a full disk
+        // queue on the follower does not cause everything to be resent.
         let within = match self.channel {
             ChannelId::CONTROL => option.soft_ttl(),
             _ => option.hard_ttl().max(Duration::from_secs(1)),
@@ -290,7 +292,7 @@ impl NetStreamAppend<Types> for Link {
             .map(move |request| link.append(request, within))
             .buffered(PIPELINE_MAX)
             .scan(false, |has_ended, answer| {
-                // Behind an error nothing that was sent later can be right.
+                // End the stream at the first error, which invalidates all later requests.
                 if std::mem::replace(has_ended, !matches!(answer, Ok(Ok(_)))) {
                     return std::future::ready(None);
                 }
@@ -374,7 +376,7 @@ impl NetSnapshot<Types> for Link {
         let meta = encode_meta(&snapshot.meta);
         let bytes = snapshot.snapshot;
         let mut cancel = std::pin::pin!(cancel);
-        // A long one may have been cut off half-way: the first message only asks how far it got.
+        // A large transfer may have been interrupted, so an empty first chunk asks for the offset.
         let mut range = if bytes.len() > PIECE_BYTES { 0..0 } else { 0..bytes.len() };
         loop {
             let sent = self.send_piece(&vote, &meta, &bytes, range);
@@ -386,7 +388,7 @@ impl NetSnapshot<Types> for Link {
             match received {
                 Received::Installed => return Ok(SnapshotResponse::new(vote)),
                 Received::Higher(higher) => return Ok(SnapshotResponse::new(higher.vote())),
-                // It has that much already: of an attempt that was cut off, perhaps.
+                // The member has `next` bytes, possibly from an interrupted transfer.
                 Received::Next(next) => {
                     let from = usize::try_from(next).unwrap_or(usize::MAX).min(bytes.len());
                     range = from..bytes.len().min(from + PIECE_BYTES);
@@ -402,7 +404,7 @@ impl NetTransferLeader<Types> for Link {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        // From here on somebody may be elected although our lease has not run out.
+        // From now on another member may be elected before this leader's lease expires.
         self.gate.give_up_lease(request.from_leader().leader_id.term);
         let link = Self { channel: ChannelId::CONTROL, ..self.clone() };
         link.call(TRANSFER, option.hard_ttl(), |into| put_transfer(into, self.address(), &request))

@@ -1,9 +1,9 @@
-//! Whether what was committed is applied here.
+//! Detects a member that has stopped applying committed entries.
 //!
-//! A member may take entries and apply none: its machine hangs, or its release is too old for them. Votes and
-//! heartbeats go on, so nobody else notices; a leader like that accepts commands and answers none. What is
-//! compared is time, not numbers: a member that lags by a thousand entries for a moment is busy, one that
-//! owes the same entry for long is not.
+//! A member may append entries without applying them, because its machine hangs or its release is
+//! too old. Votes and heartbeats continue, so other members do not notice. Such a leader accepts
+//! commands but never replies. The check measures time instead of lag: a busy member may briefly
+//! lag by a thousand entries, while a stalled member leaves the same entry unapplied for long.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use super::{Engine, runtime, types::Types};
 
-/// For how long an entry may be committed and not applied. Installing a large snapshot takes less.
+/// How long a committed entry may stay unapplied. Longer than installing a large snapshot takes.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
-/// What a member owes: an entry that was committed when it was looked at, and not applied since.
+/// A committed index that is not yet applied, and when it was first observed.
 #[derive(Debug, Default)]
 pub(super) struct Progress(Mutex<Option<(Instant, u64)>>);
 
@@ -38,14 +38,14 @@ impl Progress {
     }
 }
 
-/// Tells that entries were taken, committed or applied.
+/// Signals when entries are appended, committed or applied.
 pub(crate) struct Steps(runtime::ValueReceiver<openraft::metrics::RaftDataMetrics<Types>>);
 
 impl Steps {
-    /// Waits for the next; `false` when the group has ended.
+    /// Waits for the next change. Returns `false` when the group has ended.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub(crate) async fn next(&mut self) -> bool {
         let runs = self.0.changed().await.is_ok();
         if runs {
@@ -60,7 +60,7 @@ impl Engine {
         Steps(self.0.raft.data_metrics())
     }
 
-    /// Looks how far this member has come. Says whether it owes something.
+    /// Samples this member's progress. Returns whether committed entries are unapplied.
     pub(crate) fn look(&self) -> bool {
         let committed = {
             let metrics = self.0.raft.metrics();
@@ -71,7 +71,7 @@ impl Engine {
         self.0.progress.owes()
     }
 
-    /// For how long an entry has been committed that this member does not apply, if that is too long.
+    /// Returns how long a committed entry has been unapplied, if that is `OVERDUE_AFTER` or more.
     pub(crate) fn overdue(&self) -> Option<Duration> {
         self.0.progress.overdue(Instant::now())
     }

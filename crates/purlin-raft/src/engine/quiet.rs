@@ -1,10 +1,10 @@
-//! A group that says nothing while nobody uses it: what [`crate::quiet`] means for one of them.
+//! The per-group part of [`crate::quiet`]: an idle group goes *quiet* and sends no heartbeats.
 //!
-//! Silence is the engine's clock stopped: without its ticks a leader sends no heartbeats, and a follower
-//! misses none. Votes and entries are taken as ever. What is quiet speaks again
-//! - on the leader, when something is proposed, managed or asked for under a lease, somebody asks for a
-//!   vote, or the node of a member comes or goes;
-//! - on a follower, when an entry comes, or a heartbeat that was sent after silence had begun.
+//! Going quiet stops openraft's tick, so the leader sends no heartbeats and followers do not time
+//! out. Votes and entries are still handled. A quiet group wakes:
+//! - on the leader, after a proposal, a management request, a lease read or a vote request, or when
+//!   a member's node becomes reachable or unreachable;
+//! - on a follower, when it receives an entry, or a heartbeat sent after the group went quiet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,15 +26,15 @@ use super::{
 };
 use crate::quiet::{Groups, Offer, Watch};
 
-/// How often a group is found unused before it falls silent.
+/// Number of consecutive idle checks before a group goes quiet.
 const UNUSED: u32 = 5;
 
-/// Whether a group is quiet here, and under whom.
+/// Whether a group is quiet on this node, and under which leader.
 #[derive(Debug)]
 pub(super) struct Quiet {
-    /// What [`Quiet::state`] says, for those who ask often.
+    /// Mirrors [`Quiet::state`] for lock-free reads.
     is_quiet: AtomicBool,
-    /// How often it was looked at since somebody wanted something.
+    /// Number of idle checks since the group was last used.
     unused: AtomicU32,
     state: Mutex<State>,
     watch: Arc<Mutex<Watch>>,
@@ -47,12 +47,12 @@ enum State {
     Follows { leader: NodeName, since: Instant },
 }
 
-/// What becomes of a request for a vote.
+/// How to handle a vote request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ballot {
-    /// The engine decides.
+    /// Pass the request to openraft.
     Open,
-    /// The leader is there, or has to show that it is: no vote.
+    /// Refuse the vote, because the leader is alive or is about to prove that it is.
     Refused,
 }
 
@@ -60,7 +60,7 @@ impl Quiet {
     pub(super) fn new(watch: Arc<Mutex<Watch>>) -> Self {
         Self {
             is_quiet: AtomicBool::new(false),
-            // Nobody has wanted anything yet: who begins a thousand groups need not hear them all.
+            // Start as idle, so that a thousand newly opened groups can go quiet immediately.
             unused: AtomicU32::new(UNUSED),
             state: Mutex::new(State::Speaks),
             watch,
@@ -73,12 +73,13 @@ impl Quiet {
 }
 
 impl Engine {
-    /// Whether the group says nothing here.
+    /// Whether the group is quiet on this node.
     pub(crate) fn is_quiet(&self) -> bool {
         self.0.quiet.is_quiet()
     }
 
-    /// The group's number, if it is quiet under `leader`; if that is this node, for `follower`.
+    /// Returns the group's number if it is quiet between `leader` and `follower`, one of which is
+    /// this node.
     pub(crate) fn is_quiet_between(&self, leader: &NodeName, follower: &NodeName) -> Option<u64> {
         if !self.is_quiet() {
             return None;
@@ -91,7 +92,7 @@ impl Engine {
         is_so.then_some(self.0.group)
     }
 
-    /// Adds the group to those of its followers, if it is quiet and this node leads it.
+    /// Adds the group to each follower's set in `of`, if it is quiet and this node is its leader.
     pub(crate) fn count_quiet(&self, of: &mut BTreeMap<NodeName, Groups>) {
         if !self.is_quiet() {
             return;
@@ -106,9 +107,10 @@ impl Engine {
         }
     }
 
-    /// Falls silent if this node leads and nobody wanted anything the last times this was called. Then
-    /// all followers must agree to the offer, or it is to [speak](Engine::speak) again; and it speaks when
-    /// this finds that they are others than then.
+    /// Makes the group quiet if this node is the leader and the group was idle for the last few
+    /// calls. Returns the offer and the followers to send it to. Unless all accept, the caller must
+    /// call [speak](Engine::speak). Wakes an already quiet group if its reachable followers have
+    /// changed.
     pub(crate) fn fall_silent(
         &self,
         is_there: impl Fn(&NodeName) -> bool,
@@ -129,7 +131,7 @@ impl Engine {
         let (offer, followers) = possible.filter(|_| unused >= UNUSED)?;
         gate.standing().filter(|standing| gate.has_quorum(*standing))?;
         self.fall(State::Leads { followers: followers.clone() });
-        // Who wanted something just now saw a group that speaks.
+        // A concurrent request found the group still awake and did not wake it.
         if quiet.unused.load(Ordering::SeqCst) < UNUSED {
             self.speak();
             return None;
@@ -137,7 +139,7 @@ impl Engine {
         Some((offer, followers))
     }
 
-    /// What this node could offer as the leader, and to whom.
+    /// Returns the offer to go quiet and its recipients, if this leader can make one.
     fn possible_silence(
         &self,
         is_there: impl Fn(&NodeName) -> bool,
@@ -160,7 +162,7 @@ impl Engine {
         Some((Offer { group: self.0.group, term: standing.term, last }, followers))
     }
 
-    /// Falls silent if `leader` is followed as `offer` says.
+    /// Accepts an offer to go quiet if this member follows `leader` at the offered term and index.
     pub(crate) fn agrees(&self, leader: &NodeName, offer: &Offer) -> bool {
         let is_so = {
             let metrics = self.0.raft.metrics();
@@ -186,7 +188,7 @@ impl Engine {
         self.0.raft.runtime_config().tick(false);
     }
 
-    /// Speaks again, if it was quiet.
+    /// Wakes the group if it is quiet.
     pub(crate) fn speak(&self) {
         let quiet = &self.0.quiet;
         if !quiet.is_quiet() {
@@ -194,23 +196,23 @@ impl Engine {
         }
         let mut state = quiet.state.lock();
         *state = State::Speaks;
-        // A leader that has asked nobody was not left without an answer.
+        // The lack of replies while quiet must not count as quorum loss.
         self.0.gate.speaks_from_now();
         quiet.is_quiet.store(false, Ordering::SeqCst);
         self.0.raft.runtime_config().tick(true);
     }
 
-    /// Somebody wants something of the leader: it speaks again, and at once.
+    /// Marks the group as used. If it is quiet, wakes it and sends a heartbeat immediately.
     pub(crate) async fn used(&self) {
         self.0.quiet.unused.store(0, Ordering::SeqCst);
         if self.is_quiet() {
             self.speak();
-            // It has stopped: whoever wants something hears of that next.
+            // Fails only if the group has stopped, which the caller detects next.
             drop(self.0.raft.trigger().heartbeat().await);
         }
     }
 
-    /// As [`Engine::used`], for those who cannot wait.
+    /// As [`Engine::used`], for synchronous callers. Does nothing unless the group is quiet.
     pub(super) fn used_soon(&self) {
         if self.is_quiet() {
             let engine = self.clone();
@@ -218,8 +220,8 @@ impl Engine {
         }
     }
 
-    /// Waits until a leader that has just begun to speak has been answered by a majority. `false` if it is
-    /// none, or was not answered for as long as a lease.
+    /// Waits until a majority replies to a leader that has just woken. Returns `false` if this node
+    /// is not such a leader, or if one lease period passes.
     pub(super) async fn is_answered(&self) -> bool {
         let gate = &self.0.gate;
         let Some(within) = gate.awaits_for() else { return false };
@@ -240,12 +242,12 @@ impl Engine {
         tokio::time::timeout(within, answered).await.unwrap_or(false)
     }
 
-    /// Whether a leader's message ends the silence.
+    /// Whether a message from the leader should wake the group.
     pub(super) fn ends_silence(&self, request: &AppendEntriesRequest<Types>) -> bool {
         if !self.is_quiet() {
             return false;
         }
-        // Sent before silence was agreed on, perhaps.
+        // A heartbeat within this time may have been sent before the group went quiet.
         let late: Duration = self.0.config.heartbeat * 2;
         let is_late = match &*self.0.quiet.state.lock() {
             State::Follows { since, .. } => since.elapsed() < late,
@@ -254,13 +256,13 @@ impl Engine {
         !(is_late && request.entries.is_empty())
     }
 
-    /// Somebody asks for a vote. As long as its node lives a quiet leader is as good as one that speaks,
-    /// whose followers vote for nobody else; and it shows so, unless the log `stands` votes no more and only
-    /// has not heard of it.
+    /// Decides whether to consider a vote request from the log `stands`. While a quiet leader's
+    /// node is alive, its followers refuse other candidates as if they received heartbeats. The
+    /// leader also wakes to assert itself, unless the candidate is a former voter unaware of its
+    /// removal.
     pub(super) fn ballot(&self, stands: u64) -> Ballot {
         if !self.is_quiet() {
-            // A leader that has just begun to speak has no answers yet, and without them the engine would
-            // vote for another.
+            // A leader that has just woken has no replies yet, so openraft would grant the vote.
             let gate = &self.0.gate;
             let is_awaited = gate.awaits_for().is_some() && gate.standing().is_some();
             return if is_awaited { Ballot::Refused } else { Ballot::Open };
@@ -275,7 +277,7 @@ impl Engine {
                 Ballot::Refused
             }
             State::Follows { leader, .. } => {
-                // A leader that asks for votes leads no more: that its node lives says nothing then.
+                // A leader that requests votes has lost leadership, even though its node is alive.
                 let leads = !self.is_log_of(stands, &leader);
                 if leads && self.0.quiet.watch.lock().hears(Instant::now(), &leader) {
                     return Ballot::Refused;
@@ -287,8 +289,8 @@ impl Engine {
     }
 }
 
-/// With whom the leader `me` can be silent: with all members whose nodes are there, once they have all of its
-/// log. Who is not there is told nothing by a leader that speaks, either.
+/// Returns the reachable members other than the leader `me`, or `None` if one of them lags.
+/// Unreachable members are ignored, because an active leader sends them nothing either.
 fn followers(
     members: &Membership,
     me: u64,
@@ -307,7 +309,7 @@ mod tests {
     fn a_leader_is_silent_with_all_who_are_there_and_only_when_they_have_its_log() {
         let names = ["n1", "n2", "n3", "n4"].map(|name| NodeName::parse(name).unwrap());
         let places: BTreeMap<u64, Place> = (1..).zip(names.clone().map(Place)).collect();
-        // The fourth has no vote.
+        // The fourth member is a learner.
         let members = Membership::new(vec![[1, 2, 3].into()], places).unwrap();
         let silent = |away: &[usize], behind: &[u64]| {
             let is_there = |name: &NodeName| !away.iter().any(|n| names[*n - 1] == *name);

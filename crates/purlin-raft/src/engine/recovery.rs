@@ -1,14 +1,16 @@
-//! What is done by hand when a majority of a group's logs is lost for good.
+//! Manual recovery after a majority of a group's logs is permanently lost.
 //!
-//! Nobody can be elected then, and nobody may decide by himself that the others are gone: that decision is an
-//! operator's. He makes one of the survivors the only member. Here that is an entry as any leader would have
-//! sent it, in a term after all that this member knows; whatever this log holds is committed by it.
+//! No leader can be elected then, and only an operator may decide that the other logs are lost. The
+//! operator makes one survivor the only member. This appends a membership entry as if a leader had
+//! sent it, in a term higher than any this member knows. That entry commits everything in the local
+//! log.
 //!
 //! # Epochs
-//! Those who were lost may come back all the same, and would be a majority among themselves. So a log says in
-//! every message how often its group was recovered. Who meets a log of a later epoch has been given up: it
-//! stops at once and for good, and keeps what it has until an operator throws it away. Cut off from all who
-//! know of the recovery, such a majority still goes on; that is what "for good" is asked for.
+//! The lost members might return and form their own majority. Every message therefore carries an
+//! epoch, which counts the group's recoveries. A log that sees a later epoch is *given up*: it
+//! stops immediately and permanently, and keeps its data until an operator discards it. An old
+//! majority that is partitioned from all recovered members keeps running, which is why the loss
+//! must be permanent.
 //!
 //! # Source
 //! Ongaro 2014 §4 (a configuration is in force once it is appended).
@@ -32,17 +34,17 @@ use super::{
     wire,
 };
 
-/// Where the epoch is kept beside the entries.
+/// Metadata key of the epoch.
 const EPOCH: u8 = 4;
-/// Where it is kept that this log was given up.
+/// Metadata key that marks this log as excluded by a recovery.
 const GIVEN_UP: u8 = 5;
 
-/// Which history of its group a log belongs to.
+/// Identifies the recovery of the group that a log belongs to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Epoch {
-    /// How often the group was recovered by hand.
+    /// The number of manual recoveries of the group.
     pub(crate) recoveries: u32,
-    /// Tells two recoveries apart that were made on both sides of a cut.
+    /// Distinguishes recoveries made on different sides of a partition.
     mark: u64,
 }
 
@@ -60,7 +62,7 @@ impl Epoch {
     }
 }
 
-/// The epoch of a log, and whether it was given up.
+/// The epoch of a log, and whether a recovery has excluded it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct History {
     pub(super) epoch: Epoch,
@@ -84,7 +86,7 @@ impl History {
         match epoch.recoveries.cmp(&self.epoch.recoveries) {
             _ if self.is_given_up => Meeting::Refuse,
             std::cmp::Ordering::Equal if epoch == self.epoch => Meeting::Talk,
-            // Two were made members of one each. Neither can be told to go.
+            // Two members were recovered independently, and neither takes precedence.
             std::cmp::Ordering::Equal => Meeting::Refuse,
             std::cmp::Ordering::Greater if is_blank => Meeting::Adopt,
             std::cmp::Ordering::Greater => Meeting::GiveUp,
@@ -96,17 +98,17 @@ impl History {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meeting {
     Talk,
-    /// This log is new, and takes the epoch of those who let it in.
+    /// This log is empty and adopts the sender's epoch.
     Adopt,
-    /// This log was given up.
+    /// A recovery has excluded this log.
     GiveUp,
-    /// The other one was, and does not know.
+    /// A recovery has excluded the sender's log, and the sender must be notified.
     Tell,
     Refuse,
 }
 
 impl Engine {
-    /// Where the log `log` is reached.
+    /// Returns the message address of the log `log`.
     pub(super) fn address(&self, log: u64) -> wire::Address {
         wire::Address { group: self.0.group, log, epoch: self.epoch() }
     }
@@ -137,7 +139,8 @@ impl Engine {
         self.0.history.lock().is_given_up
     }
 
-    /// Whether a log of `epoch` belongs to the same history. If one of the two was given up, it hears of it.
+    /// Whether a log of `epoch` belongs to the same history. If a recovery has excluded this log,
+    /// stops it. If it has excluded the other log, notifies `peer`.
     pub(super) fn meets(&self, epoch: Epoch, peer: Option<&Peer>) -> bool {
         let known = *self.0.history.lock();
         if epoch == known.epoch && !known.is_given_up {
@@ -149,7 +152,7 @@ impl Engine {
             Meeting::Talk => true,
             Meeting::Adopt => {
                 history.epoch = epoch;
-                // It is written with the vote that follows, or there is no vote.
+                // The next vote flushes the epoch, so no vote is durable without it.
                 if let Some(log) = &*self.0.log.lock() {
                     log.note_meta(EPOCH, epoch.encode());
                 }
@@ -174,7 +177,7 @@ impl Engine {
     }
 
     fn tell_epoch(&self, epoch: Epoch, peer: &Peer) {
-        // Said again with the next message of that log.
+        // If this is lost, the peer's next message triggers it again.
         drop(self.0.rpc.rpc().call_raw(peer, wire::EPOCH.id(), CallOptions::default(), |into| {
             into.encode(&wire::Head { group: self.0.group });
             into.encode(&epoch);
@@ -195,7 +198,7 @@ impl Engine {
         }
     }
 
-    /// Makes this member the only one, with what its log holds. `mark` is drawn for it.
+    /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
     pub(crate) async fn recover(&self, mark: u64) -> Result<(), ProposeError> {
         self.speak();
         let inner = &self.0;
@@ -203,7 +206,7 @@ impl Engine {
         let epoch = Epoch { recoveries: self.epoch().recoveries + 1, mark };
         let kept = durable(|done| log.put_meta(EPOCH, epoch.encode(), done)).await;
         kept.map_err(|_refused| match inner.log_room.has_failed() {
-            // Nobody knows what a flush that failed has written.
+            // After a failed flush, the contents of the disk are unknown.
             true => ProposeError::Lost,
             false => ProposeError::NoSpace,
         })?;
@@ -235,8 +238,8 @@ impl Engine {
         };
         match inner.raft.append_entries(append).await {
             Ok(AppendEntriesResponse::Success) => {}
-            // Somebody wrote to it meanwhile: then somebody leads. Or it has stopped, and who meets it is given up
-            // all the same.
+            // Either a leader appended concurrently or the group stopped. The new epoch is already
+            // stored and excludes the other logs, so the outcome is unknown.
             Ok(_) | Err(_) => return Err(ProposeError::Lost),
         }
         self.stand().await;

@@ -1,9 +1,8 @@
-//! The engine's runtime: tokio, with randomness and wake-ups that a seed decides.
+//! openraft's runtime: tokio with seeded randomness and deterministic wake-ups.
 //!
-//! Election timeouts are random, and tokio's own watch channel wakes its waiters in a random order:
-//! either would make two simulated runs with one seed differ. Here every task carries a generator
-//! that was forked from the one of the task that spawned it, and whoever waits for a value waits
-//! in a queue ([`purlin_core::watch`]).
+//! Election timeouts are random, and tokio's watch channel wakes waiters in random order. Either
+//! would make simulations with the same seed diverge. Here each task has a generator forked from
+//! its parent's, and watchers wake in queue order ([`purlin_core::watch`]).
 
 use std::{
     cell::Cell,
@@ -26,18 +25,17 @@ tokio::task_local! {
     static SEED: Cell<u64>;
 }
 
-/// By how much the engine's timeouts, which are those of votes, are longer than it asks for. It would wait
-/// for as long as an election lasts at least; but one that comes late may still count, which the engine
-/// knows by its term, and on a busy machine all of them come late.
+/// The factor by which openraft's timeouts, which apply to vote requests, are extended. openraft
+/// would wait only for the minimum election timeout. On a busy node all votes take longer, and a
+/// late vote is still valid if its term matches.
 pub(super) const VOTE_STRETCH: u32 = 16;
 
-/// Runs `future` with randomness that `seed` decides, and so whatever it spawns.
+/// Runs `future`, and the tasks it spawns, with randomness derived from `seed`.
 pub(super) fn seeded<F: Future>(seed: u64, future: F) -> TaskLocalFuture<Cell<u64>, F> {
     SEED.scope(Cell::new(seed), future)
 }
 
-/// The next number of this task's sequence. Outside of [`seeded`] always the same one: nothing that
-/// draws runs there.
+/// Returns this task's next random number. Constant outside [`seeded`], where nothing needs one.
 fn draw() -> u64 {
     SEED.try_with(|seed| {
         let mixed = splitmix(seed.get());
@@ -57,7 +55,6 @@ fn splitmix(seed: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Tokio as the engine sees it.
 pub(super) struct Runtime;
 
 impl fmt::Debug for Runtime {
@@ -99,7 +96,7 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // Outside of the engine's own tasks somebody waits for it.
+        // Outside openraft's own tasks a caller is waiting, so the timeout is not extended.
         let stretch = SEED.try_with(|_| VOTE_STRETCH).unwrap_or(1);
         tokio::time::timeout(duration * stretch, future)
     }
@@ -151,7 +148,7 @@ impl AddAssign<Duration> for Instant {
 impl Sub<Duration> for Instant {
     type Output = Self;
     fn sub(self, by: Duration) -> Self {
-        // Young clocks: "half a second ago" may lie before their beginning.
+        // On a recently started clock, the result could lie before the clock's origin.
         Self(self.0.checked_sub(by).unwrap_or(self.0))
     }
 }
@@ -237,7 +234,7 @@ impl<T: Send> MpscWeakSender<Channel, T> for WeakSender<T> {
     }
 }
 
-/// Answers that come once.
+/// Oneshot channels.
 #[derive(Debug)]
 pub(super) struct Once;
 
@@ -260,7 +257,7 @@ impl<T: Send> OneshotSender<T> for OnceSender<T> {
     }
 }
 
-/// Values that change and are waited for, in order.
+/// Watch channels that wake their waiters in order.
 #[derive(Debug)]
 pub(super) struct Value;
 
@@ -292,7 +289,7 @@ impl Watch for Value {
 
 impl<T: Send + Sync> WatchSender<Value, T> for ValueSender<T> {
     fn send(&self, value: T) -> Result<(), watch::SendError<T>> {
-        // Nobody listens: the same as tokio's answer would be, but nothing here looks at it.
+        // Unlike tokio's, this send succeeds without receivers. Nothing depends on that error.
         drop(self.0.send_replace(value));
         Ok(())
     }

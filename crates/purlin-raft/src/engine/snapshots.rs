@@ -1,7 +1,8 @@
-//! Where the snapshot of one group is kept: a file, written beside and renamed, with a checksum.
+//! Stores a group's snapshot in a checksummed file, written under a temporary name and renamed.
 //!
-//! The one before is kept, too. If the newest is damaged, and the log still has all entries behind the older,
-//! the group goes on from there. Otherwise a part of its past is gone, and only the others have it.
+//! The previous snapshot is also kept. If the newest is damaged and the log has all entries after
+//! the previous one, the group restarts from that. Otherwise only other members have the lost
+//! state.
 
 use std::{
     io,
@@ -19,20 +20,20 @@ const MAGIC: &[u8; 8] = b"purlSNP1";
 /// Magic, checksum, length of the meta.
 const HEAD_BYTES: usize = 8 + 4 + 4;
 
-/// A snapshot and what it is of, as they are on disk.
+/// A snapshot and its metadata, as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) meta: Bytes,
     pub(crate) bytes: Bytes,
 }
 
-/// What became of a group's snapshots.
+/// The result of checking a group's snapshot files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checked {
     Fine,
-    /// The newest was damaged or missing: it goes on from an older state, and its log has the rest.
+    /// The newest snapshot is damaged or missing. The group replays its log from an older state.
     Older,
-    /// None can be used, and the log alone does not have all.
+    /// No snapshot is usable, and the log is incomplete without one.
     Lost,
 }
 
@@ -41,20 +42,20 @@ pub(crate) enum Checked {
 pub(crate) struct Snapshots {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// The one before.
+    /// The path of the previous snapshot.
     older: PathBuf,
-    /// What the file is of; `None` while nobody has looked.
+    /// The current snapshot's metadata, or `None` until the file is first read or written.
     kept: Arc<Mutex<Option<Bytes>>>,
-    /// What was read to be checked, for whoever wants it next.
+    /// The snapshot read by `check`, cached for the next call to `newest`.
     read: Arc<Mutex<Option<Stored>>>,
-    /// What lies beside it, written and not in its place yet.
+    /// The metadata of the snapshot in the temporary file.
     staged: Arc<Mutex<Option<Bytes>>>,
     /// One writer at a time.
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Snapshots {
-    /// Those of `group` in `dir`, which is there.
+    /// Returns the snapshot store of `group` in `dir`, which must exist.
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, group: u64) -> Self {
         let path = dir.join(format!("{group:016x}.snapshot"));
         let older = dir.join(format!("{group:016x}.older"));
@@ -69,8 +70,8 @@ impl Snapshots {
         }
     }
 
-    /// Writes `stored` beside the snapshot, where [`Snapshots::keep`] finds it. Whether there is room for it
-    /// shows before anybody counts on it.
+    /// Writes `stored` to the temporary file for [`Snapshots::keep`]. This detects a full disk
+    /// before openraft depends on the snapshot.
     pub(super) async fn stage(&self, stored: &Stored) -> io::Result<()> {
         let _alone = self.writing.lock().await;
         if self.kept.lock().as_ref() == Some(&stored.meta) {
@@ -83,17 +84,17 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Removes what was staged and is not kept.
+    /// Removes a staged snapshot that was not kept.
     pub(super) async fn unstage(&self) {
         let _alone = self.writing.lock().await;
         if self.staged.lock().take().is_some() {
-            // It stays until the next is written, then.
+            // If this fails, the next snapshot overwrites the file.
             drop(self.run(|disk, path| disk.remove(&beside(path))).await);
         }
     }
 
-    /// Replaces the snapshot by `stored`; durable when it returns. One that is there already, in its place or
-    /// beside it, is not written again.
+    /// Durably replaces the snapshot with `stored`. Skips the write if it is already current or
+    /// staged.
     pub(super) async fn keep(&self, stored: Stored) -> io::Result<()> {
         let _alone = self.writing.lock().await;
         if self.kept.lock().as_ref() == Some(&stored.meta) {
@@ -106,7 +107,7 @@ impl Snapshots {
             if !is_staged {
                 write_beside(disk, path, &stored)?;
             }
-            // A crash in between leaves the older one, which is found by its name.
+            // A crash between the two renames leaves the older snapshot, which `check` finds.
             match disk.rename(path, &older) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
@@ -122,7 +123,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Removes the snapshot, and whatever lies beside it.
+    /// Removes the current, previous and temporary snapshot files.
     pub(crate) async fn forget(&self) -> io::Result<()> {
         let _alone = self.writing.lock().await;
         self.kept.lock().take();
@@ -139,8 +140,8 @@ impl Snapshots {
         .await
     }
 
-    /// Looks whether what is kept can be used with a log that begins at entry `first`, and makes the older
-    /// snapshot the newest when that is damaged or missing and the older one can be.
+    /// Checks that the snapshot is usable with a log that starts at index `first`. If it is damaged
+    /// or missing, promotes the previous snapshot, provided that one is usable.
     pub(crate) async fn check(&self, first: u64) -> io::Result<Checked> {
         let _alone = self.writing.lock().await;
         let older = self.older.clone();
@@ -149,7 +150,7 @@ impl Snapshots {
         Ok(checked)
     }
 
-    /// The snapshot that is kept.
+    /// Returns the current snapshot.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] when the file is damaged.
@@ -171,7 +172,7 @@ impl Snapshots {
         Ok(Some(stored))
     }
 
-    /// Runs `work` where it may wait for the disk.
+    /// Runs `work` in a context where it may block on the disk.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> io::Result<T> + Send + 'static,
@@ -199,7 +200,7 @@ fn beside(path: &Path) -> PathBuf {
 fn write_beside(disk: &dyn Disk, path: &Path, stored: &Stored) -> io::Result<()> {
     let beside = beside(path);
     write(disk, &beside, &encode(stored)).inspect_err(|_| {
-        // The log needs the room that half of it takes. What is wrong is told already.
+        // Remove the partial file, because the log needs the space. The write error is returned.
         drop(disk.remove(&beside));
     })
 }
@@ -224,7 +225,7 @@ fn choose(
         let meta = decode_meta(&stored.meta).ok();
         meta.is_some_and(|meta| meta.last_log_id.map_or(0, |id| id.index + 1) >= first)
     };
-    // Half of one, if it was being written at a crash.
+    // Remove any partial file left by a crash.
     drop(disk.remove(&beside(path)));
     let newest = disk::read(disk, path)?;
     if newest.is_none() && first == 0 {
@@ -242,7 +243,7 @@ fn choose(
     if first > 0 {
         return Ok((Checked::Lost, None));
     }
-    // The log has everything.
+    // The log is complete, so no snapshot is needed.
     if is_there {
         disk.remove(path)?;
     }
@@ -286,7 +287,7 @@ mod tests {
         *,
     };
 
-    /// Keeps one snapshot after the other, as of these entries.
+    /// Stores one snapshot for each index in `through`, in order.
     async fn kept(disk: &FaultyDisk, through: &[u64]) -> Snapshots {
         disk.create_dir(Path::new("/s")).expect("there is room");
         let snapshots = Snapshots::new(disk.mount(), Path::new("/s"), 1);
@@ -313,7 +314,7 @@ mod tests {
             let snapshots = kept(&disk, &[10, 20]).await;
             assert_eq!(snapshots.check(15).await.expect("it is read"), Checked::Fine);
             damage(&disk, "0000000000000001.snapshot", cut);
-            // The log begins behind the older one.
+            // There is a gap between the older snapshot and the start of the log.
             assert_eq!(snapshots.check(12).await.expect("it is read"), Checked::Lost);
             assert_eq!(snapshots.check(11).await.expect("it is read"), Checked::Older);
             let newest = snapshots.newest().await.expect("it checks").expect("it is there");

@@ -1,5 +1,5 @@
-//! One member of a group, and the test in the place of its leader: what only shows when messages come in a
-//! certain order, or while the disk or the machine takes its time.
+//! Tests one member while acting as its leader. Covers behaviour that depends on message order, a
+//! slow disk or a slow state machine.
 
 use std::{path::Path, pin::pin, sync::mpsc, thread};
 
@@ -36,7 +36,7 @@ const GROUP: u64 = 7;
 const LEADER: u64 = 1;
 const MEMBER: u64 = 2;
 
-/// The member, and what it stands on.
+/// The member under test and its dependencies.
 struct Member {
     engine: Engine,
     disk: FaultyDisk,
@@ -49,7 +49,7 @@ fn name(text: &str) -> NodeName {
     NodeName::parse(text).expect("a plain name")
 }
 
-/// The leader and the member vote.
+/// A membership with two voters: the leader and the member under test.
 fn members() -> Membership {
     let places = [(LEADER, "a"), (MEMBER, "b")].map(|(id, at)| (id, Place(name(at))));
     let members = Membership::new(vec![[LEADER, MEMBER].into()], BTreeMap::from(places));
@@ -84,7 +84,7 @@ fn append(
 }
 
 impl Member {
-    /// Follows nobody for as long as a test lasts, if it is not told to.
+    /// Starts a member without a leader. Its election timeout outlasts the test.
     async fn start() -> Self {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let config = loopback::config("b", 1);
@@ -130,7 +130,7 @@ impl Member {
         Self { engine, disk, cluster, transport, watch }
     }
 
-    /// It is one of two voters, and has the entries up to `last`.
+    /// Starts a member that is one of two voters and has the entries up to `last`.
     async fn following(last: u64) -> Self {
         let member = Self::start().await;
         let mut all = entries(0, last);
@@ -145,7 +145,7 @@ impl Member {
         assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
     }
 
-    /// Whether it votes for the leader in another term, when that hands its place on.
+    /// Whether the member grants `LEADER` a vote in `term`, requested as a leadership transfer.
     async fn votes(&self, term: u64, last: u64) -> bool {
         let vote = Vote { leader_id: LeaderId { term, voted_for: LEADER }, committed: false };
         let mut ballot = VoteRequest::<Types>::new(vote, Some(log_id(1, last)));
@@ -160,7 +160,7 @@ impl Member {
     }
 }
 
-/// The machine of a member takes nothing in until this is dropped.
+/// Blocks a member's state machine until it is dropped.
 struct Hangs(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Hangs {
@@ -171,7 +171,7 @@ impl Hangs {
         let holds = thread::spawn(move || {
             let _state = applied.read();
             begin.send(()).expect("somebody waits for it");
-            // It ends with an error, when the other end is dropped.
+            // Returns an error once the sender is dropped.
             ends.recv().ok();
         });
         begins.recv().expect("it has the state");
@@ -204,7 +204,7 @@ async fn snapshot(last: u64) -> Stored {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_snapshot_waits_for_the_one_before_and_no_entry_is_applied_ahead_of_it() {
     let member = Member::following(30).await;
-    // The log has all of it.
+    // The log already covers this snapshot.
     let known = member.engine.take_snapshot(vote(1, LEADER), snapshot(20).await).await;
     assert!(matches!(known, Taken::Installed(Ok(_))));
     assert_eq!(member.engine.snapshots_moved().1, 0);
@@ -251,10 +251,10 @@ async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
     let heartbeat = |prev| member.engine.append(append(Some(prev), Vec::new(), None));
     let answered = tokio::time::timeout(within, heartbeat(5)).await.expect("it is answered");
     assert!(matches!(answered, Ok(AppendEntriesResponse::Success)), "{answered:?}");
-    // What is not on disk is not confirmed.
+    // An entry is not acknowledged until it is on disk.
     assert!(tokio::time::timeout(within / 10, heartbeat(6)).await.is_err());
     assert!(written.as_mut().now_or_never().is_none(), "the disk is slow");
-    // Nor is a leader that this member has left.
+    // A heartbeat from a deposed leader is not acknowledged either.
     let mut votes = pin!(member.votes(2, 6));
     assert!(votes.as_mut().now_or_never().is_none());
     let late = heartbeat(5).await.expect("it runs");
@@ -277,7 +277,7 @@ async fn members_change_only_when_an_entry_of_the_leaders_own_term_is_applied() 
     drop(hangs);
     let settled = tokio::time::timeout(PATIENCE, engine.settles()).await;
     let term = settled.expect("it is applied").expect("it leads");
-    // As the leader of another term it changes nothing.
+    // A change requested for another term does nothing.
     let add = |term| engine.add(term, 3, &c, false);
     add(term + 1).await.expect_err("it does not lead in that term");
     assert_eq!(engine.logs(), [MEMBER]);
@@ -295,7 +295,7 @@ async fn a_quiet_member_votes_for_its_leader_that_stands_again_and_for_nobody_el
     member.watch.lock().begin(Instant::now(), &leader, 7);
     let offer = crate::quiet::Offer { group: GROUP, term: 1, last: 1 };
     until("it follows up to there", || engine.agrees(&leader, &offer)).await;
-    // The node of its leader lives.
+    // The leader's node is alive.
     assert_eq!(engine.ballot(MEMBER + 1), quiet::Ballot::Refused);
     assert!(engine.is_quiet());
     assert_eq!(engine.ballot(LEADER), quiet::Ballot::Open);

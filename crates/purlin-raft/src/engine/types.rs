@@ -1,4 +1,4 @@
-//! The engine's types, filled in with ours.
+//! openraft's generic types, instantiated for this crate.
 
 use std::fmt;
 
@@ -8,7 +8,6 @@ use purlin_core::NodeName;
 
 use super::runtime::Runtime;
 
-/// What the engine is made of here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Types;
 
@@ -18,7 +17,7 @@ impl RaftTypeConfig for Types {
     type NodeId = u64;
     type Node = Place;
     type Term = u64;
-    // The one of the paper: at most one leader per term, which our checker watches.
+    // As in the Raft paper: at most one leader per term, which our checker verifies.
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = openraft::EntryPayload<Proposal, u64, Place>;
@@ -45,7 +44,7 @@ pub(super) type Membership = openraft::Membership<u64, Place>;
 pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Place>;
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Place>;
 
-/// What goes into the log for the machine, as its leader stamped it.
+/// A log entry's payload for the machine, including the leader's timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Proposal(pub(super) Bytes);
 
@@ -55,11 +54,11 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// Where a member of the group is: the name it has in the cluster.
+/// The node name of a group member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place(pub(super) NodeName);
 
-/// Calls somebody back with the result, on whichever task has it: no task in between.
+/// Delivers a result through a callback on the completing task, without an extra task hop.
 pub(super) struct Answer<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Answer<T> {

@@ -1,8 +1,8 @@
-//! What members of a group say to each other, and how it is written.
+//! The messages between members of a group, and their encoding.
 //!
-//! Heads are postcard; the bodies of entries follow them as they are, so that a command is copied once
-//! on its way into the connection's buffer and once out of the receiver's. What comes in is believed
-//! only as far as the bytes that are there: a count says how many to expect, never how much to reserve.
+//! Headers use postcard. Entry bodies follow unencoded, so a command is copied once into the send
+//! buffer and once out of the receive buffer. Received counts and lengths are checked against the
+//! available bytes and never used to preallocate.
 
 use std::collections::BTreeMap;
 
@@ -24,30 +24,30 @@ use super::{
     types::{Entry, LeaderId, LogId, Membership, Payload, Place, Proposal, Types, Vote},
 };
 
-/// Entries, heartbeats and how far they are committed.
+/// Entries, heartbeats and the commit index.
 pub(crate) const APPEND: Method<(), ()> = Method::new("raft.append");
-/// Votes, and whether one would be given.
+/// Vote and pre-vote requests.
 pub(crate) const VOTE: Method<(), ()> = Method::new("raft.vote");
-/// The leader wants another to take over.
+/// A leadership transfer.
 pub(crate) const TRANSFER: Method<(), ()> = Method::new("raft.transfer");
-/// A piece of a snapshot.
+/// A snapshot chunk.
 pub(crate) const SNAPSHOT: Method<(), ()> = Method::new("raft.snapshot");
-/// Whether somebody later was voted for.
+/// Asks whether a member has voted in a later term.
 pub(crate) const CONFIRM: Method<(), ()> = Method::new("raft.confirm");
 
-/// Which log a member has.
+/// Asks a member to describe its log.
 pub(crate) const IDENTIFY: Method<(), ()> = Method::new("raft.identify");
-/// A node that only asks is to keep a log: it is about to be made a member.
+/// Asks a non-member to open a log, because it is about to be added.
 pub(crate) const INVITE: Method<(), ()> = Method::new("raft.invite");
 
-/// The group was recovered by hand, and whoever hears this does not know.
+/// Notifies the receiver of a manual recovery that it missed.
 pub(crate) const EPOCH: Method<(), ()> = Method::new("raft.epoch");
-/// The group has ended, and whoever hears this does not know.
+/// Notifies the receiver that the group has ended.
 pub(crate) const ENDED: Method<(), ()> = Method::new("raft.ended");
-/// How far the logs of all members are known to reach.
+/// Reports the known committed index of each member's log.
 pub(crate) const ACCOUNT: Method<(), ()> = Method::new("raft.account");
 
-/// What a message is about.
+/// The type of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Append,
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Every kind, with the method it comes by.
+    /// Every message type with its RPC method.
     pub(crate) const ALL: [(Self, Method<(), ()>); 6] = [
         (Self::Append, APPEND),
         (Self::Vote, VOTE),
@@ -70,7 +70,7 @@ impl Kind {
     ];
 }
 
-/// Why a message was not understood.
+/// Why a message could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Garbled {
     #[error("{0}")]
@@ -83,10 +83,10 @@ pub(crate) enum Garbled {
     Members(String),
 }
 
-/// Which group a message is for: every message begins with it.
+/// The header that starts every message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// Which group.
+    /// The number of the target group.
     pub(crate) group: u64,
 }
 
@@ -140,7 +140,7 @@ struct WireAppend {
 #[derive(Debug, Serialize, Deserialize)]
 enum WireContent {
     Blank,
-    /// So many bytes follow.
+    /// A command, followed by this many bytes.
     Command(u64),
     Members {
         voters: Vec<Vec<u64>>,
@@ -154,12 +154,12 @@ struct WireEntry {
     content: WireContent,
 }
 
-/// Which log a message of a member is for: see [`super::identity`].
+/// The target log of a message. See [`super::identity`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) group: u64,
     pub(super) log: u64,
-    /// Which history of the group its sender belongs to: see [`super::recovery`].
+    /// The sender's recovery epoch. See [`super::recovery`].
     pub(super) epoch: Epoch,
 }
 
@@ -170,7 +170,7 @@ impl Address {
     }
 }
 
-/// The log that the message is for and the sender's epoch, behind its head, and the rest.
+/// Decodes the target log and sender's epoch that follow the header. Also returns the rest.
 pub(super) fn take_address(bytes: &[u8]) -> Result<((u64, Epoch), &[u8]), Garbled> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
@@ -210,12 +210,12 @@ pub(super) fn put_append(
     }
 }
 
-/// Whom `bytes` are for, and the rest.
+/// Decodes the header and returns it with the remaining bytes.
 pub(crate) fn take_head(bytes: &[u8]) -> Result<(Head, &[u8]), Garbled> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
-/// Reads what [`put_append`] wrote behind the head.
+/// Decodes what [`put_append`] wrote after the address.
 pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, Garbled> {
     let (head, mut rest): (WireAppend, _) = postcard::take_from_bytes(bytes)?;
     let mut entries = Vec::new();
@@ -292,7 +292,7 @@ pub(super) fn take_appended(bytes: &[u8]) -> Result<AppendEntriesResponse<Types>
 
 #[derive(Debug, Serialize, Deserialize)]
 struct WireBallot {
-    /// Only asked: nothing is to be remembered.
+    /// Whether this is a pre-vote, which changes no state.
     is_trial: bool,
     vote: WireVote,
     last: Option<WireId>,
@@ -314,7 +314,7 @@ pub(super) fn put_ballot(
     });
 }
 
-/// The request, and whether it is only a trial.
+/// Decodes a vote request and whether it is a pre-vote.
 pub(super) fn take_ballot(bytes: &[u8]) -> Result<(VoteRequest<Types>, bool), Garbled> {
     let (ballot, rest): (WireBallot, _) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
@@ -374,17 +374,17 @@ pub(super) fn take_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<Types>
     Ok(TransferLeaderRequest::new(transfer.from.into(), transfer.to, last))
 }
 
-/// A piece of a snapshot; its bytes follow.
+/// The header of a snapshot chunk. The chunk's bytes follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Piece {
     vote: WireVote,
-    /// What the snapshot is of, as it is stored.
+    /// The snapshot's metadata in its stored encoding.
     pub(super) meta: Vec<u8>,
-    /// How long it is altogether.
+    /// The size of the whole snapshot in bytes.
     pub(super) total: u64,
-    /// Where this piece begins.
+    /// The offset of this chunk in the snapshot.
     pub(super) offset: u64,
-    /// CRC32C of its bytes.
+    /// CRC32C of the chunk's bytes.
     sum: u32,
 }
 
@@ -394,7 +394,7 @@ impl Piece {
         Self { vote: vote.into(), meta: meta.to_vec(), total, offset, sum }
     }
 
-    /// Whether `bytes` are those that were sent.
+    /// Whether `bytes` match the checksum.
     pub(super) fn is_of(&self, bytes: &[u8]) -> bool {
         crc32c::crc32c(bytes) == self.sum
     }
@@ -410,19 +410,19 @@ pub(super) fn put_piece(into: &mut PayloadBuf<'_>, to: Address, piece: &Piece, b
     into.put(bytes);
 }
 
-/// The piece and its bytes.
+/// Decodes a chunk's header and returns it with the chunk's bytes.
 pub(super) fn take_piece(bytes: &[u8]) -> Result<(Piece, &[u8]), Garbled> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
-/// How a piece was received.
+/// The reply to a snapshot chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Received {
-    /// Go on from this offset.
+    /// Continue from this offset.
     Next(u64),
-    /// All of it is installed.
+    /// The whole snapshot is installed.
     Installed,
-    /// Somebody leads in a later term.
+    /// The receiver has seen a later term.
     Higher(HigherVote),
 }
 

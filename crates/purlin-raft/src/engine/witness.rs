@@ -1,15 +1,15 @@
-//! What the others know of a member's log, so that a copy of the past is not taken for it.
+//! Detects a log that was restored from a stale copy, using what other members know about it.
 //!
-//! A disk that was put back from a copy has its log's number ([`super::identity`]), but not all that was
-//! promised under it. Nothing in it says so; only others can. So a leader tells all members, once a second
-//! while it changes, up to which committed entry each log is known to reach. Who is started asks what is known
-//! of its log before it votes. If that is more than it holds, it gives its log another number, and comes back
-//! as a new member that has a part of the entries already.
+//! A restored disk has the same log number ([`super::identity`]) but may lack acknowledged entries.
+//! Only other members can detect that. The leader therefore sends all members the highest committed
+//! index known to be in each log, once per second while it changes. A starting member asks for its
+//! own index before it votes. If its log is shorter, it takes a new log number and rejoins as a new
+//! member that already has some entries.
 //!
 //! # Limits
-//! What was confirmed within the last second may be known to nobody but the leader. So a copy that is younger
-//! than that, or a disk that lost what it had said was flushed just then, is only noticed while that leader is
-//! there. No rule that costs no round trip per command can do more.
+//! Only the leader may know of the last second's acknowledgements. A copy that recent, or a disk
+//! that lost writes it had just reported as flushed, is detected only while that leader is
+//! reachable. Doing better would cost an extra round trip per command.
 //!
 //! # Source
 //! Alagappan et al. 2018 (only the others can tell what a member has lost).
@@ -27,7 +27,7 @@ use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
 
 use super::{Engine, wire};
 
-/// Up to which committed entry each log is known to reach, by its number.
+/// The highest committed index known to be in each log, by log number.
 #[derive(Debug, Default)]
 pub(super) struct Witness {
     known: Mutex<BTreeMap<u64, u64>>,
@@ -35,7 +35,7 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// What a leader says. Logs that it does not name are no member's any more.
+    /// Merges a leader's report. Logs that it omits are no longer members and are dropped.
     fn learn(&self, said: &BTreeMap<u64, u64>) {
         let mut known = self.known.lock();
         let raised = |(log, index): (&u64, &u64)| {
@@ -52,7 +52,7 @@ impl Witness {
         self.known.lock().get(&log).copied().unwrap_or_default()
     }
 
-    /// What is to be kept on disk, if it has changed since this was called last.
+    /// Returns the encoded state to persist, if it changed since the last call.
     pub(super) fn news(&self) -> Option<Bytes> {
         self.has_news.swap(false, Ordering::Relaxed).then(|| {
             let known = self.known.lock();
@@ -60,14 +60,14 @@ impl Witness {
         })
     }
 
-    /// What was kept on disk. It is a hint: what cannot be read is forgotten.
+    /// Restores the persisted state. It is only a hint, so undecodable data is ignored.
     pub(super) fn restore(&self, kept: &[u8]) {
         *self.known.lock() = minicbor::decode(kept).unwrap_or_default();
     }
 }
 
 impl Engine {
-    /// Up to which committed entry the log of each member is known to reach, by what its leader sees.
+    /// On the leader, returns the highest committed index known to be in each member's log.
     fn account(&self) -> Option<BTreeMap<u64, u64>> {
         self.0.gate.standing()?;
         let metrics = self.0.raft.metrics();
@@ -83,7 +83,7 @@ impl Engine {
         Some(account)
     }
 
-    /// Tells all members how far their logs are known to reach, if that has changed from `told`.
+    /// Sends all members the known committed index of each log, if it differs from `told`.
     pub(crate) fn tell_account(&self, told: &mut BTreeMap<u64, u64>) {
         let Some(account) = self.account().filter(|account| account != told) else { return };
         self.0.witness.learn(&account);
@@ -102,7 +102,7 @@ impl Engine {
                 channel: ChannelId::CONTROL,
                 ..CallOptions::default()
             };
-            // What is lost is said again with the next change.
+            // If this report is lost, the next change sends a new one.
             drop(self.0.rpc.rpc().call_raw(&peer, wire::ACCOUNT.id(), options, |into| {
                 wire::put_account(into, to, &account);
             }));
@@ -114,20 +114,20 @@ impl Engine {
         self.0.witness.learn(account);
     }
 
-    /// Up to which entry the log with the number `log` is known here to reach.
+    /// Returns the highest committed index that this member knows the log `log` to contain.
     pub(super) fn witnessed(&self, log: u64) -> u64 {
         let seen = self.account().and_then(|account| account.get(&log).copied());
         self.0.witness.of(log).max(seen.unwrap_or_default())
     }
 
-    /// Whether this log holds less than others know that it held.
+    /// Whether this log lacks entry `known`, which other members know it once had.
     pub(crate) fn is_behind_itself(&self, known: u64) -> bool {
         holds_less(self.0.promised.next(), known)
     }
 }
 
-/// Whether a log that goes on with the entry `next` lacks some of what is known of it. Nothing may be: a log
-/// that has voted and holds no entry yet is behind nobody.
+/// Whether a log whose next index is `next` lacks entry `known`. A `known` of 0 means that nothing
+/// is known, so a log with a vote but no entries is not behind.
 fn holds_less(next: u64, known: u64) -> bool {
     known > 0 && next <= known
 }

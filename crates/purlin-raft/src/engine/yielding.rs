@@ -1,7 +1,7 @@
-//! Commands that yield to others.
+//! Admission of low-priority commands.
 //!
-//! They ask before they are sent. The leader lets the first of them in as soon as nothing waits for a majority,
-//! and after a while in any case: under a load that never ends they would wait for ever.
+//! A low-priority command asks the leader for a turn before it is sent. The leader admits the first
+//! waiter when no proposal is pending, or after a timeout so that constant load cannot starve it.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -10,24 +10,24 @@ use std::{
 
 use tokio::sync::{Mutex, Notify};
 
-/// How long the first of those that yield waits at most.
+/// The maximum wait of the low-priority command at the head of the queue.
 const YIELDS_FOR: Duration = Duration::from_millis(100);
-/// How many may wait.
+/// Maximum number of waiting low-priority commands.
 pub(super) const YIELDING_MAX: usize = 1_024;
 
-/// What waits for a majority here, and who waits until nothing does.
+/// Tracks the bytes of pending proposals and the low-priority commands that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct Proposed {
     bytes: AtomicUsize,
-    /// Told when nothing is left.
+    /// Notified when no proposal is pending.
     idle: Notify,
     yielding: AtomicUsize,
-    /// Held by the first of them.
+    /// Held by the low-priority command at the head of the queue.
     first: Mutex<()>,
 }
 
 impl Proposed {
-    /// Counts `bytes` in, and says how many there were.
+    /// Adds `bytes` to the pending total and returns the previous total.
     pub(super) fn add(&self, bytes: usize) -> usize {
         self.bytes.fetch_add(bytes, Ordering::Relaxed)
     }
@@ -38,7 +38,7 @@ impl Proposed {
         }
     }
 
-    /// Waits for a turn, or says how many wait when they are too many.
+    /// Waits for a turn. Fails with the number of waiters if the queue is full.
     ///
     /// # Cancel safety
     /// Dropping the future gives up the place in the queue.
@@ -59,7 +59,7 @@ impl Proposed {
     }
 }
 
-/// A place among those that wait.
+/// Counts one waiter until it is dropped.
 struct Place<'a>(&'a Proposed);
 
 impl Drop for Place<'_> {

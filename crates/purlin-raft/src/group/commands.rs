@@ -1,4 +1,4 @@
-//! Commands: to the leader, once, and again only where that does no harm.
+//! Sends commands to the leader, and retries them only when that is safe.
 
 use std::{pin::pin, time::Duration};
 
@@ -16,29 +16,30 @@ use crate::{
     machine::Refused,
 };
 
-/// How long a session of a node is kept by the group while nothing is heard of it.
+/// How long the group keeps a node's idle session.
 const SESSION_TTL: Duration = Duration::from_secs(300);
 
-/// How long to wait before a command is tried again that found no leader, at first and at most.
+/// Initial and maximum backoff for a command that found no leader.
 pub(crate) const PAUSE: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(100));
 
-/// How long an attempt may go unanswered before another is made, for a command that is known again.
+/// Timeout of one attempt, for requests that are safe to repeat.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// For how long a command is tried again that a leader had no room for: it hands on if another has some.
+/// How long a command is retried while the leader's disk is full. In that time, leadership moves to
+/// a voter with free space, if there is one.
 const ROOM_WITHIN: Duration = Duration::from_secs(1);
 
 /// Commands forwarded to the leader.
 pub(crate) const PROPOSE: Method<(), ()> = Method::new("raft.propose");
 
-/// Whether it is the turn of a command that yields to others.
+/// Requests a turn for a low-priority command.
 pub(crate) const TURN: Method<(), ()> = Method::new("raft.turn");
 
-/// What came of a command that was forwarded.
+/// The result of a forwarded command.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Forwarded {
-    /// Its place in the log, and the encoded answer.
+    /// The command's log index and the encoded reply.
     Done(u64, Vec<u8>),
     NotLeader(Option<NodeName>),
     NoQuorum,
@@ -67,15 +68,15 @@ impl From<Result<(u64, Bytes), ProposeError>> for Forwarded {
 
 /// Why an attempt ended without an answer.
 enum Attempt {
-    /// Certainly nothing was done; the next attempt may do better.
+    /// Not done. A retry may succeed.
     Again(CommandError),
-    /// Certainly nothing was done, and nothing will be.
+    /// Not done. The command is not retried.
     Never(CommandError),
-    /// Nobody can tell.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// A slot that is given back when its command has ended, however it did.
+/// Releases a session slot when its command finishes, fails or is cancelled.
 struct Used<'a> {
     shell: &'a Shell,
     slot: Slot,
@@ -93,9 +94,9 @@ impl Drop for Used<'_> {
 }
 
 impl Shell {
-    /// Has `request` applied, and answers at which index and with what.
+    /// Submits `request` and returns its log index and reply.
     ///
-    /// With `is_known_again`, an attempt of which nobody can tell is followed by another.
+    /// If `is_known_again` is set, retries when the outcome is unknown.
     pub(crate) async fn submit(
         &self,
         request: &[u8],
@@ -116,7 +117,7 @@ impl Shell {
             let last = match self.attempt(request, attempt, deadline, is_known_again).await {
                 Ok((index, answer)) => {
                     return match Answer::decode(&answer) {
-                        // The session ended between two attempts, the first of which may have counted.
+                        // The session expired after an attempt that may have been applied.
                         Ok(Answer::NoSession) if is_in_doubt => Err(CommandError::Unknown),
                         Ok(answer) => Ok((index, answer)),
                         Err(why) => Err(CommandError::ReplyLost(why)),
@@ -128,7 +129,7 @@ impl Shell {
                 }
                 Err(Attempt::Unknown) => return Err(CommandError::Unknown),
                 Err(Attempt::Again(error)) => error,
-                // An earlier attempt may have been done all the same.
+                // An earlier attempt may still have been applied.
                 Err(Attempt::Never(_)) if is_in_doubt => return Err(CommandError::Unknown),
                 Err(Attempt::Never(error)) => return Err(error),
             };
@@ -141,13 +142,13 @@ impl Shell {
         unreachable!("the loop above has no end but by return")
     }
 
-    /// Goes on with the machine after a command halted it.
+    /// Resumes the machine after a command halted it.
     pub(crate) async fn resume(&self, deadline: Instant) -> Result<(), CommandError> {
         let (_, answer) = self.submit(&Request::Resume.encode(), deadline, true).await?;
         resumed(answer)
     }
 
-    /// Waits before the next attempt, each time longer; or does not, since `deadline` would be over.
+    /// Backs off exponentially. Returns `false` without waiting if the wait would reach `deadline`.
     pub(super) async fn pause_before(&self, pause: &mut Duration, deadline: Instant) -> bool {
         if Instant::now() + *pause >= deadline {
             return false;
@@ -157,7 +158,7 @@ impl Shell {
         true
     }
 
-    /// Waits a while, or until somebody else leads.
+    /// Waits for `most`, or until the leader or the membership changes.
     pub(crate) async fn pause(&self, most: Duration) {
         let changed = async {
             match self.engine() {
@@ -165,7 +166,7 @@ impl Shell {
                     let mut changes = engine.leaderships();
                     changes.now();
                     if !changes.changed().await {
-                        // It has stopped here: nothing will change, and that is no reason to hurry.
+                        // The group has stopped on this node, so wait for the full delay.
                         std::future::pending::<()>().await;
                     }
                 }
@@ -193,7 +194,7 @@ impl Shell {
             true => deadline.min(Instant::now() + ATTEMPT_MAX),
             false => deadline,
         };
-        // Where they stand: these futures are large, and would be copied into what waits for them.
+        // Pinned in place, because these large futures would be copied into their wrappers.
         let answered = pin!(async {
             match self.engine() {
                 Some(engine) if target == self.me => {
@@ -209,14 +210,15 @@ impl Shell {
         tokio::select! {
             biased;
             result = answered => result,
-            // It went to somebody who leads no more: he may be cut off and never answer. Another attempt
-            // finds out what became of it.
+            // The target is no longer the leader, and may be partitioned and never reply. A retry
+            // determines the outcome.
             () = self.somebody_else_leads(&target, followed), if is_known_again => Err(Attempt::Unknown),
         }
     }
 
-    /// Waits until this member follows neither `target` nor whom it followed when that was asked: whom it
-    /// follows may be an old story, and `target` somebody whom others named.
+    /// Waits until this member follows a leader other than `target` and `followed`, its leader when
+    /// the request was sent. The two differ if `followed` was stale and another node named
+    /// `target`.
     pub(super) async fn somebody_else_leads(&self, target: &NodeName, followed: Option<NodeName>) {
         let Some(engine) = self.engine() else { return std::future::pending().await };
         let mut changes = engine.leaderships();
@@ -248,7 +250,7 @@ impl Shell {
         }
     }
 
-    /// Waits until the leader takes in a command that yields to others.
+    /// Waits until the leader admits a low-priority command.
     pub(super) async fn turn(&self, deadline: Instant) -> Result<(), CommandError> {
         let mut pause = PAUSE.0;
         for attempt in 0.. {
@@ -259,7 +261,7 @@ impl Shell {
                 Ok(()) => return Ok(()),
                 Err(Attempt::Never(error)) => return Err(error),
                 Err(Attempt::Again(error)) => error,
-                // It was only asked.
+                // Only a turn was requested, so the command itself is not done.
                 Err(Attempt::Unknown) => self.no_leader(),
             };
             if !self.pause_before(&mut pause, deadline).await {
@@ -309,7 +311,7 @@ impl Shell {
             }
             Ok(Forwarded::NotLeader(leader)) => ProposeError::NotLeader(leader),
             Ok(Forwarded::NoQuorum) => {
-                // Perhaps one whose term is over without its knowing: others are asked next.
+                // The target may be a deposed leader, so ask other nodes next.
                 self.named(None);
                 ProposeError::NoQuorum
             }
@@ -328,7 +330,7 @@ impl Shell {
         Err(self.refused(error, to))
     }
 
-    /// Has a command applied exactly once, however often it has to be sent.
+    /// Submits a command in this node's session, so that retries apply it only once.
     pub(super) async fn submit_once(
         &self,
         build: impl Fn(Option<Slot>) -> Bytes,
@@ -339,7 +341,7 @@ impl Shell {
             let used = Used { shell: self, slot };
             let result = self.submit(&build(Some(slot)), deadline, true).await;
             match result {
-                // It was not used for so long that it ended, and nothing was done: see `submit`.
+                // The idle session expired and the command was not done. See `submit`.
                 Ok((_, Answer::NoSession)) => {
                     self.forget(slot.session);
                     drop(used);
@@ -359,7 +361,7 @@ impl Shell {
         }
     }
 
-    /// A number for a command, in this node's session.
+    /// Allocates a sequence number in this node's session.
     async fn slot(&self, deadline: Instant) -> Result<Slot, CommandError> {
         loop {
             let freed = self.freed.notified();
@@ -380,7 +382,7 @@ impl Shell {
     }
 
     async fn open_session(&self, deadline: Instant) -> Result<(), CommandError> {
-        // One at a time opens it; the others then find it. Who does may have more time than this one.
+        // One caller opens the session for all. Its deadline may be later, so bound the wait.
         let alone = tokio::time::timeout_at(deadline, self.session.lock()).await;
         let Ok(_alone) = alone else { return Err(self.no_leader()) };
         if self.slots.lock().is_some() {
@@ -388,7 +390,7 @@ impl Shell {
         }
         let ttl_ms = u64::try_from(SESSION_TTL.as_millis()).unwrap_or(u64::MAX);
         let request = Request::Open { ttl_ms }.encode();
-        // A session too many ends by itself.
+        // Safe to retry: a duplicate session expires on its own.
         match self.submit(&request, deadline, true).await {
             Ok((_, Answer::Opened { session })) => {
                 *self.slots.lock() = Some(ClientSession::new(session));
@@ -403,11 +405,11 @@ impl Shell {
     }
 }
 
-/// What came of going on.
+/// Interprets the reply to a resume request.
 fn resumed(answer: Answer) -> Result<(), CommandError> {
     match answer {
         Answer::Noted => Ok(()),
-        // The machine was told that it goes on, and panicked at that.
+        // The machine panicked again while handling the resume.
         Answer::Poisoned { index, why } => Err(CommandError::Halted { index, why }),
         other => Err(CommandError::ReplyLost(format!("{other:?} to a resume"))),
     }

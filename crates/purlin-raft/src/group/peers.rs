@@ -1,4 +1,4 @@
-//! Who leads, and what other nodes say of themselves.
+//! Finds the leader, and queries other nodes for their version and disk space.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
@@ -15,27 +15,27 @@ use tokio::time::Instant;
 use super::{Indexed, READ_INDEX, Shell};
 use crate::engine::{Engine, wire};
 
-/// How long another member has to say who leads, or whether its disk has room.
+/// Timeout for asking a member for the leader or for its free disk space.
 pub(crate) const ASK_WITHIN: Duration = Duration::from_millis(300);
 
-/// How long nodes have to say that they could be members: one that is late loses its vote to another.
+/// Timeout for asking a node whether it can be a member. A late node is replaced as a voter.
 const ABLE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Whether the disk of a node that uses the group has room.
+/// Asks a node that uses the group whether its disk has free space.
 pub(crate) const ROOM: Method<(), ()> = Method::new("raft.room");
 
-/// Which version of its machine a member supports.
+/// Asks a member for the highest machine version that it supports.
 pub(crate) const SUPPORTED: Method<(), ()> = Method::new("raft.supported");
 
-/// How long members have to say which version they support.
+/// Timeout for asking all members which version they support.
 const SUPPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Shell {
-    /// Who is to be asked in attempt `attempt`.
+    /// Returns the node to contact in attempt `attempt`.
     ///
-    /// A member asks whom it follows, but every second time whom others say they follow: one that was
-    /// removed hears of no leader any more, and may never have heard that it was removed. It may even believe
-    /// to lead.
+    /// A member alternates between its own leader and the leader that other nodes report. A removed
+    /// member receives no updates and may not know of its removal. It may even consider itself the
+    /// leader.
     pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
         let hint = || self.hint.lock().clone();
         let Some(engine) = self.engine() else {
@@ -50,7 +50,7 @@ impl Shell {
         hint().or_else(|| engine.leader())
     }
 
-    /// Who is to be asked in attempt `attempt`, and whom this member follows then.
+    /// Returns the node to contact in attempt `attempt`, and this member's leader at that time.
     pub(super) async fn find(
         &self,
         attempt: usize,
@@ -63,8 +63,8 @@ impl Shell {
         Some((target, followed))
     }
 
-    /// Asks one of the others who leads. Asking does nothing, so it may stay unanswered; the command itself
-    /// would be in doubt.
+    /// Asks another node for the leader. A lost query is harmless, whereas a lost command would
+    /// have an unknown outcome.
     async fn ask_around(&self, engine: &Engine, deadline: Instant) {
         let mut voters = engine.standing().voters;
         voters.extend(self.voters.iter().cloned());
@@ -81,8 +81,8 @@ impl Shell {
         }
     }
 
-    /// What another member said of the index, and with it of this node: who leads knows whether it is a
-    /// member. An older release does not say.
+    /// Decodes a read index reply. The leader also reports whether this node is a member, and this
+    /// records a removal. Older releases omit that field.
     pub(super) fn indexed(&self, answer: &[u8]) -> Option<Indexed> {
         let (indexed, is_member) = postcard::take_from_bytes(answer).ok()?;
         if matches!(indexed, Indexed::At(_))
@@ -94,18 +94,18 @@ impl Shell {
         Some(indexed)
     }
 
-    /// Somebody who was asked said that this one leads.
+    /// Stores the leader that another node reported.
     pub(crate) fn named(&self, leader: Option<NodeName>) {
         *self.hint.lock() = leader.filter(|leader| *leader != self.me);
     }
 
-    /// Whether `name` is who this node asks first, or who it was told leads.
+    /// Whether `name` is a configured voter or the last reported leader.
     pub(crate) fn asks(&self, name: &NodeName) -> bool {
         self.voters.contains(name) || self.hint.lock().as_ref() == Some(name)
     }
 
-    /// Somebody else who may know who leads: one of `voters`, each in its turn, and now and then
-    /// anybody, because all who voted once may have been replaced.
+    /// Picks another node to ask for the leader, rotating through `voters`. Every fourth pick is
+    /// some other alive node, because all former voters may have been replaced.
     fn other(&self, voters: &BTreeSet<NodeName>) -> Option<NodeName> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let is_other = |name: &&NodeName| **name != self.me;
@@ -136,8 +136,8 @@ impl Shell {
         Ok(call.await?)
     }
 
-    /// The highest version of the machine that all members support, if all of them say, this node
-    /// supporting `own`.
+    /// Returns the highest machine version that all members support, or `None` if any fails to
+    /// reply. `own` is this node's highest version.
     pub(crate) async fn supported_by_all(&self, own: u32) -> Option<u32> {
         let standing = self.engine()?.standing();
         let mut all = own;
@@ -152,7 +152,7 @@ impl Shell {
         Some(all)
     }
 
-    /// Whether the node `name` uses the group, and has room on its disk, if it says so in time.
+    /// Whether the node `name` confirms in time that it uses the group and has free disk space.
     pub(crate) async fn has_room(&self, name: &NodeName, within: Duration) -> bool {
         if *name == self.me {
             return self.room.is_there();
@@ -161,7 +161,7 @@ impl Shell {
         reply.is_ok_and(|reply| postcard::from_bytes(&reply).unwrap_or(false))
     }
 
-    /// Who could be a member now, of the nodes that fit `among`.
+    /// Returns the nodes that match `among` and could be members now.
     pub(crate) async fn able(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
         let fits =

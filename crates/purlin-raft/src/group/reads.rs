@@ -1,4 +1,4 @@
-//! Reads and questions: what a copy must have applied, and who has one.
+//! Reads and remote queries: obtains the read index and finds a member to answer.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use crate::{
     error::ReadError,
 };
 
-/// What a linearizable read elsewhere must see.
+/// Asks the leader for the index that a linearizable read must see.
 pub(crate) const READ_INDEX: Method<(), ()> = Method::new("raft.read_index");
 
-/// Questions of nodes that have no copy of the machine.
+/// Queries from nodes that have no replica of the machine.
 pub(crate) const QUESTION: Method<(), ()> = Method::new("raft.question");
 
-/// How long a member holds a question whose answer is no news.
+/// How long a member holds a long poll that has nothing new to report.
 pub(super) const HELD_MAX: Duration = Duration::from_secs(10);
 
-/// How often who waits for something on a member asks whether it is one still, and how long an answer may
-/// take.
+/// How often a node with waiting readers checks that it is still a member. `LOOK_WITHIN` is the
+/// timeout of that check.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
 
-/// What came of a question for an index.
+/// The reply to a read index request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Indexed {
     At(u64),
@@ -48,17 +48,17 @@ impl From<Result<u64, EngineReadError>> for Indexed {
     }
 }
 
-/// When a question is to be answered.
+/// When to answer a query.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum When {
-    /// As of a moment after it was asked: by the leader, which makes sure that it still is.
+    /// Immediately and linearizably, on the leader after it confirms its leadership.
     Now,
-    /// As soon as there is news, or after [`HELD_MAX`]; by anybody who has applied so much.
+    /// On a change or after [`HELD_MAX`], on any member that has applied this index.
     News(u64),
 }
 
 impl When {
-    /// Answers on a member.
+    /// Answers a query on this member.
     pub(crate) async fn answer(self, engine: &Engine, question: &[u8]) -> Answered {
         let (least, ends) = match self {
             Self::Now => match engine.read_index().await {
@@ -71,7 +71,7 @@ impl When {
         };
         let applied = engine.applied();
         if tokio::time::timeout_at(ends, applied.reached(least)).await.is_err() {
-            // So far behind that another does better.
+            // This member lags too far, so the caller should try another.
             return Answered::NotLeader(None);
         }
         loop {
@@ -84,16 +84,16 @@ impl When {
                 Some(_) => {}
             }
             let next = applied.reached(index.saturating_add(1));
-            // Looked at once more when the time is up: whoever asked learns how far it was looked through.
+            // On timeout, run the query once more so that the caller learns how far it has scanned.
             tokio::time::timeout_at(ends, next).await.ok();
         }
     }
 }
 
-/// What came of a question.
+/// The reply to a query.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Answered {
-    /// As of this entry, encoded by the machine.
+    /// The applied index and the machine's encoded answer.
     At(u64, Vec<u8>),
     NotLeader(Option<NodeName>),
     NoQuorum,
@@ -154,7 +154,7 @@ impl Shell {
         let indexed = tokio::select! {
             biased;
             indexed = asked => indexed?,
-            // As for a command: who leads no more may be cut off and never answer.
+            // A deposed leader may be partitioned and never reply.
             () = self.somebody_else_leads(&target, followed) => return Err(no_leader()),
         };
         match indexed {
@@ -164,7 +164,7 @@ impl Shell {
                 Err(no_leader())
             }
             Indexed::NoQuorum => {
-                // As for a command.
+                // The target may be a deposed leader, so ask other nodes next.
                 self.named(None);
                 Err(ReadError::NoQuorum { group: group() })
             }
@@ -172,7 +172,7 @@ impl Shell {
         }
     }
 
-    /// Has a member answer a question: as of which entry, and what.
+    /// Runs a query on a member. Returns the applied index and the answer.
     pub(super) async fn question(
         &self,
         when: When,
@@ -246,7 +246,7 @@ impl Shell {
                 Err(no_leader())
             }
             Answered::NoQuorum => {
-                // It may be the one that is cut off.
+                // The target may be on the minority side of a partition.
                 self.hint.lock().take();
                 Err(ReadError::NoQuorum { group: group() })
             }
@@ -260,7 +260,7 @@ impl Shell {
         }
     }
 
-    /// Answers a question on this member, or says that others have to.
+    /// Answers a query on this member, or redirects the caller if this node is no longer a member.
     pub(crate) async fn answer(&self, engine: &Engine, when: When, question: &[u8]) -> Answered {
         tokio::select! {
             biased;
@@ -269,8 +269,8 @@ impl Shell {
         }
     }
 
-    /// Waits until this node has left the cluster, or is no member. Nobody writes to one that was removed, not even
-    /// that it was: so whoever waits for something here asks now and then.
+    /// Waits until this node has left the cluster or is not a member of the group. A removed member
+    /// is not notified, so this polls the leader.
     pub(super) async fn left_out(&self) -> ReadError {
         let mut views = self.rpc.cluster().watch();
         let leaves = async {
@@ -293,14 +293,14 @@ impl Shell {
                 Err(not_member) => return not_member,
             };
             tokio::time::sleep(LOOK_EVERY).await;
-            // The leader of a quiet group knows who is quiet with it.
+            // A quiet group needs no polling, because its leader tracks its quiet followers.
             if !engine.is_quiet() && self.is_to_look() {
                 drop(self.read_index(Instant::now() + LOOK_WITHIN).await);
             }
         }
     }
 
-    /// Whether it is time to ask: once for all who wait.
+    /// Whether a membership check is due. All waiting readers share one check.
     fn is_to_look(&self) -> bool {
         let mut looked = self.looked.lock();
         let is_time = looked.is_none_or(|at| at.elapsed() >= LOOK_EVERY);
@@ -310,7 +310,7 @@ impl Shell {
         is_time
     }
 
-    /// What runs the group here, unless this node is no member, or is none any more.
+    /// Returns the engine, or an error if this node is not a member.
     pub(super) fn member(&self) -> Result<Engine, ReadError> {
         self.engine().filter(|engine| !engine.is_outside()).ok_or_else(|| self.not_member())
     }
@@ -323,8 +323,8 @@ impl Shell {
         ReadError::NotMember { group: self.name.clone(), node: self.me.clone() }
     }
 
-    /// Waits until this member has applied what a linearizable read must see, and says when the index
-    /// was asked for.
+    /// Waits until this member has applied the read index, and returns it. Records when the index
+    /// was requested, for bounded reads.
     pub(super) async fn caught_up(&self, deadline: Instant) -> Result<u64, ReadError> {
         self.member()?;
         let asked = self.rpc.clock().continuous();
@@ -338,8 +338,8 @@ impl Shell {
         Ok(index)
     }
 
-    /// Reads what is here, when the machine is not busy: by what runs it now, if the group was opened again
-    /// since somebody began to wait.
+    /// Reads the local state once the machine is not busy. Looks up the engine again, because the
+    /// group may have been reopened while the caller waited.
     pub(super) async fn look<R>(
         &self,
         deadline: Instant,

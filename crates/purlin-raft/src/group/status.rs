@@ -1,4 +1,4 @@
-//! How a group stands, as seen from one node.
+//! The status of a group, as one node sees it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use crate::{
     placement,
 };
 
-/// What counts as lately, and of how many changes of the leader it is known when they were.
+/// The window for recent leader changes. At most `LATELY_MAX` timestamps are kept.
 const LATELY: Duration = Duration::from_secs(60);
 
 const LATELY_MAX: usize = 100;
@@ -23,65 +23,65 @@ const LATELY_MAX: usize = 100;
 /// A member as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowerStatus {
-    /// Who.
+    /// The member's node name.
     pub node: NodeName,
-    /// Up to which entry its log is known to agree.
+    /// The last index at which its log is known to match the leader's.
     pub matched: Option<u64>,
-    /// How many entries it lacks.
+    /// How many entries it is behind the leader.
     pub lag: u64,
-    /// How long ago it answered.
+    /// The time since its last reply.
     pub heard: Option<Duration>,
 }
 
-/// How a group stands, as one member sees it.
+/// The status of a group, as one member sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// Its number, which its name decides.
+    /// The group's number, which is derived from its name.
     pub id: u64,
-    /// What kind of machine it runs.
+    /// The name of the group's state machine.
     pub machine: &'static str,
-    /// The number of this member's log, by which the group knows it. One that was lost, or that others
-    /// know to have held more, comes back with another.
+    /// The number that identifies this member's log in the group. It changes if the log is lost or
+    /// is found to lack acknowledged entries.
     pub log: u64,
-    /// What this member does in it.
+    /// This member's role.
     pub role: Role,
-    /// The term.
+    /// The current term.
     pub term: u64,
-    /// Who leads, as far as this member has heard.
+    /// The last known leader.
     pub leader: Option<NodeName>,
-    /// The last entry in the log.
+    /// The index of the last entry in the log.
     pub last: Option<u64>,
-    /// The last one known to be committed.
+    /// The last index known to be committed.
     pub committed: Option<u64>,
-    /// The last one applied.
+    /// The last applied index.
     pub applied: Option<u64>,
-    /// The last one in the snapshot.
+    /// The last index in the snapshot.
     pub snapshot: Option<u64>,
-    /// The last one that is only in the snapshot.
+    /// The last index purged from the log, which only the snapshot now covers.
     pub purged: Option<u64>,
-    /// Who votes.
+    /// The voting members.
     pub voters: BTreeSet<NodeName>,
-    /// Who has the log without a vote.
+    /// The members that replicate the log but do not vote.
     pub learners: BTreeSet<NodeName>,
-    /// The zone of each of them that is in one, as far as this member knows.
+    /// The zone of each member that has a known zone.
     pub zones: BTreeMap<NodeName, String>,
-    /// Whether a change of members is half-way.
+    /// Whether a membership change is in progress.
     pub is_joint: bool,
-    /// The others, when this member leads.
+    /// The other members, if this member is the leader.
     pub followers: Vec<FollowerStatus>,
-    /// Up to which committed entry each member's log is known here to reach. Who is started with less has
-    /// an old copy, and votes for nobody until it has caught up.
+    /// The highest committed index that each member's log is known to contain. A member that starts
+    /// with less has a stale copy, and does not vote until it has caught up.
     pub witnessed: BTreeMap<NodeName, u64>,
     /// How often this member has seen the leader change since it was started.
     pub leader_changes: u64,
-    /// How many of them were in the last minute.
+    /// The number of leader changes in the last minute, at most 100.
     pub leader_changes_lately: usize,
     /// Bytes of snapshots that this member has sent since it was started.
     pub snapshot_bytes_sent: u64,
-    /// Snapshots that it has installed since it was started, the one it began with included.
+    /// Snapshots that this member has installed since it was started, including the initial one.
     pub snapshots_installed: u64,
     /// The version of the machine in force.
     pub version: u32,
@@ -89,19 +89,20 @@ pub struct GroupStatus {
     pub sessions: usize,
     /// Effects that wait to be confirmed.
     pub outbox: usize,
-    /// Which command halted the machine, and what the panic said.
+    /// If the machine is halted, the index of the command that panicked and the panic message.
     pub halted: Option<(u64, String)>,
-    /// For how long an entry has been committed that this member does not apply, once that is too long: its
-    /// machine hangs, or it is far behind. It leads no more, if somebody else can.
+    /// How long a committed entry has been unapplied, once that reaches 10 s. The machine is hung
+    /// or far behind. Such a leader transfers leadership if it can.
     pub overdue: Option<Duration>,
-    /// Why the group has stopped here, or applies nothing more.
+    /// Why the group has stopped on this node, or why this member no longer applies entries.
     pub stopped: Option<String>,
-    /// Whether it says nothing here because nobody uses it. It speaks again by itself.
+    /// Whether heartbeats are suspended because the group is idle. They resume automatically.
     pub is_quiet: bool,
 }
 
 impl GroupStatus {
-    /// Why this node is not fit for work that needs this group, though others may be. A sentence for people.
+    /// Returns a human-readable reason if the group is unhealthy on this node. It may still be
+    /// healthy on other nodes.
     #[must_use]
     pub fn ailment(&self) -> Option<String> {
         let name = &self.name;
@@ -117,7 +118,7 @@ impl GroupStatus {
 }
 
 impl Shell {
-    /// Somebody else leads.
+    /// Records a leader change.
     pub(crate) fn leader_changed(&self) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
         let mut lately = self.lately.lock();
@@ -127,7 +128,7 @@ impl Shell {
         }
     }
 
-    /// How it stands, if this node is a member.
+    /// Returns the group's status, if this node is a member.
     pub(crate) fn status(&self) -> Option<GroupStatus> {
         let engine = self.engine()?;
         let standing = engine.standing();

@@ -1,4 +1,4 @@
-//! Shared bytes in records.
+//! minicbor encoding for `Bytes`.
 
 use bytes::Bytes;
 use minicbor::{Decoder, Encoder};

@@ -1,4 +1,4 @@
-//! The group's own clock, as its leaders keep it.
+//! The group's clock, which its leaders maintain.
 
 use std::time::Duration;
 
@@ -6,26 +6,26 @@ use purlin_core::Instant;
 
 use crate::machine::LogTime;
 
-/// The least time between two entries that say nothing but that time has passed.
+/// The minimum interval between ticks that only record the passing of time.
 const SAY_EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// Reads a leader's monotonic clock as the group's.
+/// Derives the group's time from the leader's monotonic clock.
 ///
 /// # Why it never runs ahead
-/// Let an entry be stamped `T` at the real moment `r`. For two entries of one log, `a` before `b`,
-/// `T(b) − T(a) ≤ r(b) − r(a)`, so a lease of length `d` that `a` granted to somebody who had begun to
-/// count before `r(a)` is over for him whenever `T(b) ≥ T(a) + d`:
-/// - In one leadership both are read off one monotonic clock.
-/// - A leader begins at `base`, the time its applied state shows *after* it was elected, at `s`: that of
-///   some entry `c` appended before `s`. `a`, of an earlier leadership, was appended before `s`, too. If
-///   `c` is not behind `a`, then `base ≤ T(a)` (time in a log never falls) and
-///   `T(b) − T(a) ≤ r(b) − s ≤ r(b) − r(a)`. If it is, then `T(c) − T(a) ≤ r(c) − r(a)` by induction, and
-///   `T(b) − T(c) = r(b) − s ≤ r(b) − r(c)`.
-/// - A stamp from a leadership that had ended when its entry was appended counts for nothing: the stamp
-///   says its term, and the state machine compares it with the entry's.
+/// Let an entry be stamped `T` at real time `r`. For entries `a` before `b` in one log,
+/// `T(b) − T(a) ≤ r(b) − r(a)`. Suppose `a` grants a lease of length `d` to a holder that started
+/// counting before `r(a)`. The holder then considers it expired whenever `T(b) ≥ T(a) + d`. Proof:
+/// - Within one term, both stamps come from the same monotonic clock.
+/// - A new leader starts its clock at real time `s` from `base`, the time of its applied state
+///   *after* the election. That is the stamp of some entry `c` appended before `s`. Entry `a` of an
+///   earlier term was also appended before `s`. If `c` is not after `a`, then `base ≤ T(a)`, since
+///   log time never decreases, and `T(b) − T(a) ≤ r(b) − s ≤ r(b) − r(a)`. Otherwise
+///   `T(c) − T(a) ≤ r(c) − r(a)` by induction, and `T(b) − T(c) = r(b) − s ≤ r(b) − r(c)`.
+/// - A stamp is ignored if its term had ended when the entry was appended. The state machine
+///   detects this by comparing the stamp's term with the entry's.
 ///
-/// What is assumed is that monotonic clocks of different nodes run at one rate. Holders subtract a
-/// margin for that.
+/// The proof assumes that all nodes' monotonic clocks run at the same rate. Holders subtract a
+/// margin for drift.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogClock {
     led: Option<(u64, LogTime, Instant)>,
@@ -34,8 +34,8 @@ pub struct LogClock {
 impl LogClock {
     /// The group's time at `now`, for a request taken in `term`.
     ///
-    /// `applied` is the time that the state machine shows, read after the leader knew that it leads in
-    /// `term`. Only the first call of a term uses it.
+    /// `applied` is the state machine's time, read after this node became the leader of `term`.
+    /// Only the first call in a term uses it.
     pub fn read(&mut self, term: u64, applied: LogTime, now: Instant) -> LogTime {
         let (base, since) = match self.led {
             Some((led, base, since)) if led == term => (base, since),
@@ -44,19 +44,19 @@ impl LogClock {
                 (applied, now)
             }
         };
-        // Rounded down: a clock that is behind holds a lease longer, one that is ahead breaks it.
+        // Round down: a slow clock only extends a lease, but a fast clock would end it early.
         let passed = u64::try_from(now.saturating_since(since).as_millis()).unwrap_or(u64::MAX);
         LogTime::from_millis(base.as_millis().saturating_add(passed))
     }
 }
 
-/// How long after `time`, that of the last entry, a leader says in the log that time has passed although
-/// nothing is due yet, if the next timer of the machine is for `timer`.
+/// Returns how long after `time`, the last entry's stamp, the leader appends an early tick if the
+/// machine's next timer is due at `timer`.
 ///
-/// Time that nobody said is lost with the leader: the next one begins where the log stands. Leaders that
-/// change again and again would put off the end of a lease for ever. This way a change of leaders puts it off
-/// by a quarter of what is left, or a second; it costs some entries for each silent timer, and none where
-/// there is no timer.
+/// A new leader resumes from the last stamp in the log, so unrecorded time is lost. Repeated leader
+/// changes could then delay a lease's expiry forever. With early ticks, one change loses at most a
+/// quarter of the remaining time, or one second if that is more. This costs a few entries per timer
+/// in an idle group, and none if there is no timer.
 #[must_use]
 pub fn say_after(time: LogTime, timer: LogTime) -> Duration {
     (time.until(timer) / 4).max(SAY_EVERY_MIN)

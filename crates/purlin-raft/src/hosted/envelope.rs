@@ -1,8 +1,7 @@
-//! What is in an entry of the log, and what comes back.
+//! The formats of log entries and their replies.
 //!
-//! An entry is a stamp, which the leader puts on when it appends, and a request, which was encoded
-//! wherever the caller is. The stamp is a fixed head, so that a leader neither decodes nor copies more
-//! than once what it forwards.
+//! An entry consists of a stamp, added by the leader, and a request, encoded by the caller. The
+//! stamp is a fixed-size header, so adding it takes one copy of the request and no decoding.
 
 use std::cell::Cell;
 
@@ -12,18 +11,18 @@ use purlin_core::{NodeName, WallTime};
 
 use crate::machine::{EffectKey, Ended, LogTime, Process, Refused, Seen};
 
-/// The most bytes a request may have.
+/// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The first byte of an entry.
+/// The format version, stored in the first byte of an entry.
 const FORMAT: u8 = 1;
 const STAMP_BYTES: usize = 1 + 3 * 8;
 
-/// When, and in which term, the leader took a request.
+/// The time and term at which the leader accepted a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stamp {
-    /// The leader's term. One that is not the entry's is of a leadership that had ended before the entry
-    /// was appended, and its time counts for nothing.
+    /// The leader's term. If it differs from the entry's term, that leadership ended before the
+    /// entry was appended, and the stamp's time is ignored.
     pub term: u64,
     /// The group's clock: [`LogClock`](super::LogClock).
     pub time: LogTime,
@@ -31,12 +30,12 @@ pub struct Stamp {
     pub wall: WallTime,
 }
 
-/// Why an entry does not begin as it should.
+/// The format byte of an entry whose header is unknown or truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct UnknownFormat(pub(super) u8);
 
 impl Stamp {
-    /// The entry for `request`.
+    /// Builds a log entry from this stamp and an encoded `request`.
     #[must_use]
     pub fn entry(&self, request: &[u8]) -> Bytes {
         let mut entry = BytesMut::with_capacity(STAMP_BYTES + request.len());
@@ -63,21 +62,21 @@ impl Stamp {
     }
 }
 
-/// Who asks, so that asking again does nothing again.
+/// Identifies a command within a session, so that retries are deduplicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Slot {
-    /// In which session: the index of the entry that opened it.
+    /// The session ID, which is the index of the entry that opened it.
     #[n(0)]
     pub session: u64,
-    /// Which of its commands, from 1. A retry has the number of the first attempt.
+    /// The command's sequence number, from 1. A retry reuses the number of the first attempt.
     #[n(1)]
     pub seq: u64,
-    /// Every answer up to this number has arrived, so nobody will ask for it again.
+    /// The caller will not resend any command up to this sequence number.
     #[n(2)]
     pub acked: u64,
 }
 
-/// What an entry asks for.
+/// The operation that a log entry carries.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Request {
     /// A command of the machine.
@@ -96,78 +95,78 @@ pub enum Request {
     /// Begin a session.
     #[n(1)]
     Open {
-        /// It ends when nothing was heard of it for so long.
+        /// The session expires after this many milliseconds without a request.
         #[n(0)]
         ttl_ms: u64,
     },
-    /// Go on with a session without a command.
+    /// Keep a session alive without a command.
     #[n(2)]
     Keep {
-        /// Which.
+        /// The session ID.
         #[n(0)]
         session: u64,
     },
     /// End a session.
     #[n(3)]
     Close {
-        /// Which.
+        /// The session ID.
         #[n(0)]
         session: u64,
     },
-    /// Nothing but the time. Appended by the leader when something is due.
+    /// Only advances the group's clock. The leader appends it when a timer or session is due.
     #[n(4)]
     Tick,
-    /// The leader sees a watched node in another state.
+    /// The leader reports that a monitored node changed status.
     #[n(5)]
     NodeSeen {
-        /// Which.
+        /// The monitored node.
         #[cbor(n(0), with = "crate::hosted::names")]
         node: NodeName,
-        /// As what.
+        /// The node's new status.
         #[n(1)]
         seen: Seen,
     },
     /// Every member supports this version of the machine.
     #[n(6)]
     Upgrade {
-        /// Which.
+        /// The version to upgrade to.
         #[n(0)]
         to: u32,
     },
-    /// The leader has run every effect up to this one.
+    /// Confirms that the leader has run all effects up to `through`.
     #[n(7)]
     Ran {
-        /// The last.
+        /// The key of the last completed effect.
         #[n(0)]
         through: EffectKey,
     },
-    /// The command that waits in the outbox under this key.
+    /// Apply a follow-up command that waits in the outbox.
     #[n(8)]
     Appended {
-        /// Which.
+        /// The command's key in the outbox.
         #[n(0)]
         key: EffectKey,
     },
-    /// Go on after a command panicked.
+    /// Resume the machine after a command panicked.
     #[n(9)]
     Resume,
-    /// The leader heard that a watched process has ended.
+    /// The leader reports that a monitored process has ended.
     #[n(10)]
     ProcessEnded {
-        /// Which.
+        /// The monitored process.
         #[n(0)]
         process: Process,
-        /// How.
+        /// How the process ended.
         #[n(1)]
         how: Ended,
     },
-    /// End the group: nothing behind this entry counts.
+    /// End the group. All later requests are ignored.
     #[n(11)]
     End,
 }
 
 impl Request {
-    /// As it stands in the log.
+    /// Encodes the request for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encoded(self).into()
@@ -186,7 +185,7 @@ impl Request {
     }
 }
 
-/// What came of a request. The same on every member.
+/// The result of a request, which is the same on every member.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Answer {
     /// The command was applied, now or in an earlier attempt; this is its reply, encoded.
@@ -196,13 +195,13 @@ pub enum Answer {
         #[cbor(n(0), with = "minicbor::bytes")]
         reply: Vec<u8>,
     },
-    /// What is not a command was done.
+    /// A request other than a command succeeded.
     #[n(1)]
     Noted,
     /// The session began.
     #[n(2)]
     Opened {
-        /// Which.
+        /// The session ID.
         #[n(0)]
         session: u64,
     },
@@ -213,65 +212,65 @@ pub enum Answer {
     /// An earlier attempt was applied, and its reply is no longer kept.
     #[n(4)]
     Forgotten,
-    /// The number is further ahead than answers are outstanding at a time. Nothing was done.
+    /// The sequence number is beyond the session's window of in-flight commands. Nothing was done.
     #[n(5)]
     OutsideWindow {
-        /// The highest it may be now.
+        /// The highest sequence number currently allowed.
         #[n(0)]
         last: u64,
     },
     /// An earlier command halted the machine. Nothing was done.
     #[n(6)]
     Halted {
-        /// The place of that command in the log.
+        /// The log index of the command that panicked.
         #[n(0)]
         index: u64,
-        /// What the panic said.
+        /// The panic message.
         #[n(1)]
         why: String,
     },
-    /// This very command panicked. It may be half done, and is not tried again.
+    /// This command panicked. It may be partly applied, and is not retried.
     #[n(7)]
     Poisoned {
-        /// Its place in the log.
+        /// The command's log index.
         #[n(0)]
         index: u64,
-        /// What the panic said.
+        /// The panic message.
         #[n(1)]
         why: String,
     },
     /// The request cannot be decoded. Nothing was done.
     #[n(8)]
     Undecodable {
-        /// Why not.
+        /// The decoding error.
         #[n(0)]
         why: String,
     },
-    /// The group's version of the machine does not know this command yet. Nothing was done.
+    /// The command needs a newer machine version than the group runs. Nothing was done.
     #[n(9)]
     TooNew {
-        /// Which version introduced it.
+        /// The version that introduced the command.
         #[n(0)]
         since: u32,
         /// The version in force.
         #[n(1)]
         version: u32,
     },
-    /// The caller had acknowledged this number. This attempt did nothing; what an earlier one did, he
-    /// knows or gave up to know.
+    /// This attempt did nothing, because the caller had already acknowledged its sequence number.
+    /// The caller has either received the earlier result or abandoned it.
     #[n(11)]
     Acknowledged,
-    /// There are as many sessions as there may be. Nothing was done.
+    /// The group has reached its session limit. Nothing was done.
     #[n(10)]
     SessionsFull {
-        /// How many.
+        /// The maximum number of sessions.
         #[n(0)]
         limit: u64,
     },
 }
 
 impl Answer {
-    /// For the way back to the caller.
+    /// Encodes the reply for the caller.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encoded(self).into()
@@ -280,22 +279,22 @@ impl Answer {
     /// Reads what [`Answer::encode`] wrote.
     ///
     /// # Errors
-    /// What is wrong with it, for a person.
+    /// A human-readable decoding error.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         decode_whole(bytes)
     }
 }
 
-/// What is longer is not kept for the next value.
+/// The maximum capacity that the scratch buffer retains between values.
 const SCRATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// `value` as it stands in logs and messages, in no more memory than it needs.
+/// Encodes `value` for the log or a message, in a vector with no spare capacity.
 ///
 /// # Panics
 /// If its `Encode` fails, which derived ones do not.
 pub(crate) fn encoded<T: Encode<()>>(value: &T) -> Vec<u8> {
     thread_local! {
-        /// How long it will be is not known before, and growing costs more than a copy.
+        /// The encoded size is not known in advance, and one copy is cheaper than growing a vector.
         static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     }
     let mut scratch = SCRATCH.take();

@@ -1,4 +1,4 @@
-//! Effects that nobody has confirmed yet, as state of the group.
+//! The replicated queue of unconfirmed effects.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use crate::{
     machine::{Destination, Effect, EffectKey},
 };
 
-/// The most effects that may wait.
+/// Maximum number of effects in the outbox.
 pub const OUTBOX_COUNT_MAX: usize = 10_000;
-/// The most bytes that may wait.
+/// Maximum total size of the effects in the outbox, in bytes.
 pub const OUTBOX_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -89,7 +89,7 @@ impl Outbox {
         issued
     }
 
-    /// Forgets the messages up to `through`. Commands stay until they were applied.
+    /// Removes the messages up to `through`. Commands stay until they are applied.
     pub(super) fn ran(&mut self, through: EffectKey) {
         let gone: Vec<EffectKey> = self
             .waiting

@@ -1,7 +1,7 @@
-//! Who asked for what, so that asking again does nothing again.
+//! Client sessions, which deduplicate retried commands.
 //!
-//! A caller that heard no answer cannot know whether its command was applied. It asks again with the
-//! same number in the same session, and the state machine, which every member shares, knows.
+//! A caller that gets no reply cannot know whether its command was applied. It retries with the
+//! same session and sequence number, and the replicated state recognizes a duplicate.
 //!
 //! # Source
 //! Ongaro 2014 §6.3; Lee et al. 2015 (RIFL) for acknowledgements that let answers be forgotten.
@@ -16,14 +16,14 @@ use minicbor::{Decode, Encode};
 use super::{Answer, Slot};
 use crate::machine::LogTime;
 
-/// The most sessions of a group. One more is refused.
+/// Maximum number of sessions in a group. Opening another is refused.
 pub const SESSIONS_MAX: usize = 10_000;
-/// The most commands of a session that may be without an acknowledgement.
+/// Maximum number of unacknowledged commands in a session.
 pub const WINDOW: u64 = 1_024;
-/// The most bytes of answers kept for a session. Beyond it the oldest are [`Answer::Forgotten`]; that
-/// they were applied is still known.
+/// Maximum bytes of replies kept per session. Beyond it the oldest become [`Answer::Forgotten`],
+/// but their commands are still deduplicated.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// The shortest and the longest a session may be kept without a sign of life.
+/// The minimum and maximum idle timeout of a session.
 pub const TTL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -34,7 +34,7 @@ pub(super) struct Session {
     until: LogTime,
     #[n(2)]
     acked: u64,
-    /// What is applied and not acknowledged, with its answer as long as that is kept.
+    /// Applied but unacknowledged sequence numbers, each with its reply unless that was evicted.
     #[n(3)]
     answers: BTreeMap<u64, Option<Answer>>,
     #[n(4)]
@@ -84,7 +84,7 @@ impl Sessions {
         }
     }
 
-    /// Ends those that nothing was heard of for too long.
+    /// Closes the sessions whose idle timeout has elapsed.
     pub(super) fn expire(&mut self, now: LogTime) {
         while let Some((until, id)) = self.ends.first().copied()
             && until <= now
@@ -93,7 +93,7 @@ impl Sessions {
         }
     }
 
-    /// Goes on with a session; whether there is one.
+    /// Restarts a session's idle timeout. Returns whether the session exists.
     pub(super) fn keep(&mut self, id: u64, now: LogTime) -> bool {
         let Some(session) = self.open.get_mut(&id) else {
             return false;
@@ -107,7 +107,7 @@ impl Sessions {
         true
     }
 
-    /// What to answer without applying; `None` if it is to be applied.
+    /// Returns the reply to a duplicate or invalid slot, or `None` if the command must be applied.
     pub(super) fn known(&mut self, slot: &Slot, now: LogTime) -> Option<Answer> {
         if !self.keep(slot.session, now) {
             return Some(Answer::NoSession);
@@ -124,7 +124,7 @@ impl Sessions {
         (slot.seq > last).then_some(Answer::OutsideWindow { last })
     }
 
-    /// Remembers what was answered.
+    /// Stores a command's reply for retries.
     pub(super) fn remember(&mut self, slot: &Slot, answer: &Answer) {
         if let Some(session) = self.open.get_mut(&slot.session) {
             session.remember(slot.seq, answer);
@@ -179,24 +179,24 @@ fn bytes_of(answer: &Answer) -> usize {
     }
 }
 
-/// The caller's side of a session: numbers its commands and knows what has been answered. Pure.
+/// The client side of a session. Numbers commands and tracks their replies, without I/O.
 #[derive(Debug, Clone)]
 pub struct ClientSession {
     session: u64,
     next: u64,
     acked: u64,
-    /// Answered, but something before it is not.
+    /// Sequence numbers that completed while an earlier command is still pending.
     beyond: BTreeSet<u64>,
 }
 
 impl ClientSession {
-    /// For the session that [`Answer::Opened`] named.
+    /// Creates the client state for the session that [`Answer::Opened`] returned.
     #[must_use]
     pub fn new(session: u64) -> Self {
         Self { session, next: 1, acked: 0, beyond: BTreeSet::new() }
     }
 
-    /// Which session it is.
+    /// Returns the session ID.
     #[must_use]
     pub fn session(&self) -> u64 {
         self.session
@@ -212,7 +212,7 @@ impl ClientSession {
         Some(Slot { session: self.session, seq, acked: self.acked })
     }
 
-    /// Command `seq` was answered, or given up: it will not be sent again.
+    /// Marks command `seq` as answered or abandoned. It must not be sent again.
     pub fn answered(&mut self, seq: u64) {
         if seq > self.acked && seq < self.next {
             self.beyond.insert(seq);

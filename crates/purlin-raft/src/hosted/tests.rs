@@ -1,4 +1,4 @@
-//! What is around a machine, against a machine that does everything a machine may do.
+//! Tests `Hosted` with a machine that uses all of its features.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use purlin_process::{Pid, ProcessId};
 use super::*;
 use crate::machine::{Destination, Effect};
 
-/// Adds, and writes down what it is told.
+/// Keeps a sum and records the callbacks that it receives.
 #[derive(Debug, Default, Clone, PartialEq)]
 struct Ledger {
     sum: u64,
@@ -199,7 +199,7 @@ fn a_retry_gets_the_first_answer_and_applies_nothing() {
     assert_eq!(member.act_in(slot(session, 2, 0), &Act::Add(5)), done(10));
     assert_eq!(member.act_in(slot(session, 1, 0), &Act::Add(5)), done(5));
     assert_eq!(member.hosted.machine().sum, 10);
-    // What was acknowledged is no longer kept, and not applied again either.
+    // An acknowledged command's reply is dropped, but a duplicate is still not applied.
     assert_eq!(member.act_in(slot(session, 3, 2), &Act::Add(1)), done(11));
     assert_eq!(member.act_in(slot(session, 1, 0), &Act::Add(5)), Answer::Acknowledged);
     assert_eq!(member.hosted.machine().sum, 11);
@@ -330,9 +330,9 @@ fn a_leaders_clock_begins_where_the_log_stands_and_a_jump_of_the_wall_clock_does
     let log = LogTime::from_millis;
     let mut clock = LogClock::default();
     assert_eq!(clock.read(4, log(1_000), at(77)), log(1_000));
-    // What was applied since is not added: it was stamped by this very clock.
+    // Later applied times are ignored, because this clock stamped them.
     assert_eq!(clock.read(4, log(1_004), at(87)), log(1_010));
-    // Deposed for a while, and elected again: what passed meanwhile is not counted.
+    // After re-election, the time spent as a follower is not counted.
     assert_eq!(clock.read(6, log(1_005), at(5_000)), log(1_005));
     assert_eq!(clock.read(6, log(1_005), at(5_001)), log(1_006));
 }
@@ -344,7 +344,7 @@ fn a_timer_fires_although_no_leader_lasts_as_long_as_it() {
     let (mut clock, mut real) = (LogClock::default(), 0);
     for term in 1.. {
         assert!(real < 20_000, "it is put off for ever");
-        // Each leader is gone 2.5 seconds after it was elected, and what it had not said with it.
+        // Each leader fails 2.5 seconds after its election, which loses any unrecorded time.
         let ends = real + 2_500;
         loop {
             let status = member.hosted.status();
@@ -460,14 +460,14 @@ fn a_command_that_panics_halts_every_member_the_same_way_until_it_is_resumed() {
         let halted = Answer::Halted { index: 3, why: "poison at 3".to_owned() };
         assert_eq!(member.act(&Act::Add(1)), halted);
         assert_eq!(member.act_in(slot(session, 2, 0), &Act::Add(1)), halted);
-        // The poison itself is not tried again, before or after.
+        // The command that panicked is never applied again.
         assert_eq!(member.act_in(slot(session, 1, 0), &Act::Panic), poisoned);
         member.time = 100;
         assert_eq!(member.put(&Request::Tick), Answer::Noted);
         assert!(member.told().is_empty());
     }
     assert_eq!(one.hosted.digest(), two.hosted.digest());
-    // It is halted after a restart, too, and starts all the same.
+    // A restarted member starts normally and is still halted.
     let mut one = one.copy();
     assert_eq!(one.hosted.status().halted, Some((3, "poison at 3".to_owned())));
     assert_eq!(one.put(&Request::Resume), Answer::Noted);
@@ -594,8 +594,8 @@ fn requests() -> impl Strategy<Value = (Request, u64)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// Replaying on another member gives the same answers, effects and bytes; so does one that was
-    /// replaced by its own snapshot at any place.
+    /// Two members produce the same replies, effects and state, even if one is restored from its
+    /// own snapshot at an arbitrary entry.
     #[test]
     fn members_are_equal_and_a_snapshot_anywhere_changes_nothing(
         requests in prop::collection::vec(requests(), 1..60),
@@ -617,8 +617,8 @@ proptest! {
         prop_assert_eq!(one.hosted.digest(), two.hosted.digest());
     }
 
-    /// However often and in whatever order the commands of a session arrive, each is applied once and
-    /// has one answer.
+    /// However often and in whatever order the commands of a session arrive, each is applied once
+    /// and has one answer.
     #[test]
     fn every_command_of_a_session_is_applied_once(
         arrivals in prop::collection::vec(0..12_usize, 1..80),
@@ -638,7 +638,7 @@ proptest! {
         prop_assert_eq!(member.hosted.machine().sum, sum);
     }
 
-    /// Whatever stands in the log, no member ends and all say the same.
+    /// Arbitrary bytes in the log crash no member and give the same result on all.
     #[test]
     fn hostile_bytes_are_answered_the_same_everywhere(
         entries in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 1..20),

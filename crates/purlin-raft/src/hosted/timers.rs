@@ -1,10 +1,10 @@
-//! Named timers, as state of the group.
+//! Named timers, which are part of the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::machine::LogTime;
 
-/// The most timers of a machine.
+/// Maximum number of timers of a machine.
 pub const TIMERS_MAX: usize = 100_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -1,6 +1,6 @@
-//! How a node's log comes into its group: it begins the group, or is let in by those who have it.
+//! Brings a node's log into its group, by initializing the group or by requesting admission.
 //!
-//! Why this takes more than a configuration is told in `engine::identity`.
+//! `engine::identity` explains why a static configuration is not enough.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,34 +16,34 @@ use tokio::{task::AbortHandle, time::Instant};
 use super::{Inner, ManageError, Raft, orders::Order, revival::Before};
 use crate::engine::{Engine, Identity};
 
-/// How long the others have to say which log they have.
+/// Timeout for asking another node to describe its log.
 const IDENTIFY_WITHIN: Duration = Duration::from_secs(1);
-/// Between two attempts, at first and at most.
+/// Initial and maximum backoff between attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
-/// How long it waits at most once the group has refused: each time wakes a group that nobody uses. Who is
-/// made a member hears of it at once.
+/// Maximum backoff after the group has refused admission, because each attempt wakes a quiet group.
+/// A node that is added notices immediately.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Who does not begin the group hears of it soon. Only then it asks to be let in.
+/// How long all nodes but the first founder wait for a leader before requesting admission.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// For how long the others are asked what they know of this log, and how often.
+/// How long to keep asking the others about this log, with `COMPARE_PAUSE` between rounds.
 const COMPARE_FOR: Duration = Duration::from_secs(10);
 const COMPARE_PAUSE: Duration = Duration::from_millis(50);
-/// How long a leader has to let a log in before whoever leads then is asked again: the one that was asked
-/// may have lost its place. One that has to send a snapshot first goes on with that meanwhile.
+/// Timeout of an admission request. It is then sent to the current leader, which may have changed.
+/// A snapshot transfer in progress continues.
 const ADMIT_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the first founder is to do, by what the others say.
+/// The first founder's next step, based on the other nodes' replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Verdict {
-    /// Nobody has a log: the group begins with these.
+    /// All logs are empty, so initialize the group with these voters.
     Begin(BTreeMap<NodeName, u64>),
-    /// These have not said yet whether they have one.
+    /// These founders have not replied yet.
     Wait(BTreeSet<NodeName>),
-    /// Somebody has one, and so there is a group, which this log is not known to.
+    /// A node has a non-empty log, so the group exists and this log must request admission.
     Return,
 }
 
-/// `said` has what each node answered that was asked, founder or not.
+/// Decides the next step. `said` holds the reply of each queried node, founder or not.
 fn judge(founders: &BTreeSet<NodeName>, said: &BTreeMap<NodeName, Option<Identity>>) -> Verdict {
     if said.values().flatten().any(|identity| !identity.is_blank) {
         return Verdict::Return;
@@ -58,8 +58,8 @@ fn judge(founders: &BTreeSet<NodeName>, said: &BTreeMap<NodeName, Option<Identit
     }
 }
 
-/// Who of `members` and `founders` is not heard yet; `None` when all are. A log that was just opened tells of no
-/// members for a moment, and that is no reason to ask nobody.
+/// Returns the members and founders that have not replied, or `None` if all have. Never returns
+/// `None` while `members` is empty, because a newly opened log briefly lists no members.
 fn silent<'a>(
     members: &'a BTreeSet<NodeName>,
     founders: impl Iterator<Item = &'a NodeName>,
@@ -70,11 +70,11 @@ fn silent<'a>(
     (members.is_empty() || !names.is_empty()).then_some(names)
 }
 
-/// The task that does it; it ends when the group has taken this log in.
+/// Handle to the admission task, which ends once the group has admitted this log.
 pub(super) struct Admission(AbortHandle);
 
 impl Admission {
-    /// `founders`: with whom the group begins, if this node is one of them.
+    /// `founders` holds the group's initial voters, if this node is one of them.
     pub(super) fn start(
         of: Weak<Inner>,
         group: String,
@@ -104,10 +104,11 @@ impl Task {
         tokio::join!(self.disown(), self.compare(), self.come_in());
     }
 
-    /// Who was started with the disk of another member, or got another name, must not stand for that one.
+    /// Renumbers the log if it belongs to another member, after a disk copy or a rename of the
+    /// node.
     async fn disown(&self) {
         let mut changes = self.engine.leaderships();
-        // The log is read soon, and tells of members unless it is new.
+        // Wait until the log is loaded and lists members. A new log has none yet.
         while changes.now().voters.is_empty() {
             if !changes.changed().await {
                 return;
@@ -136,7 +137,7 @@ impl Task {
             };
             let mut most = PAUSE.1;
             match &verdict {
-                // When it stopped meanwhile, the loop ends with the node.
+                // Fails only if the group has stopped. This task then ends with the node.
                 Verdict::Begin(logs) => drop(self.engine.begin(logs).await),
                 Verdict::Wait(silent) if told.as_ref() != Some(silent) => {
                     let group = &self.group;
@@ -155,8 +156,9 @@ impl Task {
         }
     }
 
-    /// Whoever has promised something hears from the others whether it still has all of it. It votes for
-    /// nobody until an election timeout has passed; whoever is not heard by then is asked a while longer.
+    /// Asks the other members whether this log has lost acknowledged entries, and renumbers it if
+    /// so. A restarted member abstains for one election timeout. Members that have not replied by
+    /// then are still asked until `COMPARE_FOR` elapses.
     async fn compare(&self) {
         if self.engine.is_blank() {
             return;
@@ -190,7 +192,7 @@ impl Task {
         let (group, id) = (&self.group, self.engine.group());
         tracing::warn!(group, "{why}: it comes back as a new member");
         let Some(raft) = self.of.upgrade().map(Raft) else { return };
-        // By itself: opening the group anew ends this task.
+        // Spawned separately, because reopening the group aborts this task.
         tokio::spawn(async move {
             if let Err(error) = raft.reopen(id, Before::Renumbered).await {
                 tracing::error!(group = id, %error, "the group has stopped here until the node is restarted");
@@ -198,7 +200,7 @@ impl Task {
         });
     }
 
-    /// Waits a while, or until something is heard of the group.
+    /// Waits for `most`, or until the leader or the membership changes.
     async fn pause(&self, most: Duration) {
         let mut changes = self.engine.leaderships();
         changes.now();
@@ -214,7 +216,8 @@ impl Task {
         }
     }
 
-    /// Asks to be let in. Whether the group refuses, and waits for an operator to make this node a member.
+    /// Requests admission. Returns whether the group refused, so that an operator must add this
+    /// node.
     async fn is_refused(&self) -> bool {
         let Some(inner) = self.of.upgrade() else { return false };
         let order = Order::Return { name: self.engine.me().clone(), log: self.engine.id() };
@@ -234,8 +237,8 @@ impl Task {
 }
 
 impl Raft {
-    /// What the nodes `names` say of their logs, and all others that are there: the group may long have
-    /// gone on with other members.
+    /// Asks `names` and all other alive nodes to describe their logs, because the group may have
+    /// moved to other members.
     pub(super) async fn ask_all(
         &self,
         engine: &Engine,
@@ -252,12 +255,12 @@ impl Raft {
     }
 }
 
-/// A leader is about to make this node a member of `group`, which it only asked so far.
+/// Handles an invitation: opens a log for `group`, because its leader is about to add this node.
 pub(super) fn accept(raft: Raft, group: u64, mut request: RawRequest<'_, '_>) {
     let Some(responder) = request.responder.take() else { return };
     tokio::spawn(async move {
         match raft.reopen(group, Before::Nothing).await {
-            // Gone with its connection: then the leader asks again.
+            // If the connection has closed, the leader asks again.
             Ok(()) => drop(responder.reply(|into| into.encode(&()))),
             Err(error) => responder.reject(&Rejection::new(error.to_string())),
         }
@@ -287,7 +290,7 @@ mod tests {
         let all = said(&[("a", blank(1)), ("b", blank(2)), ("c", blank(3)), ("d", None)]);
         let logs = BTreeMap::from([(name("a"), 1), (name("b"), 2), (name("c"), 3)]);
         assert_eq!(judge(&founders(), &all), Verdict::Begin(logs));
-        // The silent one may be the only one that still has it.
+        // The founder that did not reply may hold the only remaining log.
         let two = said(&[("a", blank(1)), ("b", blank(2)), ("c", None)]);
         assert_eq!(judge(&founders(), &two), Verdict::Wait(BTreeSet::from([name("c")])));
     }

@@ -1,4 +1,4 @@
-//! How a node takes part in groups.
+//! Configuration of a node's Raft groups.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,21 +7,22 @@ use purlin_store::shared::SharedLogConfig;
 use super::StartError;
 use crate::engine::EngineConfig;
 
-/// How groups keep time. All members of a group must have the same.
+/// Heartbeat and election timeouts. All members of a group must use the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// How often a leader says that it is there. Sane: several round trips to the farthest voter.
+    /// The leader's heartbeat interval. Recommended: several round trips to the farthest voter.
     pub heartbeat: Duration,
-    /// How long a follower waits for its leader at least before it stands itself, drawn evenly from here
-    /// to `election_max`; counted from when the lease it gave is over. At least twice `heartbeat`.
+    /// The minimum election timeout, at least twice `heartbeat`. A follower draws its timeout
+    /// uniformly up to `election_max`, and counts it from the end of the leader lease.
     pub election_min: Duration,
-    /// The other end, and how long a follower that has heard of a leader votes for nobody else: the lease.
+    /// The maximum election timeout. Also the leader lease: how long a follower refuses other
+    /// candidates after a message from its leader.
     pub election_max: Duration,
 }
 
 impl Timing {
-    /// For one site: a dead leader is replaced within 300 ms. Wants machines that are never out of
-    /// processor time for that long.
+    /// For one site: a failed leader is replaced within 300 ms. Nodes must never be starved of CPU
+    /// for that long.
     #[must_use]
     pub const fn lan() -> Self {
         Self {
@@ -51,7 +52,7 @@ impl Timing {
 }
 
 impl Default for Timing {
-    /// A dead leader is replaced within 600 ms.
+    /// A failed leader is replaced within 600 ms.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(75),
@@ -61,40 +62,42 @@ impl Default for Timing {
     }
 }
 
-/// How a node takes part in groups.
+/// Configuration of a node's Raft groups.
 #[derive(Debug, Clone)]
 pub struct RaftConfig {
-    /// Where the log and the snapshots are kept. Belongs to this node alone.
+    /// The directory for the log and the snapshots. It must not be shared with another node.
     pub dir: PathBuf,
-    /// How groups keep time. Default [`Timing::default`].
+    /// Heartbeat and election timeouts. Default [`Timing::default`].
     pub timing: Timing,
     /// Bounds of the log.
     pub log: SharedLogConfig,
-    /// A snapshot of a group is taken when so many entries have been applied since the last. Trades the
-    /// length of a restart for the work of writing snapshots. Sane: 1,000 to 1,000,000. Default 20,000.
+    /// Number of applied entries that triggers a group's next snapshot. A lower value shortens
+    /// restarts but writes more snapshots. Recommended: 1,000 to 1,000,000. Default 20,000.
     pub snapshot_every: u64,
-    /// And when the commands among them have so many bytes; looked at once a second. Of such a log a snapshot
-    /// keeps what came since the one before, and `keep_behind` counts for nothing. Trades as
-    /// `snapshot_every`, for large commands: a group has about twice as much on disk. Sane: several times a
-    /// snapshot. Default 256 MiB (guess).
+    /// Bytes of applied commands that trigger a group's next snapshot, checked once per second. The
+    /// log then keeps the entries since the previous snapshot and ignores `keep_behind`, so it
+    /// takes about twice this size on disk. The trade-off is that of `snapshot_every`, for large
+    /// commands. Recommended: several times the snapshot size. Default 256 MiB (a guess).
     pub snapshot_every_bytes: u64,
-    /// So many entries are kept behind a snapshot, for members that lag a little. Default 5,000.
+    /// Number of entries kept before the snapshot index, for lagging members. Default 5,000.
     pub keep_behind: u64,
     /// Bytes of commands of one group that may wait for a majority. Default 32 MiB.
     pub proposed_bytes_max: usize,
-    /// The largest snapshot that is received; it passes through memory. Default 1 GiB.
+    /// Maximum size of a received snapshot, which is buffered in memory. Default 1 GiB.
     pub snapshot_bytes_max: u64,
-    /// The most groups of a node. Default 10,000.
+    /// Maximum number of groups on a node. Default 10,000.
     pub groups_max: usize,
-    /// Zones in which groups should have their leaders, the best first; the same on all nodes. Who leads
-    /// elsewhere hands on after a while to a voter there that has the whole log. Default none: nobody does.
+    /// The preferred zones for leaders, best first. Must be the same on all nodes. After a delay, a
+    /// leader transfers leadership to a fully caught-up voter in a better zone. The default is
+    /// empty, which disables these transfers.
     pub leader_zones: Vec<String>,
-    /// Groups that [`Raft::end`](crate::Raft::end) refuses to end, because others stand on them. Default none.
+    /// Groups that [`Raft::end`](crate::Raft::end) refuses to end, because other components depend
+    /// on them. Default none.
     pub lasting: Vec<String>,
 }
 
 impl RaftConfig {
-    /// The defaults, in `dir`.
+    /// Returns the default configuration, with data stored in `dir`.
     #[must_use]
     pub fn new(dir: PathBuf) -> Self {
         Self {

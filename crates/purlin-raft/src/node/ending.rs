@@ -1,12 +1,13 @@
-//! Ending a group for good.
+//! Ends a group permanently.
 //!
-//! The group agrees on its last entry, behind which nothing counts. Whoever applies it drops what it has of the
-//! group and tells the others, who may not have heard yet that the entry is committed. Nobody could commit it
-//! for who is away: most are gone then. So every member remembers that the group has ended, and says so to
-//! whoever asks for it: a member that comes back, or a founder without a log, who would begin it anew. Nodes that
-//! only ask the group hear it, too, and drop their handles.
+//! The group commits a final entry and ignores all later commands. A member that applies it deletes
+//! its data and notifies the others, which may not yet know of the commit. An offline member cannot
+//! learn of the commit through Raft, because no majority remains. Every member therefore keeps a
+//! tombstone and reports it to any node that contacts the group, such as a returning member or a
+//! founder that would recreate it. Client nodes are also notified and drop their handles.
 //!
-//! What is remembered is whose logs the group had. Where it was forgotten, another group may have its name.
+//! The tombstone lists the group's log numbers, because a new group may reuse the name on nodes
+//! that have no tombstone.
 
 use std::{
     collections::BTreeMap,
@@ -31,18 +32,18 @@ use crate::{
     hosted::Request,
 };
 
-/// How many ended groups a node remembers. Above that it forgets the one that ended first.
+/// Maximum number of tombstones of ended groups on a node. Beyond it the oldest is dropped.
 pub const ENDED_MAX: usize = 10_000;
 
-/// Between two attempts, at first and at most.
+/// Initial and maximum backoff between attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// What is remembered of a group that has ended.
+/// The tombstone of an ended group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Epitaph {
-    /// When, by the clock of this node.
+    /// When the group ended, on this node's wall clock.
     at: WallTime,
-    /// The logs of its members.
+    /// The log numbers of its members.
     logs: Vec<u64>,
 }
 
@@ -59,7 +60,7 @@ impl Epitaph {
     }
 }
 
-/// The groups that `log` remembers as ended.
+/// Loads the tombstones stored in `log`.
 pub(super) fn remembered(log: &SharedLog) -> BTreeMap<u64, Epitaph> {
     let of = |id: GroupId| {
         let kept = identity::ended(&log.group(id))?;
@@ -68,7 +69,7 @@ pub(super) fn remembered(log: &SharedLog) -> BTreeMap<u64, Epitaph> {
     log.groups().into_iter().filter_map(of).collect()
 }
 
-/// Takes out the group that ended first if there are more than `most`.
+/// Removes the oldest tombstone if there are more than `most`.
 fn forget_one(ended: &mut BTreeMap<u64, Epitaph>, most: usize) -> Option<u64> {
     let first = ended.iter().min_by_key(|(_, epitaph)| epitaph.at).map(|(id, _)| *id);
     let first = first.filter(|_| ended.len() > most)?;
@@ -76,16 +77,16 @@ fn forget_one(ended: &mut BTreeMap<u64, Epitaph>, most: usize) -> Option<u64> {
     Some(first)
 }
 
-/// The last entry of `group` is applied here: drops the group and tells the others.
+/// Deletes `group` after its final entry is applied, and notifies the other nodes.
 pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     let logs = engine.logs();
     let mut pause = PAUSE.0;
     loop {
-        // The node ends: its log has the last entry still.
+        // If the node is shutting down, its log still has the final entry for the next start.
         let Some(raft) = of.upgrade().map(Raft) else { return };
         match raft.bury(group, logs.clone()).await {
             Ok(()) => {
-                // Who is no member may have a handle.
+                // Notify all nodes, because non-members may have handles too.
                 for node in &raft.0.cluster.view().members {
                     if let Ok(peer) = raft.0.rpc.peer(node.name()) {
                         raft.tell_end(group, &peer);
@@ -101,7 +102,7 @@ pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     }
 }
 
-/// Somebody says that `group` has ended, whose members had these logs.
+/// Handles a notification that `group` has ended. The body lists its members' log numbers.
 pub(super) fn hear(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, body: &[u8]) {
     let Some(responder) = request.responder.take() else { return };
     let logs: Vec<u64> = match postcard::from_bytes(body) {
@@ -111,38 +112,40 @@ pub(super) fn hear(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, body
     let shell = raft.0.groups.read().get(&group).map(|running| Arc::clone(&running.shell));
     let is_meant = |shell: Arc<Shell>| match shell.engine() {
         Some(engine) => engine.is_blank() || logs.contains(&engine.id()),
-        // It knows no logs. Anybody else may remember an earlier group of that name.
+        // A client has no log to compare, so it trusts only the nodes that it contacts for the
+        // group. Others may have the tombstone of an earlier group with the same name.
         None => shell.asks(request.peer.name()),
     };
     if shell.is_some_and(is_meant) {
         tokio::spawn(async move {
             if let Err(error) = raft.bury(group, logs).await {
-                // It asks again, and is told again.
+                // This node's next request to the group triggers another notification.
                 tracing::warn!(group, %error, "the group has ended, and cannot go yet");
             }
         });
     }
-    // It did not leave: nobody waits for it.
+    // The sender does not wait for this reply.
     drop(responder.reply(|_| {}));
 }
 
 impl Raft {
-    /// Ends group `name` for good: every member drops its log, its snapshots and its state. Any node with a
-    /// handle on the group may be asked.
+    /// Ends group `name` permanently. Every member deletes its log, snapshots and state. Works on
+    /// any node that has a handle to the group.
     ///
     /// # Units and limits
-    /// Every member remembers [`ENDED_MAX`] groups that have ended. As long as one does, the name cannot be
-    /// used again: [`GroupError::Ended`](super::GroupError::Ended).
+    /// Each member keeps tombstones for up to [`ENDED_MAX`] ended groups. While a member has one,
+    /// the name cannot be reused: [`GroupError::Ended`](super::GroupError::Ended).
     ///
     /// # Errors
     /// [`ManageError`]; refused for [`RaftConfig::lasting`](super::RaftConfig::lasting).
     ///
     /// # Guarantees
-    /// Ended once a majority has agreed. A member that is away drops the group when it comes back and meets one
-    /// that remembers. Commands that were under way end as unknown; later ones, and reads, are refused.
+    /// The group has ended once a majority commits the request. An offline member deletes the group
+    /// when it returns and contacts a node with the tombstone. In-flight commands have an unknown
+    /// outcome. Later commands and reads are refused.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done; ask again.
+    /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn end(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         if self.0.config.lasting.iter().any(|lasting| lasting == name) {
             let why = format!("group {name} cannot be ended: others stand on it");
@@ -162,7 +165,7 @@ impl Raft {
         };
         agreed.map_err(|error| not_managed(name, error))?;
         if shell.engine().is_some() {
-            // Late here, it is agreed all the same.
+            // The end is committed even if the local cleanup misses the deadline.
             tokio::time::timeout_at(deadline, shell.over()).await.ok();
         } else {
             self.0.groups.write().remove(&id);
@@ -171,35 +174,35 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether this node remembers that the group with the number `id` has ended.
+    /// Whether this node has a tombstone for the group with the number `id`.
     pub(super) fn has_ended(&self, id: u64) -> bool {
         self.0.ended.lock().contains_key(&id)
     }
 
-    /// Tells `peer` that `group` has ended, if this node remembers that.
+    /// Notifies `peer` that `group` has ended, if this node has its tombstone.
     pub(super) fn tell_end(&self, group: u64, peer: &Peer) {
         let Some(epitaph) = self.0.ended.lock().get(&group).cloned() else { return };
         let options = CallOptions::default();
-        // Said again when it asks again.
+        // If this is lost, the peer's next request triggers it again.
         drop(self.0.rpc.rpc().call_raw(peer, wire::ENDED.id(), options, |into| {
             into.encode(&wire::Head { group });
             into.encode(&epitaph.logs);
         }));
     }
 
-    /// Drops all that this node has of a group that has ended, and remembers whose `logs` it had.
+    /// Deletes this node's data of an ended group, and stores a tombstone that lists `logs`.
     async fn bury(&self, id: u64, logs: Vec<u64>) -> io::Result<()> {
         let _alone = self.0.opening.lock().await;
         let Some(running) = self.0.groups.read().get(&id).cloned() else { return Ok(()) };
         let Some(log) = self.0.log.lock().clone() else { return Ok(()) };
         let Some(engine) = running.shell.engine() else {
-            // It only asked, and holds nothing.
+            // This node is only a client and stores nothing.
             self.0.groups.write().remove(&id);
             running.shell.end();
             return Ok(());
         };
         let epitaph = Epitaph { at: self.0.clock.wall(), logs };
-        // First of all: what is cut short behind it is finished at the next start.
+        // Write the tombstone first, so that the next start can finish an interrupted cleanup.
         identity::mark_ended(&log.group(GroupId(id)), epitaph.encode()).await?;
         let forgotten = {
             let mut ended = self.0.ended.lock();
@@ -207,7 +210,7 @@ impl Raft {
             forget_one(&mut ended, ENDED_MAX)
         };
         if let Some(forgotten) = forgotten {
-            // Refused, it is remembered again after the next start.
+            // If the removal fails, the next start loads the tombstone again.
             log.remove(GroupId(forgotten), drop);
         }
         self.0.groups.write().remove(&id);
@@ -218,7 +221,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Finishes what a crash cut short.
+    /// Finishes the cleanup of ended groups that a crash interrupted.
     pub(super) async fn clear_ended(&self) {
         let Some(log) = self.0.log.lock().clone() else { return };
         let ended: Vec<u64> = self.0.ended.lock().keys().copied().collect();

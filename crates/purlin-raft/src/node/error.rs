@@ -1,4 +1,4 @@
-//! Why a node takes no part in groups, has no handle on one, or did not have it changed.
+//! Errors from starting Raft, opening a group and managing a group.
 
 use std::{io, path::PathBuf};
 
@@ -8,11 +8,11 @@ use purlin_store::shared::SharedOpenError;
 
 use super::{GROUP_NAME_BYTES_MAX, Timing};
 
-/// Why a node takes no part in groups. Nothing was left running.
+/// Why Raft could not start on a node. Nothing was left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The times do not go together.
+    /// The timeouts are inconsistent.
     #[error(
         "heartbeat {:?}, election_min {:?}, election_max {:?}: a heartbeat must be above zero, \
          election_min at least two of them, and election_max above election_min",
@@ -25,39 +25,40 @@ pub enum StartError {
     /// A directory cannot be made.
     #[error("{path}: {error}")]
     Io {
-        /// Which.
+        /// The path of the directory.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         error: io::Error,
     },
-    /// The node serves something else under one of our names.
+    /// One of Raft's RPC method names is already registered on this node.
     #[error(transparent)]
     Serve(#[from] ServeError),
 }
 
-/// Why there is no handle on a group. Nothing was changed in the group.
+/// Why a group could not be opened. Nothing was changed in the group.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The name is out of bounds.
+    /// The name has an invalid length or character.
     #[error(
         "group name {0:?} is not 1 to {GROUP_NAME_BYTES_MAX} letters, digits, `-`, `_`, `.` or `/`"
     )]
     Name(String),
-    /// A group needs somebody to vote.
+    /// A group needs at least one voter.
     #[error("group {0} has no voters")]
     NoVoters(String),
     /// The group runs here already, with another machine.
     #[error("group {group} runs machine {running:?} here, not {asked:?}")]
     OtherMachine {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// What it runs.
+        /// The machine that the group runs.
         running: &'static str,
-        /// What was asked for.
+        /// The requested machine.
         asked: &'static str,
     },
-    /// The group has ended: [`Raft::end`](crate::Raft::end). Its name can be used again when no node remembers that.
+    /// The group was ended with [`Raft::end`](crate::Raft::end). Its name can be reused once no
+    /// node has its tombstone.
     #[error("group {0} has ended")]
     Ended(String),
     /// Too many groups.
@@ -66,9 +67,9 @@ pub enum GroupError {
     /// Its log or snapshot cannot be used.
     #[error("group {group}: {error}")]
     Io {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// Why.
+        /// The I/O error.
         error: io::Error,
     },
     /// The node's groups have been stopped.
@@ -76,45 +77,46 @@ pub enum GroupError {
     Stopped,
 }
 
-/// Why members were not changed, leadership not handed on, or a snapshot not taken.
+/// An error from a management request, such as a membership change, transfer or snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManageError {
     /// This node has no such group.
     #[error("no group {0:?} on this node")]
     NoGroup(String),
-    /// Only the leader does that. Nothing was done.
+    /// The request did not reach the leader. Nothing was done.
     #[error("this node does not lead group {group}{}", leader.as_ref().map(|leader| format!("; {leader} does")).unwrap_or_default())]
     NotLeader {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// Who leads, as far as this node has heard.
+        /// The last known leader.
         leader: Option<NodeName>,
     },
-    /// The leader hears no majority. Nothing was done.
+    /// The leader cannot reach a majority. Nothing was done.
     #[error("the leader of group {0} hears no majority of its members")]
     NoQuorum(String),
-    /// It cannot be done as asked. Nothing was done.
+    /// The request was refused for the given reason. Nothing was done.
     #[error("{0}")]
     Refused(String),
     /// The group has stopped on this node. Nothing was done.
     #[error("group {0} has stopped on this node")]
     Stopped(String),
-    /// It was under way at the deadline, or when the leader changed: it may be done, in part or whole.
+    /// The request was in progress at the deadline or a leader change. It may be partly or fully
+    /// done.
     #[error("group {0} has not answered in time; it may be done")]
     Unknown(String),
-    /// This node is no member any more, and its disk does not let go of what it holds of the group: ask again.
+    /// This node has left the group but could not delete the group's data from its disk. Retry.
     #[error("group {group} is left, and its log is still here: {why}")]
     Kept {
-        /// Which group.
+        /// The name of the group.
         group: String,
-        /// What the disk says.
+        /// The disk error.
         why: String,
     },
 }
 
 impl ManageError {
-    /// Whether it may have been done.
+    /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -127,13 +129,13 @@ impl ManageError {
         }
     }
 
-    /// What to do now.
+    /// Returns what the caller should do next.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
             Self::NotLeader { leader, .. } => Advice::RetryElsewhere(leader.clone()),
             Self::NoQuorum(_) => Advice::Retry,
-            // Each of them says what is to be, not what is to change.
+            // Management requests specify a target state, so they are safe to repeat.
             Self::Unknown(_) | Self::Kept { .. } => Advice::Retry,
             Self::Stopped(_) => Advice::RetryElsewhere(None),
             Self::NoGroup(_) | Self::Refused(_) => Advice::GiveUp,

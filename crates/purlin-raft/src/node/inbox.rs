@@ -1,4 +1,4 @@
-//! Messages of groups that come in, and who answers each.
+//! Dispatches incoming messages to their groups.
 
 use std::{
     sync::{Arc, Weak},
@@ -18,7 +18,7 @@ use crate::{
     group::{Forwarded, Indexed, When},
 };
 
-/// What a message asks for.
+/// The type of an incoming message.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Asked {
     Member(wire::Kind),
@@ -35,14 +35,14 @@ pub(super) enum Asked {
     Manage,
 }
 
-/// Takes messages of groups in.
+/// The RPC handler for one message type.
 pub(super) struct Inbox {
     pub(super) kind: Asked,
     pub(super) of: Weak<Inner>,
 }
 
 impl Inbox {
-    /// How long the caller still waits.
+    /// Returns the time left until the request's deadline.
     fn left(&self, request: &RawRequest<'_, '_>) -> Duration {
         let now = self.of.upgrade().map_or(Instant::ZERO, |inner| inner.clock.now());
         request.deadline.and_then(|at| at.remaining(now)).unwrap_or_default()
@@ -73,7 +73,7 @@ impl RawHandler for Inbox {
         }
         if let (Asked::Room, Some(shell)) = (self.kind, &shell) {
             if let Some(responder) = request.responder.take() {
-                // It did not leave: nobody waits for it.
+                // Sending fails only if the caller is no longer waiting.
                 drop(responder.reply(|into| into.encode(&shell.room.is_there())));
             }
             return;
@@ -94,7 +94,8 @@ impl RawHandler for Inbox {
                 });
             }
             Asked::Turn => {
-                // Whoever has given up keeps nobody behind him waiting.
+                // Leave the queue at the caller's deadline, so that it does not delay later
+                // commands.
                 let within = self.left(&request);
                 engine.serve(request, async move |engine| {
                     let turn = tokio::time::timeout(within, engine.turn()).await;

@@ -1,4 +1,4 @@
-//! Leaving a group: the others go on without this node, which holds nothing of it any more.
+//! Removes this node from a group and deletes its data. The other members continue.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::engine::Engine;
 
-/// Takes `name` out of the members, if this node leads.
+/// Removes `name` from the members, if this node is the leader.
 pub(super) async fn let_go(engine: &Engine, name: &NodeName) -> Managed {
     let standing = engine.standing();
     let (mut voters, mut learners) = (standing.voters, standing.learners);
@@ -24,18 +24,18 @@ pub(super) async fn let_go(engine: &Engine, name: &NodeName) -> Managed {
 }
 
 impl Raft {
-    /// Takes this node out of the members of group `name`, and drops its log, its snapshots and its state of it.
-    /// Handles on the group go on, and ask the others.
+    /// Removes this node from group `name` and deletes its log, snapshots and state. Existing
+    /// handles keep working and forward requests to the other members.
     ///
     /// # Errors
-    /// [`ManageError`]; refused when nobody else votes: then the group is to be [ended](Raft::end).
+    /// [`ManageError`]. Refused if this node is the only voter. Such a group must be
+    /// [ended](Raft::end).
     ///
     /// # Guarantees
-    /// Nothing is dropped before the others have agreed to go on without this node. It can be made a member
-    /// again.
+    /// Nothing is deleted until the removal is committed. The node can be added again later.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open how much is done; ask again.
+    /// If the future is dropped, the change may be partly done. Call again.
     pub async fn leave(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let (shell, id) = (self.shell(name)?, group_id(name));
         let stopped = || ManageError::Stopped(name.to_owned());
@@ -48,14 +48,14 @@ impl Raft {
         let mut running = self.0.groups.read().get(&id).cloned().ok_or_else(stopped)?;
         let engine = running.shell.leave();
         running.founders = None;
-        // They would open it again.
+        // Stop the background tasks, which would reopen the group.
         running.attendants = None;
         self.0.groups.write().insert(id, running);
         if let Some(engine) = engine {
             engine.stop().await;
         }
         let dropped = match shell.voters.contains(&self.0.me) {
-            // It must not help to begin the group anew.
+            // Mark the log as discarded, so that this founder never helps to recreate the group.
             true => self.throw_log_away(&log, id).await,
             false => self.drop_log(&log, id).await,
         };

@@ -1,4 +1,4 @@
-//! Orders to the leader of a group, from any node: who is a member, and who leads.
+//! Management requests that any node can send to a leader: membership changes and transfers.
 
 use std::{
     collections::BTreeSet,
@@ -22,13 +22,14 @@ use crate::{
     preference::turn,
 };
 
-/// Orders to a leader.
+/// The RPC method for management requests.
 pub(super) const MANAGE: Method<(), ()> = Method::new("raft.manage");
 
-/// How long a node that leaves waits for an heir to lead. Without one the others elect somebody.
+/// How long a draining node waits for a leadership transfer. On timeout the others hold an
+/// election.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a leader is told to do.
+/// A management request to a leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Order {
     Members {
@@ -38,22 +39,22 @@ pub(super) enum Order {
     Transfer {
         to: NodeName,
     },
-    /// The node `name`, a member, has another log than the group knows.
+    /// Readmit the member `name` with a new log.
     Return {
         name: NodeName,
         log: u64,
     },
-    /// The node `name` is to be no member any more.
+    /// Remove the member `name`.
     Leave {
         name: NodeName,
     },
-    /// Says who should be a member for so many to vote.
+    /// Propose a membership with this many voters.
     Choose {
         voters: usize,
     },
 }
 
-/// What came of an order.
+/// The result of a management request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Managed {
     Done,
@@ -89,7 +90,7 @@ impl From<Result<(), ChangeError>> for Managed {
     }
 }
 
-/// What came of an order; of [`Order::Choose`] those who were chosen.
+/// Converts a management reply to a `Result`. For [`Order::Choose`] it holds the chosen members.
 pub(super) fn managed_as(name: &str, managed: Managed) -> Result<Option<Members>, ManageError> {
     let group = name.to_owned();
     match managed {
@@ -103,7 +104,7 @@ pub(super) fn managed_as(name: &str, managed: Managed) -> Result<Option<Members>
     }
 }
 
-/// What came of an order that is a command.
+/// Converts the error of a management request that was submitted as a command.
 pub(super) fn not_managed(name: &str, error: CommandError) -> ManageError {
     match error {
         CommandError::NoLeader { group } => ManageError::NotLeader { group, leader: None },
@@ -114,7 +115,7 @@ pub(super) fn not_managed(name: &str, error: CommandError) -> ManageError {
     }
 }
 
-/// Does as it is told, if this node leads.
+/// Runs a management request, if this node is the leader.
 pub(super) async fn obey(
     shell: &Shell,
     engine: &Engine,
@@ -148,18 +149,18 @@ async fn hand_on(engine: &Engine, to: &NodeName) -> Managed {
     loop {
         match leads.now().leader {
             Some(leader) if leader == *to => return Managed::Done,
-            // Somebody else was quicker: it is for that one to hand on.
+            // Another member won the election, so it must make the transfer.
             Some(leader) if leader != *engine.me() => return Managed::NotLeader(Some(leader)),
             Some(_) | None => {}
         }
         if !leads.changed().await {
-            // He was asked to take over before it stopped.
+            // The transfer had already started when the group stopped.
             return Managed::Unknown;
         }
     }
 }
 
-/// Hands leaderships over when the node is drained.
+/// Transfers leadership of all groups when the node is drained.
 pub(super) struct HandOver(pub(super) Weak<Inner>);
 
 impl DrainHook for HandOver {
@@ -181,8 +182,8 @@ impl DrainHook for HandOver {
             let left = deadline.remaining(inner.clock.now()).unwrap_or_default();
             let view = inner.cluster.view();
             for status in raft.statuses().iter().filter(|status| status.role == Role::Leader) {
-                // The one that has most of the log takes over soonest. Who leaves, too, is no heir: when
-                // everybody does, there is nobody to hand on to, and nothing to wait for.
+                // The voter with the least lag takes over fastest. Draining voters are excluded, so
+                // if all nodes drain at once there is no transfer to wait for.
                 let heir = status
                     .followers
                     .iter()
@@ -194,7 +195,7 @@ impl DrainHook for HandOver {
                 let Some(heir) = heir else { continue };
                 let within = left.min(HAND_OVER_WITHIN);
                 if let Err(error) = raft.transfer(&status.name, &heir.node, within).await {
-                    // The others elect one of them when this node has gone: late, but nothing is lost.
+                    // The others elect a leader after this node stops, which is slower but safe.
                     tracing::info!(group = status.name, %error, "leadership was not handed on");
                 }
             }
@@ -204,30 +205,30 @@ impl DrainHook for HandOver {
 }
 
 impl Raft {
-    /// Goes on with the machine of group `name` after a command that panicked halted it on all members.
-    /// That command is left out.
+    /// Resumes the machine of group `name` after a panic halted it on all members. The command that
+    /// panicked is not applied again.
     ///
     /// # Errors
     /// [`ManageError`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done; ask again.
+    /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn resume(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         let shell = self.shell(name)?;
         let deadline = tokio::time::Instant::now() + within;
         shell.resume(deadline).await.map_err(|error| not_managed(name, error))
     }
 
-    /// Makes exactly `voters` and `learners` the members of group `name`, several changes at once. New
-    /// ones catch up before they vote. Any node with a handle on the group may be asked: it finds the leader
-    /// and passes it on, once.
+    /// Sets the members of group `name` to exactly `voters` and `learners`, which may involve
+    /// several changes. New voters catch up before they vote. Any node with a handle to the group
+    /// can call this. It finds the leader and forwards the request once.
     ///
     /// # Errors
-    /// [`ManageError`]; [`ManageError::outcome`] says whether it may have been done. Asking again for the
-    /// same members finishes what was begun.
+    /// [`ManageError`]. [`ManageError::outcome`] says whether the change may have been made.
+    /// Calling again with the same members completes a partial change.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open how much is done; ask again.
+    /// If the future is dropped, the change may be partly done. Call again.
     ///
     /// # Source
     /// Ongaro 2014 §4.3 (joint consensus).
@@ -250,14 +251,16 @@ impl Raft {
         self.manage(name, Order::Members { voters, learners }, within).await
     }
 
-    /// Hands the leadership of group `name` to the voter `to`, and waits until it leads. Any node with a
-    /// handle on the group may be asked: it finds the leader and passes it on, once.
+    /// Transfers leadership of group `name` to the voter `to` and waits until it is the leader. Any
+    /// node with a handle to the group can call this. It finds the leader and forwards the request
+    /// once.
     ///
     /// # Errors
-    /// [`ManageError`]; unknown means that the leader has stepped aside, and somebody will lead.
+    /// [`ManageError`]. If the outcome is unknown, the old leader may have stepped down, and any
+    /// voter may become the leader.
     ///
     /// # Cancel safety
-    /// Dropping the future does not stop it.
+    /// Dropping the future does not cancel the transfer.
     pub async fn transfer(
         &self,
         name: &str,
@@ -276,7 +279,7 @@ impl Raft {
         managed_as(name, self.order(name, &order, within).await?).map(drop)
     }
 
-    /// Has the leader of group `name` do as it is told.
+    /// Sends a management request to the leader of group `name`.
     pub(super) async fn order(
         &self,
         name: &str,
@@ -292,9 +295,9 @@ impl Raft {
             let managed = self.order_once(&shell, attempt, order, &body, deadline).await;
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             match managed {
-                // Certainly nothing was done, and another may lead or know who does.
+                // Not done, so retry. Another node may be the leader or know it.
                 Managed::NotLeader(_) | Managed::Stopped if left > pause => {}
-                // So may one say whose term is over: each voter is asked once who leads.
+                // A deposed leader also replies this way, so ask each voter for the leader once.
                 Managed::NoQuorum if left > pause && attempt < 2 * shell.voters.len() => {}
                 managed => return Ok(managed),
             }

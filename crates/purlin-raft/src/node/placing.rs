@@ -1,4 +1,4 @@
-//! Asking the leader of a group who should be in it.
+//! Asks a group's leader to choose its members.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     placement::{Members, choose as choose_among},
 };
 
-/// Chooses who is to be a member for `count` to vote, if this node leads.
+/// Chooses a membership with `count` voters, if this node is the leader.
 pub(super) async fn choose(shell: &Shell, engine: &Engine, count: usize) -> Managed {
     match engine.read_index().await {
         Ok(_) => {}
@@ -34,12 +34,14 @@ pub(super) async fn choose(shell: &Shell, engine: &Engine, count: usize) -> Mana
 }
 
 impl Raft {
-    /// Who should be in group `name` for `count` nodes to vote: as evenly over zones as can be, and otherwise who
-    /// votes already. Changes nothing; [`Raft::set_members`] does. Any node with a handle on the group may be
-    /// asked: its leader chooses.
+    /// Proposes a membership with `count` voters for group `name`. It spreads the voters as evenly
+    /// as possible over zones, and otherwise prefers current voters. Apply the result with
+    /// [`Raft::set_members`]. Any node with a handle to the group can call this. The leader
+    /// chooses.
     ///
     /// # Units and limits
-    /// `count` is odd, and at most the number of nodes that are there, use the group and have room on their disks.
+    /// `count` must be odd, and at most the number of available nodes that use the group and have
+    /// free disk space.
     ///
     /// # Errors
     /// [`ManageError`]; refused beyond those limits.
@@ -54,7 +56,7 @@ impl Raft {
     ) -> Result<Members, ManageError> {
         let nobody = || ManageError::NotLeader { group: name.to_owned(), leader: None };
         match self.order(name, &Order::Choose { voters: count }, within).await? {
-            // It was only asked.
+            // The request changes nothing, so it is reported as not done.
             Managed::Unknown => Err(nobody()),
             managed => managed_as(name, managed)?.ok_or_else(nobody),
         }

@@ -1,4 +1,4 @@
-//! Recovering a group by hand whose majority is lost for good.
+//! Manual recovery of a group that has permanently lost its majority.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,37 +15,38 @@ use super::{
 };
 use crate::engine::{Engine, Identity, Role};
 
-/// How long a group that may be well has to show it, and members to say what they have.
+/// Timeout for checking whether the group still has a quorum, and for querying members' logs.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
-/// How long the recovered group has to begin.
+/// How long to wait for this node to become the leader of the recovered group.
 const LEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// What a recovery keeps and gives up, or did.
+/// What a planned or completed recovery keeps and discards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// Which group.
+    /// The name of the group.
     pub group: String,
-    /// The node whose log is kept, or, if it was given up, thrown away.
+    /// The node whose log is kept, or discarded if `is_given_up` is set.
     pub node: NodeName,
     /// Whether the group was recovered elsewhere, without this node's log.
     pub is_given_up: bool,
-    /// The last entry that survives.
+    /// The index of the last entry in this node's log.
     pub last: Option<u64>,
-    /// The last one that is known to be committed.
+    /// The last index known to be committed.
     pub committed: Option<u64>,
-    /// Up to which entry some member is known to have confirmed committed entries.
+    /// The highest committed index that any member is known to have acknowledged.
     pub confirmed: u64,
-    /// Who voted and does not answer: its log is given up.
+    /// The voters that do not reply. The recovery excludes their logs.
     pub silent: BTreeSet<NodeName>,
-    /// Who answers, and the last entry it has. Its log is given up, too: it has to be made a member again.
+    /// The other voters that reply, with their last log index. The recovery excludes their logs
+    /// too, so they must be added again.
     pub answering: BTreeMap<NodeName, Option<u64>>,
-    /// Whether it was done. If not, nothing was changed.
+    /// Whether the recovery was performed. If not, nothing was changed.
     pub is_done: bool,
 }
 
 impl Recovery {
-    /// What survives and what may be lost, in sentences for people.
+    /// Describes what survives and what may be lost, in human-readable sentences.
     #[must_use]
     pub fn findings(&self) -> Vec<String> {
         let Self { group, node, .. } = self;
@@ -99,8 +100,8 @@ impl Recovery {
     }
 }
 
-/// Why the log `mine` is not to go on alone, by what all nodes have `said` of theirs. `votes` tells which logs
-/// vote, as `voters` do.
+/// Returns the reason, if any, to refuse a recovery from the log `mine`. `said` holds all nodes'
+/// replies, `voters` is the number of voters, and `votes` tests whether a log is a voter.
 fn objection(
     group: &str,
     mine: &Identity,
@@ -108,7 +109,7 @@ fn objection(
     voters: usize,
     votes: impl Fn(u64) -> bool,
 ) -> Option<String> {
-    // Those of an earlier epoch were given up by a recovery that began here and was cut short.
+    // Ignore logs of an earlier epoch. An interrupted recovery on this node has excluded them.
     let counts = |said: &Identity| said.epoch.recoveries >= mine.epoch.recoveries;
     let said = said.iter().filter_map(|(name, said)| Some((name, said.filter(counts)?)));
     let said: BTreeMap<&NodeName, Identity> = said.collect();
@@ -125,23 +126,23 @@ fn objection(
 }
 
 impl Raft {
-    /// Makes this node the only member of group `name`, whose majority is lost for good, with what its log
-    /// holds. Without `yes_lose` it only says what that keeps and gives up.
+    /// Recovers group `name` from this node's log after its majority is permanently lost. This node
+    /// becomes the only member. Without `yes_lose`, it only reports what would be kept and lost.
     ///
-    /// On a node whose log was given up by a recovery elsewhere it throws that log away, so that the node can
-    /// be made a member again.
+    /// If a recovery on another node has excluded this node's log, this discards the log so that
+    /// the node can be added again.
     ///
     /// # Errors
-    /// [`ManageError::Refused`] while the group has a majority, and when another member that answers has
-    /// more of the log: then it is to be done there.
+    /// [`ManageError::Refused`] while the group has a majority, or if a reachable member has a more
+    /// up-to-date log. In that case, recover on that member.
     ///
     /// # Guarantees
-    /// Every entry that this log holds is kept. What others confirmed without this node is lost, and
-    /// [`Recovery::findings`] says as much of it as can be known. Who was given up stops when it meets a member
-    /// that knows of the recovery, and does not start again.
+    /// Every entry in this log is kept. Entries committed without this node are lost, and
+    /// [`Recovery::findings`] reports them as far as they are known. An excluded member stops
+    /// permanently when it contacts a member that knows of the recovery.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves it open whether it is done; ask again.
+    /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
         let engine = self.engine(name)?;
         if engine.is_given_up() {
@@ -177,7 +178,7 @@ impl Raft {
         let configured = &self.shell(name)?.voters;
         let mut voters = engine.standing().voters;
         let said = self.ask_all(engine, &(&voters | configured), ASK_WITHIN).await;
-        // Somebody may have said that this log was given up.
+        // A reply may have revealed that an earlier recovery excluded this log.
         let standing = engine.standing();
         if standing.role == Role::Stopped {
             return Err(ManageError::Stopped(name.to_owned()));
@@ -188,7 +189,7 @@ impl Raft {
             return Err(ManageError::Refused(why));
         }
         if voters.is_empty() {
-            // Without a log nobody knows better.
+            // An empty log lists no voters, so use the configured ones.
             voters.clone_from(configured);
         }
         voters.remove(&self.0.me);
@@ -244,14 +245,14 @@ impl Raft {
 mod tests {
     use super::*;
 
-    /// A log, by its number, after so many recoveries, with this last entry.
+    /// Describes the log `id` with this recovery count and last index.
     fn log(id: u64, recoveries: u32, last: Option<u64>) -> Identity {
         let mut log = Identity { id, last: last.map(|index| (1, index)), ..Identity::default() };
         log.epoch.recoveries = recoveries;
         log
     }
 
-    /// What is said against a recovery with `mine`, where the logs 1 to 3 vote.
+    /// Returns the objection to recovering from `mine` when logs 1 to 3 are the voters.
     fn against(mine: Identity, others: &[Identity]) -> Option<String> {
         let name = |log: &Identity| NodeName::parse(&format!("n{}", log.id)).unwrap();
         let said = others.iter().map(|log| (name(log), Some(*log))).collect();

@@ -1,9 +1,9 @@
-//! A group that ended on this node for a reason that has passed is opened again from its disk.
+//! Reopens a group from disk after a transient failure has stopped it on this node.
 //!
-//! The engine ends at the first write that the disk refuses. If the disk was full, nothing of that write
-//! is in the log, and everything before is: so, once there is room, the group goes on from there, as it would
-//! after a restart of the node. After a failed flush nobody knows what is on the disk, and the next flush
-//! may succeed without having written it; then only a restart helps, which reads what is there.
+//! The engine stops at the first failed write. If the disk was full, the log has nothing of that
+//! write and everything before it. Once space is free, the group resumes as after a node restart.
+//! After a failed flush the disk's contents are unknown, and a later flush may succeed without
+//! writing the data. That needs a real restart, which reads the disk again.
 
 use std::{io, sync::Weak, time::Duration};
 
@@ -13,15 +13,15 @@ use tokio::{sync::oneshot, task::AbortHandle};
 use super::{GroupError, Inner, Raft, ending};
 use crate::engine::{self, Engine};
 
-/// Between two looks whether there is room, and between two attempts, at first and at most.
+/// Initial and maximum delay between checks for free space and attempts to reopen.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// The task that does it.
+/// Handle to the task that reopens a stopped group or deletes an ended one.
 pub(super) struct Revival(AbortHandle);
 
 impl Revival {
     pub(super) fn start(of: Weak<Inner>, group: u64, engine: Engine) -> Self {
-        // What follows runs by itself: it ends this task.
+        // The follow-up work is spawned separately, because it aborts this task.
         let task = async move {
             tokio::select! {
                 biased;
@@ -43,7 +43,7 @@ async fn revive(of: Weak<Inner>, group: u64) {
     let mut pause = PAUSE.0;
     loop {
         tokio::time::sleep(pause).await;
-        // The node ends, or its groups do.
+        // Stop if the node or its groups have shut down.
         let Some(raft) = of.upgrade().map(Raft) else { return };
         let Some(room) = raft.0.log.lock().as_ref().map(SharedLog::room) else {
             return;
@@ -71,17 +71,17 @@ async fn revive(of: Weak<Inner>, group: u64) {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Before {
     Nothing,
-    /// Nothing: it was open, and has ended by itself.
+    /// Keep the log as it is. The engine stopped because of a failure.
     Ended,
-    /// It gets another number: it has forgotten what it promised under the one it has.
+    /// Give the log a new number, because it lacks state acknowledged under the old one.
     Renumbered,
-    /// All that it holds goes, and the snapshot, too.
+    /// Delete the log's contents and the snapshots.
     ThrownAway,
 }
 
 impl Raft {
-    /// Ends the group with the number `id` on this node and opens it again from its disk. One that this node has
-    /// left is opened only to make it a member again.
+    /// Stops the group with the number `id` on this node and reopens it from disk. A group that
+    /// this node has left is reopened only to rejoin it.
     pub(super) async fn reopen(&self, id: u64, before: Before) -> Result<(), GroupError> {
         let _alone = self.0.opening.lock().await;
         let running = self.0.groups.read().get(&id).cloned().ok_or(GroupError::Stopped)?;
@@ -89,7 +89,7 @@ impl Raft {
         let (shell, kind) = (&running.shell, running.kind);
         let is_as_it_was = matches!(before, Before::Nothing | Before::Ended);
         match shell.engine() {
-            // Somebody else was faster.
+            // Another task has already reopened the group.
             Some(engine) if is_as_it_was && !engine.has_ended() => return Ok(()),
             Some(engine) => engine.stop().await,
             None if before == Before::Nothing => {}
@@ -110,17 +110,16 @@ impl Raft {
         Ok(())
     }
 
-    /// Removes all that this node holds of the group with the number `id`, but for the mark that it held
-    /// something.
+    /// Deletes this node's data of group `id`, and records that a log was discarded.
     pub(super) async fn throw_log_away(&self, log: &SharedLog, id: u64) -> io::Result<()> {
         self.drop_log(log, id).await?;
         engine::identity::mark_forgotten(&log.group(GroupId(id))).await
     }
 
-    /// Removes all that this node holds of the group with the number `id`.
+    /// Deletes this node's log and snapshots of group `id`.
     pub(super) async fn drop_log(&self, log: &SharedLog, id: u64) -> io::Result<()> {
         let (done, removed) = oneshot::channel();
-        // Nobody waits any more: the node ends.
+        // The receiver is dropped if the node is shutting down.
         log.remove(GroupId(id), |result| drop(done.send(result)));
         removed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
         self.snapshots(id).forget().await

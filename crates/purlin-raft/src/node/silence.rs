@@ -1,5 +1,5 @@
-//! The node's part in [`crate::quiet`]: it says that it lives, misses those who do not, and offers silence
-//! for the groups it leads.
+//! The node-level part of [`crate::quiet`]: sends node heartbeats, detects missing ones, and offers
+//! to make idle groups quiet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,25 +22,25 @@ use crate::{
     quiet::{Beat, Groups, Offer, Offers},
 };
 
-/// That a node lives.
+/// A node heartbeat, which covers all quiet groups that the sender leads.
 const BEAT: Method<(), ()> = Method::new("raft.beat");
-/// Silence is offered.
+/// An offer to make groups quiet.
 const SILENCE: Method<(), ()> = Method::new("raft.silence");
-/// What is quiet between the two nodes is to speak: they do not agree on what that is.
+/// Asks a leader to wake its groups shared with the sender, as they disagree on which are quiet.
 const SPEAK: Method<(), ()> = Method::new("raft.speak");
 
-/// After so many heartbeats it is looked which groups could fall silent. One that was used does after five
-/// looks, some seconds, so that who writes now and then need not wake it each time (guess).
+/// Number of heartbeat intervals between idle checks. A used group goes quiet after five checks, or
+/// a few seconds, so that an occasional writer need not wake it each time (a guess).
 const HEARTBEATS: u32 = 8;
 
-/// Serves other nodes' beats and offers, and begins to send this one's.
+/// Registers the handlers for node heartbeats and offers, and starts sending this node's.
 pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     let rpc = inner.rpc.rpc();
     rpc.serve_raw(BEAT.name(), Arc::new(Beats(Arc::downgrade(inner))))?;
     rpc.serve_raw(SILENCE.name(), Arc::new(Silences(Arc::downgrade(inner))))?;
     rpc.serve_raw(SPEAK.name(), Arc::new(Disputes(Arc::downgrade(inner))))?;
     let heartbeat = inner.config.timing.heartbeat;
-    // Three of them fit into the time after which a node is missed.
+    // Send three node heartbeats per timeout.
     let beat = inner.config.timing.election_max / 3;
     tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.beat()));
     let look = heartbeat * HEARTBEATS;
@@ -48,7 +48,7 @@ pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Does something now and then as long as the node's groups are there.
+/// Runs `what` periodically until the node's Raft instance is dropped.
 async fn every(pause: Duration, of: Weak<Inner>, what: impl AsyncFn(&Inner)) {
     loop {
         tokio::time::sleep(pause).await;
@@ -58,7 +58,7 @@ async fn every(pause: Duration, of: Weak<Inner>, what: impl AsyncFn(&Inner)) {
 }
 
 impl Inner {
-    /// The groups that this node is a member of and that `pick` picks.
+    /// Filters and maps this node's engines with `pick`.
     fn engines<T>(&self, pick: impl Fn(&Engine) -> Option<T>) -> Vec<T> {
         let groups = self.groups.read();
         groups.values().filter_map(|running| pick(&running.shell.engine()?)).collect()
@@ -70,7 +70,8 @@ impl Inner {
         engines.filter_map(|engine| engine.is_quiet_between(leader, follower)).collect()
     }
 
-    /// Tells the followers of quiet groups that this node lives, and finds out who does not.
+    /// Sends a node heartbeat to the followers of quiet groups, and wakes the groups whose leader
+    /// has timed out.
     fn beat(&self) {
         let mut followers = BTreeMap::new();
         for running in self.groups.read().values() {
@@ -82,7 +83,7 @@ impl Inner {
             let Ok(peer) = self.rpc.peer(&follower) else { continue };
             let beat = Beat { start: self.start, groups };
             let options = options(self.config.timing.election_min);
-            // One that is lost is made up for by the next.
+            // The next heartbeat makes up for a lost one.
             drop(self.rpc.rpc().cast_raw(&peer, BEAT.id(), options, |into| into.encode(&beat)));
         }
         let missed = self.watch.lock().missed(Instant::now());
@@ -99,7 +100,7 @@ impl Inner {
         self.engines(is_meant).iter().for_each(Engine::speak);
     }
 
-    /// Has the groups fall silent that this node leads and nobody uses, where all members agree that are there.
+    /// Makes the idle groups that this node leads quiet, if all their reachable members agree.
     async fn offer_silence(&self) {
         let view = self.cluster.view();
         let falling = self.engines(|engine| {
@@ -120,7 +121,7 @@ impl Inner {
         }
     }
 
-    /// Offers `follower` silence, and says for which groups it does not agree.
+    /// Sends `follower` the offers to go quiet. Returns the groups for which it did not agree.
     async fn refused(&self, follower: NodeName, groups: Vec<Offer>) -> Vec<u64> {
         let all = groups.iter().map(|offer| offer.group).collect();
         let Ok(peer) = self.rpc.peer(&follower) else { return all };
@@ -141,7 +142,7 @@ fn options(within: Duration) -> CallOptions {
     CallOptions { within, trace: None, key: PartitionKey(0), channel: ChannelId::CONTROL }
 }
 
-/// Hears who lives.
+/// Handles node heartbeats.
 struct Beats(Weak<Inner>);
 
 impl RawHandler for Beats {
@@ -154,13 +155,13 @@ impl RawHandler for Beats {
         if ends {
             inner.end_silence(leader, &inner.me);
             let options = options(inner.config.timing.election_min);
-            // It is said again if it is lost: the next beats do not fit, either.
+            // If this is lost, later mismatching heartbeats trigger it again.
             drop(inner.rpc.rpc().cast_raw(request.peer, SPEAK.id(), options, |_| {}));
         }
     }
 }
 
-/// Hears who does not agree on what is quiet.
+/// Handles a follower's report that it disagrees on which groups are quiet.
 struct Disputes(Weak<Inner>);
 
 impl RawHandler for Disputes {
@@ -170,7 +171,7 @@ impl RawHandler for Disputes {
     }
 }
 
-/// Agrees to silence, or not.
+/// Handles offers to make groups quiet.
 struct Silences(Weak<Inner>);
 
 impl RawHandler for Silences {
@@ -191,7 +192,7 @@ impl RawHandler for Silences {
             };
             offers.groups.iter().filter(|it| !agrees(it)).map(|offer| offer.group).collect()
         };
-        // It did not leave: then the leader speaks again.
+        // If the reply is lost, the leader wakes the groups.
         drop(responder.reply(|into| into.encode(&refused)));
     }
 }

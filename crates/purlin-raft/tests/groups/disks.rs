@@ -1,4 +1,4 @@
-//! Disks that are lost, old, full, damaged or failing, and snapshots that make up for them.
+//! Lost, stale, full, damaged and failing disks, and recovery through snapshots.
 
 use super::*;
 
@@ -18,7 +18,7 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
     let leader = world.leader().await;
     world.nodes[leader].raft.snapshot("main").await.unwrap();
     until("a snapshot is taken", || world.status(leader).snapshot.is_some()).await;
-    // A fourth member takes the place of the one that is gone.
+    // A fourth member replaces the killed one.
     let seed = world.nodes[0].transport.local_addr();
     world.nodes.push(Node::with("n4", 1, &[seed], config).await);
     world.nodes[2].cluster.wait_for_members(3, PATIENCE).await.unwrap();
@@ -26,9 +26,9 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
     let mut voters = world.voters.clone();
     voters.remove(&gone_name);
     voters.insert(four.clone());
-    // It must be there before it is added: it listens for the group.
+    // The node must open the group before it can be added.
     let joins = world.nodes[2].raft.join::<Till>("main", &voters).await.unwrap();
-    // On a busy machine there may be no leader for a moment, or another in the end: ask again.
+    // Retry, because under load the leader may be briefly missing or may change.
     let asked = &world.nodes[leader].raft;
     let none = BTreeSet::new();
     let changed = async {
@@ -39,7 +39,7 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
     tokio::time::timeout(PATIENCE, changed).await.expect("the members are changed");
     assert_eq!(joins.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), sum);
     until("all know the members", || world.status(leader).voters == voters).await;
-    // Leadership goes where it is asked to.
+    // Leadership can be transferred to the new member.
     let moved = async {
         while joins.status().unwrap().role != Role::Leader {
             drop(asked.transfer("main", &four, Duration::from_secs(2)).await);
@@ -51,8 +51,8 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
     drop(dir);
 }
 
-/// What a leader and one follower have answered is on their disks only. The follower loses its disk, the
-/// leader is away: the follower and the one that was cut off must not go on without it.
+/// Only the leader and one follower have an acknowledged write. The leader is killed and that
+/// follower loses its disk. It must not form a majority with the previously partitioned member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_lost_its_disk_elects_nobody_until_it_has_the_log_again() {
     let mut world = World::of(3, 3).await;
@@ -60,7 +60,7 @@ async fn a_voter_that_lost_its_disk_elects_nobody_until_it_has_the_log_again() {
     let leader = world.leader().await;
     let (loses, cut) = ((leader + 1) % 3, (leader + 2) % 3);
     world.nodes[cut].cut_from(&[&world.nodes[leader], &world.nodes[loses]]);
-    // Another may lead by now; the one that is cut off does not, and has none of this.
+    // The leader may have changed, but the partitioned member cannot lead and misses this write.
     let sum = world.add(loses, 10).await;
     let names: Vec<NodeName> = world.nodes.iter().map(|node| node.name.clone()).collect();
     let cut = names[cut].clone();
@@ -76,7 +76,7 @@ async fn a_voter_that_lost_its_disk_elects_nobody_until_it_has_the_log_again() {
         let refused = group.command(&add, Duration::from_secs(2)).await.unwrap_err();
         assert_eq!(refused.outcome(), Outcome::NotDone, "{refused}");
     }
-    // With the one that has the log the group goes on, and lets the other in again.
+    // Once the member with the log returns, the group resumes and readmits the wiped member.
     world.start_again(leader).await;
     assert_eq!(world.sum(0).await, sum);
     until("it votes again", || votes(&world.status(1))).await;
@@ -132,7 +132,7 @@ async fn a_leader_whose_disk_is_full_hands_on_to_one_that_has_room() {
     assert_eq!(world.add((full + 1) % 3, 1).await, sum + 1);
 }
 
-/// Put back from a copy, a disk knows its number and not all that it has promised.
+/// A disk restored from a copy has the same log number but lacks acknowledged entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
     let mut world = World::of(3, 3).await;
@@ -164,7 +164,7 @@ async fn a_voter_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
     assert_eq!(world.sum(0).await, done.reply + 100);
 }
 
-/// By its number it is the other one, for which it would vote and stand.
+/// The copied disk has another member's log number, so this node would vote and campaign as it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_started_with_the_disk_of_another_comes_back_as_a_new_member() {
     let mut world = World::of(3, 3).await;
@@ -207,14 +207,14 @@ async fn a_voter_whose_disk_fills_up_in_an_append_goes_on_by_itself_when_there_i
     let full = (leader + 1) % 3;
     disks[full].limit(disks[full].bytes());
     let mut sum = 0;
-    // Until what was set aside on its disk is used up.
+    // Write until the space reserved on the follower's disk is used up.
     while world.status(full).role != Role::Stopped {
         let add = Add { to: "x".repeat(10_000), by: 1 };
         world.groups[leader].command(&add, PATIENCE).await.unwrap();
         sum = world.add(leader, 1).await;
     }
     assert!(world.status(full).stopped.is_some());
-    // Who waits over it reads what runs then.
+    // A read that waits while the group is reopened uses the new engine.
     let waits = world.groups[full].bounded(Duration::ZERO, PATIENCE, sum_of);
     let (read, ()) = tokio::join!(waits, async { disks[full].limit(u64::MAX) });
     assert_eq!(read.unwrap().into_inner(), sum);
@@ -240,7 +240,7 @@ async fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_when_there_is_
         world.nodes[n].raft.snapshot("main").await.unwrap();
         until("its log begins behind the snapshot", || world.status(n).purged.is_some()).await;
     }
-    // Enough for votes.
+    // Leave enough space for votes but not for the snapshot.
     disks[full].limit(disks[full].bytes() + 20_000);
     for node in &world.nodes {
         node.transport.faults().clear();
@@ -262,7 +262,7 @@ async fn a_leader_whose_flush_fails_stops_for_good_and_the_others_go_on() {
     let sum = world.add(leader, 1).await;
     disks[leader].fail_syncs(1);
     let other = (leader + 1) % 3;
-    // The one that meets the failure is in doubt; then the others have a leader.
+    // The attempt that hits the failed flush is unknown, and is retried on the new leader.
     assert_eq!(world.add(other, 1).await, sum + 1);
     until("it says that it has stopped", || world.status(leader).role == Role::Stopped).await;
     assert_eq!(world.add(other, 1).await, sum + 2);

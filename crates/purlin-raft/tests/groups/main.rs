@@ -1,4 +1,4 @@
-//! Groups of real nodes in one process: TLS over loopback, disks, kills and cuts.
+//! Tests groups of real nodes in one process, with loopback TLS, disks, kills and partitions.
 #![expect(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
 mod disks;
@@ -44,20 +44,20 @@ use purlin_raft::{
 use purlin_store::{Disk, FaultyDisk, RealDisk};
 use tempfile::TempDir;
 
-/// Which [`Till`] hangs.
+/// The instance ID of the [`Till`] that hangs.
 static HANGS: AtomicU64 = AtomicU64::new(0);
 
-/// Which [`Till`] takes its time for each command.
+/// The instance ID of the [`Till`] that applies commands slowly.
 static LAGS: AtomicU64 = AtomicU64::new(0);
 
-/// Counts per name, and remembers every number it was given.
+/// A machine that keeps a sum per name and records every added number.
 #[derive(Debug)]
 struct Till {
-    /// Which one it is, in this process.
+    /// An ID that is unique within this process.
     instance: u64,
     sums: BTreeMap<String, u64>,
     seen: Vec<u64>,
-    /// As long as it is in memory.
+    /// Lets a test detect when the machine is dropped.
     alive: Arc<()>,
 }
 
@@ -166,7 +166,7 @@ impl Node {
             Transport::bind(on_loopback, Arc::clone(&clock), Rng::from_os()).await.unwrap();
         let rpc = Rpc::new(&transport);
         let mut meta = MemberMeta::new(transport.advertise());
-        // Each is in a zone of its own.
+        // Each node has its own zone.
         meta.zone = Some(text.to_owned());
         let seeds = seeds.iter().map(ToString::to_string);
         let seeds =
@@ -195,7 +195,7 @@ impl Node {
         self.raft.group::<Till>("main", voters).await.unwrap()
     }
 
-    /// As if its process had been killed: no goodbye, its address refuses.
+    /// Simulates a killed process: the node does not announce its exit and refuses connections.
     async fn kill(self) -> (NodeName, u64, PathBuf) {
         self.cluster.stop().await;
         self.transport.close();
@@ -216,7 +216,7 @@ struct World {
     nodes: Vec<Node>,
     groups: Vec<Group<Till>>,
     voters: BTreeSet<NodeName>,
-    /// How many lives nodes have had at most.
+    /// The highest incarnation used so far.
     lives: u64,
 }
 
@@ -240,7 +240,7 @@ impl World {
         Self::among(nodes, voters, dir).await
     }
 
-    /// Three that vote, each on a disk that can fail on purpose.
+    /// Starts three voters on disks with fault injection.
     async fn on_bad_disks() -> (Self, Vec<FaultyDisk>) {
         let disks: Vec<_> = (1..=3).map(FaultyDisk::new).collect();
         let mut nodes: Vec<Node> = Vec::new();
@@ -255,7 +255,7 @@ impl World {
         (Self::among(nodes, 3, tempfile::tempdir().unwrap()).await, disks)
     }
 
-    /// Three that vote and keep few entries behind a snapshot.
+    /// Starts three voters that keep only a few entries before a snapshot.
     async fn with_short_logs() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes: Vec<Node> = Vec::new();
@@ -284,7 +284,7 @@ impl World {
         self.groups[n].status().unwrap()
     }
 
-    /// Which node leads, once one does.
+    /// Waits for a leader and returns its position in `nodes`.
     async fn leader(&self) -> usize {
         let mut found = None;
         until("somebody leads", || {
@@ -303,7 +303,7 @@ impl World {
         self.nodes.remove(n).kill().await;
     }
 
-    /// Starts it with what is in its directory, as the last.
+    /// Restarts a node from its directory and appends it to `nodes`.
     async fn start_again(&mut self, name: &NodeName) {
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.transport.local_addr()).collect();
         let dir = self.dir.path().join(name.as_str());
@@ -313,7 +313,7 @@ impl World {
         self.nodes.push(node);
     }
 
-    /// Asks node `n` to see to it that these are the members.
+    /// Sets the group's members through node `n`.
     async fn set_members(
         &self,
         n: usize,
@@ -321,7 +321,7 @@ impl World {
         learners: &BTreeSet<NodeName>,
     ) {
         let raft = &self.nodes[n].raft;
-        // Asked again it finishes what was begun.
+        // A retry completes a partial change.
         let set = || raft.set_members("main", voters, learners, PATIENCE);
         until_done("these are the members", set).await;
     }
@@ -348,12 +348,12 @@ fn sum_of(till: &Till) -> u64 {
     till.sums.get("sum").copied().unwrap_or(0)
 }
 
-/// Whether this member votes, and that is settled.
+/// Whether this member is a voter and no membership change is in progress.
 fn votes(status: &GroupStatus) -> bool {
     matches!(status.role, Role::Follower | Role::Leader) && !status.is_joint
 }
 
-/// Does something until it is done: another may lead a moment later.
+/// Retries `act` until it succeeds, because the leader may change at any time.
 async fn until_done<E>(what: &str, act: impl AsyncFn() -> Result<(), E>) {
     let done = async {
         while act().await.is_err() {
@@ -365,7 +365,7 @@ async fn until_done<E>(what: &str, act: impl AsyncFn() -> Result<(), E>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
-    // Three vote, the fourth only asks.
+    // Three voters and one client.
     let world = World::of(4, 3).await;
     let mut sum = 0;
     for by in 1..=20 {
@@ -380,8 +380,8 @@ async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
         world.groups[3].linearizable(PATIENCE, sum_of).await,
         Err(ReadError::NotMember { .. })
     ));
-    // The leader has a lease, and knows its members; the others send readers there. On a busy machine
-    // another may lead a moment later, so each look stands for itself.
+    // The leader holds a lease and knows its members, and the followers redirect readers. Under
+    // load the leader may change, so each check finds the leader anew.
     until("one of them reads under its lease and sends the others there", || {
         let reads: Vec<_> = world.groups[..3].iter().map(|it| it.leased(sum_of)).collect();
         let leased = reads.iter().filter(|read| matches!(read, Ok(seen) if **seen == sum)).count();
@@ -412,7 +412,7 @@ async fn what_was_answered_survives_the_death_of_its_leader_and_of_all_of_them()
     world.groups.remove(leader);
     assert_eq!(world.add(0, 1).await, sum + 1);
     assert_eq!(world.sum(1).await, sum + 1);
-    // All of them, and back with what is on their disks.
+    // Kill all nodes and restart them from their disks.
     let mut dirs = vec![dir];
     for node in world.nodes.drain(..) {
         dirs.push(node.kill().await.2);
@@ -452,7 +452,7 @@ async fn a_leader_without_a_majority_refuses_shows_it_and_the_others_go_on() {
     let read = world.groups[leader].linearizable(within, sum_of).await.unwrap_err();
     assert_eq!(read.outcome(), Outcome::NotDone);
     assert_eq!(world.groups[leader].stale(sum_of).unwrap().into_inner(), sum);
-    // The others elect one of them.
+    // The majority side elects a new leader.
     assert_eq!(world.add(others[0], 1).await, sum + 1);
     for node in &world.nodes {
         node.transport.faults().clear();
@@ -484,7 +484,7 @@ async fn a_command_is_applied_once_however_often_leaders_change_under_it() {
     for round in 0..6 {
         let leader = world.leader().await;
         let next = world.nodes[(leader + 1 + round % 2) % 3].name.clone();
-        // It may have lost its leadership meanwhile; then there is one change less.
+        // The transfer fails if the leader has changed meanwhile, which is harmless here.
         let within = Duration::from_secs(3);
         let moved = world.nodes[leader].raft.transfer("main", &next, within).await;
         drop(moved);
@@ -518,7 +518,7 @@ async fn a_command_that_yields_waits_for_none_that_was_given_up_elsewhere() {
     let world = World::of(2, 2).await;
     let leader = world.leader().await;
     let (here, elsewhere) = (&world.groups[leader], &world.groups[1 - leader]);
-    // A load that never ends.
+    // Keep the leader constantly busy.
     let writers = (0..8).map(|_| {
         let group = here.clone();
         tokio::spawn(async move {
@@ -548,7 +548,7 @@ async fn a_leader_that_accepts_but_does_not_apply_fails_its_health_and_steps_asi
     assert_eq!(world.add(others[0], 1).await, sum + 1);
     until("another leads", || others.iter().any(|n| world.status(*n).role == Role::Leader)).await;
     assert_eq!(world.add(others[1], 1).await, sum + 2);
-    // Who reads what hangs waits without a thread, and can give up.
+    // A read of the hung machine does not block a thread, and times out.
     let hangs = world.groups[leader].clone();
     let within = Duration::from_millis(20);
     let read = tokio::spawn(async move { hangs.bounded(PATIENCE, within, sum_of).await });
@@ -557,13 +557,13 @@ async fn a_leader_that_accepts_but_does_not_apply_fails_its_health_and_steps_asi
     let ailments = || world.nodes[leader].raft.ailments();
     until("it says so", || ailments().iter().any(|why| why.contains("is behind here"))).await;
     assert_eq!(world.nodes[others[0]].raft.ailments(), Vec::<String>::new());
-    // When it goes on it catches up, and is well again.
+    // Once unblocked, the member catches up and is healthy again.
     HANGS.store(0, Ordering::SeqCst);
     until("it is well again", || ailments().is_empty()).await;
     assert_eq!(world.sum(leader).await, sum + 2);
 }
 
-/// Who has read on one member what others do not have yet would go back in time on the leader.
+/// If a follower were ahead, a client that reads it and then the leader would go back in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_member_is_ahead_of_its_leader() {
     let world = World::of(3, 3).await;
@@ -607,7 +607,7 @@ async fn one_poison_command_stops_no_node_and_can_be_skipped_as_its_error_says()
     for error in [refused, halted] {
         assert!(error.to_string().contains("`purlin raft resume GROUP`"), "{error}");
     }
-    // Reads go on, on all of them.
+    // Reads still work on all members.
     for n in 0..3 {
         assert_eq!(world.sum(n).await, sum);
     }
@@ -615,7 +615,7 @@ async fn one_poison_command_stops_no_node_and_can_be_skipped_as_its_error_says()
     assert_eq!(world.add(1, 1).await, sum + 1);
 }
 
-/// Silence comes soon, and on a busy machine nobody is missed who is there.
+/// Timing with which groups go quiet quickly, and a loaded system causes no false timeouts.
 fn patient() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(50),
@@ -660,7 +660,7 @@ async fn a_read_that_nobody_waits_for_keeps_no_stopped_group_in_memory() {
     let leader = world.leader().await;
     let name = world.nodes[leader].name.clone();
     let machine = world.groups[leader].stale(|till| Arc::downgrade(&till.alive)).unwrap();
-    // Dropped while the other one is asked.
+    // Drop the read while it waits for the other member's confirmation.
     assert!(world.groups[leader].linearizable(PATIENCE, sum_of).now_or_never().is_none());
     world.kill(&name).await;
     until("the machine is dropped", || machine.strong_count() == 0).await;

@@ -1,4 +1,4 @@
-//! Who is a member: founders, changes, recoveries, and those who leave or only ask.
+//! Membership tests: founders, changes, recovery, leaving and non-member clients.
 
 use super::*;
 
@@ -17,7 +17,7 @@ async fn a_group_begins_when_all_its_founders_are_there_and_not_before() {
         nodes.last().unwrap().till(&voters).await;
     }
     assert_eq!(till.command(&add, PATIENCE).await.unwrap().reply, 1);
-    // A group of its own begins alone.
+    // A single-voter group starts without other nodes.
     let own = nodes[0].raft.group::<Till>("own", &names(["n1"])).await.unwrap();
     assert_eq!(own.command(&add, PATIENCE).await.unwrap().reply, 1);
     assert_eq!(own.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), 1);
@@ -33,7 +33,7 @@ async fn a_node_that_was_removed_finds_the_leader_and_gives_it_orders() {
     voters.remove(gone);
     world.set_members(removed, &voters, &BTreeSet::new()).await;
     let mut sum = 0;
-    // Nobody tells it who leads: it has to ask around each time.
+    // The removed node receives no heartbeats, so it must discover each new leader.
     for heir in &voters {
         let raft = &world.nodes[removed].raft;
         until_done("it is handed on", || raft.transfer("main", heir, PATIENCE)).await;
@@ -44,7 +44,7 @@ async fn a_node_that_was_removed_finds_the_leader_and_gives_it_orders() {
     assert_eq!(world.sum(removed).await, sum);
 }
 
-/// Nobody writes to it any more: neither that it was removed, nor that the lock is its.
+/// A removed member receives no entries, so its log shows neither its removal nor the grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_removed_while_it_waits_for_a_lock_gets_it_in_its_turn() {
     let world = World::of(4, 4).await;
@@ -91,7 +91,8 @@ async fn a_node_that_is_no_member_waits_at_a_barrier_until_all_are_there() {
     tokio::time::timeout(PATIENCE, waits).await.expect("all are there").unwrap().unwrap();
 }
 
-/// It was handing on when it was cut off, and so says nothing from which it would hear that its term is over.
+/// The leader is partitioned during a transfer. It then sends nothing, so no reply reveals the
+/// newer term to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_replaced_and_removed_unheard_gives_orders_to_the_next() {
     let world = World::of(3, 3).await;
@@ -117,7 +118,7 @@ async fn a_node_that_only_asks_finds_the_group_when_all_its_founders_were_replac
     let mut world = World::of(3, 1).await;
     assert_eq!(world.add(2, 1).await, 1);
     assert!(!world.groups[1].is_member());
-    // It only asked until now.
+    // n2 was only a client until now.
     world.set_members(2, &names(["n2"]), &BTreeSet::new()).await;
     world.kill(&name("n1")).await;
     assert_eq!(world.add(1, 1).await, 2);
@@ -161,7 +162,7 @@ async fn a_change_of_members_that_was_begun_is_never_said_to_be_not_done() {
     assert_eq!(changed.unwrap_err().outcome(), Outcome::Unknown);
 }
 
-/// What an operator does when a majority is lost, and what must not come of it.
+/// An operator recovers a group that lost its majority. A lost group must never restart empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_goes_on_with_the_log_there_is_and_what_was_lost_never_begins_anew() {
     let mut world = World::of(3, 3).await;
@@ -181,7 +182,7 @@ async fn a_recovery_goes_on_with_the_log_there_is_and_what_was_lost_never_begins
     world.start_again(&was_away).await;
     until("it is given up", || world.status(2).role == Role::Stopped).await;
     assert!(world.nodes[2].raft.recover("main", true).await.unwrap().is_given_up);
-    // Now nobody has a log, and two of them had one.
+    // Now all logs are empty, although two of the nodes once had entries.
     world.kill(&has_it).await;
     wipe(&world, &has_it);
     world.start_again(&has_it).await;
@@ -203,7 +204,7 @@ async fn a_member_that_leaves_holds_nothing_and_asks_those_that_stay() {
     assert_eq!(world.status(1 - gone).voters, [last.name.clone()].into());
     let refused = last.raft.leave("main", PATIENCE).await.unwrap_err();
     assert!(refused.to_string().contains("end it instead"), "{refused}");
-    // It is let in again like a new one.
+    // The node rejoins as a new member.
     world.set_members(1 - gone, &world.voters, &BTreeSet::new()).await;
     assert_eq!(world.sum(gone).await, sum + 1);
 }
@@ -230,7 +231,7 @@ async fn a_member_whose_disk_is_full_leaves_and_stays_out_when_there_is_room() {
     }
     disks[full].limit(u64::MAX);
     until_done("it leaves", || raft.leave("main", PATIENCE)).await;
-    // What has stopped for the same reason runs again.
+    // The other group, which the full disk also stopped, is running again.
     others[full].linearizable(PATIENCE, sum_of).await.unwrap();
     let runs: Vec<_> = raft.statuses().into_iter().map(|status| status.name).collect();
     assert_eq!(runs, ["other"]);
@@ -247,7 +248,7 @@ async fn a_node_that_only_asks_hears_that_the_group_has_ended() {
     assert!(matches!(refused, CommandError::Stopped { .. }), "{refused}");
 }
 
-/// Who was away when the name was used again still remembers the group that had it before.
+/// A node that was partitioned when the name was reused still has the earlier group's tombstone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_only_asks_keeps_its_group_when_another_of_that_name_has_ended() {
     let world = World::of(3, 3).await;
@@ -263,7 +264,7 @@ async fn a_node_that_only_asks_keeps_its_group_when_another_of_that_name_has_end
     again(new, new).await.command(&add, PATIENCE).await.unwrap();
     let group = again(asks, new).await;
     assert_eq!(group.command(&add, PATIENCE).await.unwrap().reply, 2);
-    // Now it asks everybody.
+    // Without its leader, the client contacts all other nodes.
     new.cut_from(&[asks]);
     let refused = group.command(&add, Duration::from_secs(3)).await.unwrap_err();
     assert!(!matches!(refused, CommandError::Stopped { .. }), "{refused}");
@@ -290,7 +291,7 @@ async fn a_group_that_has_ended_is_gone_from_every_member_and_from_those_that_we
     until("both have dropped it", || !has_it(0) && !has_it(1)).await;
     let refused = tenants[1].command(&add, PATIENCE).await.unwrap_err();
     assert!(matches!(refused, CommandError::Stopped { .. }), "{refused}");
-    // One comes back with its log, the other remembers.
+    // n3 returns with its log, and n1 restarts with its tombstone.
     for returns in [away, name("n1")] {
         if returns == name("n1") {
             world.kill(&returns).await;
@@ -320,7 +321,7 @@ async fn a_node_that_has_left_the_cluster_refuses_at_once_and_says_so() {
         assert_eq!(command.outcome(), Outcome::NotDone);
         let read = left.linearizable(PATIENCE, sum_of).await.unwrap_err();
         assert!(matches!(read, ReadError::Left { .. }), "{read}");
-        // Nor does it wait for what it will never hear of.
+        // Waiting for an entry also fails, because the node will never receive it.
         let waits = left.applied(u64::MAX).await.unwrap_err();
         assert!(matches!(waits, ReadError::Left { .. }), "{waits}");
     };

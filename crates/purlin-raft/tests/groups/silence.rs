@@ -1,4 +1,4 @@
-//! Groups that nobody uses.
+//! Tests of idle groups that go quiet.
 
 use super::*;
 
@@ -10,7 +10,7 @@ async fn a_group_that_nobody_uses_falls_silent_and_speaks_when_it_is_used() {
         sum = world.add(user, 1).await;
         world.all_quiet().await;
         let term = world.status(user).term;
-        // Reading needs no lease, and wakes nobody.
+        // A linearizable read needs no lease and does not wake the group.
         assert_eq!(world.sum(user).await, sum);
         assert_eq!(world.status(user).term, term);
     }
@@ -25,7 +25,7 @@ async fn a_quiet_leader_answers_from_no_lease_before_a_majority_has_answered_it(
     world.all_quiet().await;
     let others: Vec<&Node> = (0..3).filter(|n| *n != leader).map(|n| &world.nodes[n]).collect();
     world.nodes[leader].cut_from(&others);
-    // Nothing was asked since, so what was answered last is soon too old.
+    // A quiet leader sends no heartbeats, so its lease soon expires.
     until("it has no lease", || world.groups[leader].leased(sum_of).is_err()).await;
     world.nodes.iter().for_each(|node| node.transport.faults().clear());
     until("somebody has a lease", || world.groups.iter().any(|it| it.leased(sum_of).is_ok())).await;
@@ -35,7 +35,7 @@ async fn a_quiet_leader_answers_from_no_lease_before_a_majority_has_answered_it(
 async fn a_quiet_group_gets_another_leader_when_its_leader_dies() {
     let mut world = World::of(5, 5).await;
     let sum = world.add(0, 1).await;
-    // Silence needs only those who are there.
+    // Going quiet needs only the reachable members.
     world.kill(&name("n5")).await;
     world.all_quiet().await;
     let leader = world.nodes[world.leader().await].name.clone();
@@ -47,7 +47,7 @@ async fn a_quiet_group_gets_another_leader_when_its_leader_dies() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_group_brings_members_that_were_down_up_to_date_when_they_are_back() {
     let mut world = World::of(4, 3).await;
-    // One that never asks for votes, and one that does.
+    // A learner, which never requests votes, and a voter.
     let away = ["n4", "n3"].map(name);
     world.set_members(0, &world.voters, &names(["n4"])).await;
     for name in &away {

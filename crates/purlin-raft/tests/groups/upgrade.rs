@@ -1,10 +1,10 @@
-//! Two releases of a machine in one group, one node after the other.
+//! A rolling upgrade between two releases of a machine.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::*;
 
-/// What both releases keep. `adds` is new, and absent in the old version: then nothing of it is written.
+/// The state of both releases. `adds` is new, and is `None` and not encoded in the old version.
 #[derive(Debug, Clone, Copy, Default, Encode, Decode)]
 struct Kept {
     #[n(0)]
@@ -13,7 +13,7 @@ struct Kept {
     adds: Option<u64>,
 }
 
-/// The release that is running.
+/// The old release.
 #[derive(Debug, Default)]
 struct Old(Kept);
 
@@ -43,7 +43,7 @@ impl Machine for Old {
     }
 }
 
-/// The next one: it can double, and counts how often something was added.
+/// The new release, which can double the sum and counts additions.
 #[derive(Debug, Default)]
 struct New(Kept);
 
@@ -94,7 +94,7 @@ impl Machine for New {
     }
 }
 
-/// Waits until all have come to one entry, and tells what they hold there.
+/// Waits until all nodes have applied the same index, and asserts that their states are equal.
 async fn equal_states(nodes: &[&Node]) {
     let mut last = Vec::new();
     until("all have applied the same", || {
@@ -120,7 +120,7 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
     for node in &nodes[..3] {
         node.raft.group::<Old>("main", &voters).await.unwrap();
     }
-    // Does not vote, stays in the old release, and adds all the while.
+    // A non-member client that stays on the old release and keeps adding.
     let client = nodes.pop().unwrap();
     let old = client.raft.group::<Old>("main", &voters).await.unwrap();
     let (added, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
@@ -168,7 +168,7 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
             let adds = kept.adds.unwrap();
             assert!(0 < adds && adds < sum, "{adds} of {sum} were added in the new version");
             equal_states(&members).await;
-            // Who knows only the old version may still use what it had.
+            // A client on the old release can still use the old commands.
             assert_eq!(
                 old.command(&OldCommand::Add(1), PATIENCE).await.unwrap().reply,
                 doubled + 1

@@ -40,7 +40,7 @@ fn an_exclusive_lock_has_one_holder_and_goes_to_the_next_in_line() {
     let first = token(&group.run(&lock(one)));
     assert!(matches!(group.run(&lock(two)), Reply::Waits { ahead: 0, .. }));
     assert!(matches!(group.run(&lock(three)), Reply::Waits { ahead: 1, .. }));
-    // Asked again, it is where it was.
+    // Repeating a claim keeps its queue position.
     assert!(matches!(group.run(&lock(three)), Reply::Waits { ahead: 1, .. }));
     assert_eq!(token(&group.run(&lock(one))), first);
     assert_eq!(group.run(&release("l", one)), Reply::Noted);
@@ -48,7 +48,7 @@ fn an_exclusive_lock_has_one_holder_and_goes_to_the_next_in_line() {
     assert_eq!(holders(&group, "l"), [two]);
     let second = token(&group.run(&lock(two)));
     assert!(second > first);
-    // Who waits and leaves is not served.
+    // A waiter that withdraws is not granted the lock.
     assert_eq!(group.run(&release("l", three)), Reply::Noted);
     assert_eq!(group.run(&release("l", two)), Reply::Noted);
     assert!(holders(&group, "l").is_empty());
@@ -68,7 +68,7 @@ fn who_does_not_want_to_wait_is_told_who_has_it() {
     // The same owner gets the same grant, renewed.
     let again = group.run(&claim("l", Mode::Exclusive, by("n1", true), false));
     assert_eq!(again, Reply::Granted { token, lease, ttl_ms: 5_000 });
-    // Unless it says that it is another.
+    // With `again` false, the same owner name makes a separate claim.
     let other = group.run(&claim("l", Mode::Exclusive, by("n1", false), true));
     assert!(matches!(other, Reply::Waits { .. }), "{other:?}");
 }
@@ -100,7 +100,7 @@ fn a_claim_is_renewed_with_its_token_as_long_as_there_is_one() {
     assert_eq!(group.run(&renew(lease)), granted);
     assert_eq!(group.run(&renew(other)), Reply::NotHeld);
     group.run(&claim("l", Mode::Exclusive, of(other), true));
-    // The attempt above renewed nothing: it ends when it would have.
+    // The rejected renewal above did not extend the lease.
     group.pass(100);
     assert_eq!(group.run(&renew(other)), Reply::NoLease { lease: other });
     assert_eq!(group.run(&renew(lease)), granted);
@@ -170,7 +170,7 @@ fn a_semaphore_gives_no_more_permits_than_it_has_in_the_order_they_were_asked_fo
     let take = |lease, take| claim("s", Mode::Permits { take, of: 4 }, of(lease), true);
     token(&group.run(&take(a, 3)));
     assert!(matches!(group.run(&take(b, 2)), Reply::Waits { .. }));
-    // One is free, and it is not given to who came later.
+    // One permit is free, but a later claim must not overtake the queue.
     assert!(matches!(group.run(&take(c, 1)), Reply::Waits { .. }));
     group.run(&Command::Revoke { lease: a });
     token(&group.run(&take(b, 2)));
@@ -268,12 +268,12 @@ fn a_barrier_opens_when_all_have_arrived_at_once_and_stays_open_for_them() {
     let (round, ..) = at(&group.run(&arrive(a)));
     assert_eq!(at(&group.run(&arrive(a))), (round, false, 1));
     assert_eq!(at(&group.run(&arrive(b))), (round, false, 2));
-    // One leaves before all are there: the others go on waiting.
+    // One party leaves before the round opens. The others keep waiting.
     group.run(&Command::Leave { barrier: "b".to_owned(), lease: a });
     assert_eq!(at(&group.run(&arrive(c))), (round, false, 2));
     assert_eq!(at(&group.run(&arrive(d))), (round, true, 3));
     assert!(group.machine().round("b", round).unwrap().is_open);
-    // Who comes later waits for others.
+    // A later arrival starts a new round.
     let (next, is_open, arrived) = at(&group.run(&arrive(a)));
     assert!(next > round && !is_open && arrived == 1);
     let other = Command::Arrive { barrier: "b".to_owned(), parties: 2, lease: 0 };

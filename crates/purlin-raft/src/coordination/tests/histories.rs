@@ -1,4 +1,4 @@
-//! What clients saw, read by the checkers: requests are late, lost, doubled and retried.
+//! Checks client histories in which requests are delayed, lost, duplicated and retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,7 @@ fn below(rng: &mut Rng, n: u64) -> u64 {
 const CLIENTS: usize = 4;
 const KEYS: [&str; 2] = ["x", "y"];
 
-/// A request under way to the leader, or an answer under way back.
+/// An in-flight request to the leader, or an in-flight reply.
 struct Message {
     at: u64,
     client: usize,
@@ -31,10 +31,9 @@ enum What {
     Answer(Answer),
 }
 
-/// What a client is at.
 struct Client {
     session: ClientSession,
-    /// The operation it waits for, its request, and when it gives it up.
+    /// The pending operation, its request, the next retry time and the deadline.
     waits: Option<(usize, Request, u64, u64)>,
 }
 
@@ -69,7 +68,7 @@ impl World {
         below(&mut self.rng, n)
     }
 
-    /// Puts a message on its way: once, twice, or not at all.
+    /// Sends a message, which may be dropped or duplicated.
     fn send(&mut self, client: usize, operation: usize, what: impl Fn() -> What) {
         let copies = match self.below(10) {
             0 | 1 => 0,
@@ -159,7 +158,7 @@ impl World {
             match self.clients[client].waits.clone() {
                 None if self.below(4) == 0 => self.invoke(client),
                 None => {}
-                // Unknown: it may be applied, or be under way still.
+                // The outcome is unknown: the request may be applied or still in flight.
                 Some((.., until)) if until <= self.now => self.over(client),
                 Some((operation, request, again, until)) if again <= self.now => {
                     let waits = (operation, request.clone(), self.now + 20, until);
@@ -182,7 +181,7 @@ impl World {
                 }
                 What::Answer(answer) => self.heard(client, operation, &answer),
             }
-            // Another member leads from here on.
+            // Simulates a leader change.
             if self.below(50) == 0 {
                 self.group = self.group.copy();
             }
@@ -215,7 +214,7 @@ fn without_sessions_the_checker_finds_the_write_that_was_applied_twice() {
     assert!(caught > 0);
 }
 
-/// Holders that pause, writes that arrive late: what is accepted under the fence stays in order.
+/// Fenced writes are accepted in token order, even if holders pause and writes arrive late.
 #[test]
 fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
     for seed in 0..200 {
@@ -247,7 +246,7 @@ fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
                         group.run(&Command::Release { resource: resource.clone(), lease: *lease });
                     }
                 }
-                // Any token that ever was: its holder paused for as long as you like.
+                // Write with any token granted so far, as a holder could after a long pause.
                 _ if known.is_empty() => {}
                 _ => {
                     let token = known[rng.below(known.len())];

@@ -1,4 +1,4 @@
-//! Keys, transactions, what ends, and what is watched.
+//! Tests of keys, transactions, expiry and watches.
 
 use super::*;
 
@@ -112,7 +112,7 @@ fn a_write_that_carries_a_fence_from_the_past_is_rejected() {
     };
     let wrote = |reply| matches!(reply, Reply::Txn { succeeded: true, .. });
     assert!(wrote(group.run(&fenced(old, "one"))));
-    // It pauses; its lease ends, and even before another holds the lock its token is of the past.
+    // The holder pauses and its lease expires. Its token is stale even before the next grant.
     group.pass(1_000);
     assert!(!wrote(group.run(&fenced(old, "late"))));
     let Reply::Granted { token: new, .. } = group.run(&claim(by())) else { panic!() };
@@ -130,7 +130,7 @@ fn keys_end_when_their_time_is_up_or_their_lease_is_and_not_before() {
     group.run(&put_leased("a", lease));
     group.run(&put_leased("b", lease));
     group.run(&put_leased("c", lease));
-    // Written again without it, it stays.
+    // Rewriting a key without the lease detaches it.
     group.run(&put("c", "stays"));
     group.pass(499);
     assert!(value(&group, "short").is_some());
@@ -204,7 +204,7 @@ fn a_watch_goes_on_from_a_revision_and_sees_whole_revisions() {
     assert_eq!(seen(0, 1), ("a/1".to_owned(), 1));
     assert_eq!(seen(1, 1), ("a/2 a/3".to_owned(), 2));
     assert_eq!(seen(3, 100), (String::new(), 3));
-    // Ahead of this member: another one had seen more.
+    // The watch is ahead of this member, because it last read from a more up-to-date one.
     assert_eq!(seen(9, 100), (String::new(), 9));
 }
 
@@ -236,7 +236,7 @@ fn the_past_is_kept_within_its_bounds_and_whole_revisions_go() {
         }
         history.trim();
     }
-    // 32 MiB hold 15 revisions of two megabytes and a little.
+    // 32 MiB hold 15 revisions of slightly more than 2 MiB each.
     assert_eq!(history.compacted(), 25);
     assert_eq!(history.behind(25, "", 1_000, 40).unwrap().changes.len(), 30);
 }

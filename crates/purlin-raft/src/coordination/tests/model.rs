@@ -1,4 +1,4 @@
-//! The machine beside a model that is too simple to be wrong: lists, searched from the front.
+//! Compares the machine with a naive model that uses lists and linear search.
 
 use std::collections::BTreeMap;
 
@@ -50,15 +50,15 @@ fn steps() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Key, version, end, lease.
+/// Key, version, expiry, lease.
 #[derive(Debug, Clone, PartialEq)]
 struct Key(String, u64, Option<u64>, Option<u64>);
 
-/// Lease, time to live, end.
+/// Lease, time to live, expiry.
 #[derive(Debug, Clone, PartialEq)]
 struct Term(u64, u64, u64);
 
-/// Kind, name, lease, mode, whether granted: in the order in which they came.
+/// A claim: kind, name, lease, mode and whether it is granted. Stored in arrival order.
 #[derive(Debug, Clone, PartialEq)]
 struct Wish(Kind, String, u64, Mode, bool);
 
@@ -131,7 +131,7 @@ impl Model {
         }
     }
 
-    /// Grants the first that waits of each resource, as long as it fits.
+    /// Grants each resource's waiting claims in order, as long as they fit.
     fn serve(&mut self) {
         let mut n = 0;
         while n < self.wishes.len() {
@@ -155,7 +155,7 @@ impl Model {
     }
 }
 
-/// Both, side by side.
+/// The machine and the model, driven by the same steps.
 #[derive(Default)]
 struct Pair {
     group: Group,
@@ -166,7 +166,7 @@ struct Pair {
 
 impl Pair {
     fn lease(&self, n: usize) -> u64 {
-        // One that never was, if there are none.
+        // If no lease has been granted, use a nonexistent ID.
         self.leases.get(n % self.leases.len().max(1)).copied().unwrap_or(u64::MAX)
     }
 
@@ -332,7 +332,7 @@ impl Pair {
             for name in ["a", "b", "c"] {
                 let resource = Resource::new(kind, name);
                 let held = machine.held(&resource).cloned().unwrap_or_default();
-                // Granted ones stand in the order of their tokens, which is that of their coming.
+                // Granted claims are in token order, which is also arrival order.
                 let leases = |claims: &mut dyn Iterator<Item = &Claim>| -> Vec<u64> {
                     claims.map(|claim| claim.lease).collect()
                 };
@@ -363,7 +363,7 @@ proptest! {
         prop_assert_eq!(purlin_check::fencing::check(&pair.tokens), Ok(()));
     }
 
-    /// Who follows the changes page by page ends with what is there.
+    /// Replaying the changes page by page reproduces the store.
     #[test]
     fn whoever_follows_the_changes_has_what_is_there(
         steps in prop::collection::vec(steps(), 1..80),
