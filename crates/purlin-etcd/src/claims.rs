@@ -1,13 +1,13 @@
-//! Locks and elections: queues of keys, each of which ends with the lease of whoever wrote it.
+//! Locks and elections, implemented as queues of leased keys.
 //!
-//! A claim is a key under the name of what is claimed, written under a lease of its own. The oldest holds; who
-//! is not the oldest waits for the one before it to go, so that a release wakes one and not all. The revision
-//! in which the key was written is the fencing token: a later holder's is greater, because it wrote later, and
-//! a transaction can ask whether the key of a token is still there.
+//! A *claim* is a key under the resource's prefix, written with its own lease. The oldest claim
+//! holds the resource. Every other claim watches its predecessor, so a release wakes only one
+//! waiter. The key's create revision is the fencing token. It is greater for each later holder, and
+//! a transaction can check that the token's key still exists.
 //!
 //! # Source
-//! The recipes of etcd's own clients (`concurrency.Mutex`, `concurrency.Election`), with whose keys these
-//! queue; Hunt et al. 2010 §2.4 (ZooKeeper), from which those are.
+//! The recipes of etcd's own clients (`concurrency.Mutex`, `concurrency.Election`), whose keys are
+//! compatible with these. They derive from Hunt et al. 2010 §2.4 (ZooKeeper).
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ use crate::{
     },
 };
 
-/// Waits a moment if there was no answer, and there may be one later.
+/// Pauses if `error` is retryable, and otherwise returns it.
 async fn later(error: AskError) -> Result<(), AskError> {
     if error.advice() != Advice::Retry {
         return Err(error);
@@ -42,21 +42,21 @@ async fn later(error: AskError) -> Result<(), AskError> {
     Ok(())
 }
 
-/// Where the claims on something are.
+/// The key prefix of a resource's claims.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     prefix: Bytes,
 }
 
 impl Place {
-    /// `None` for what etcd has not.
+    /// Returns `None` for a semaphore, which this backend does not support.
     pub(crate) fn of(resource: &Resource) -> Option<Self> {
         let kind = match resource.kind {
             Kind::Lock => "locks",
             Kind::Election => "elections",
             Kind::Semaphore => return None,
         };
-        // Or the claims on `a/b` would be among those on `a`.
+        // Escape `/`, or the claims on `a/b` would fall under the prefix of `a`.
         let name = resource.name.replace('%', "%25").replace('/', "%2F");
         Some(Self { prefix: format!("purlin/{kind}/{name}/").into() })
     }
@@ -65,13 +65,13 @@ impl Place {
         self.prefix.clone()
     }
 
-    /// All claims.
+    /// A request for all claims.
     pub(crate) fn claims(&self) -> RangeRequest {
         let (key, range_end) = (self.prefix(), end_of(&self.prefix));
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
-    /// The oldest claim: the one that holds.
+    /// A request for the oldest claim, which is the holder's.
     fn first(&self) -> RangeRequest {
         RangeRequest {
             limit: 1,
@@ -81,7 +81,7 @@ impl Place {
         }
     }
 
-    /// The youngest claim that is older than `token`.
+    /// A request for the claim immediately before `token`.
     fn before(&self, token: u64) -> RangeRequest {
         RangeRequest {
             limit: 1,
@@ -93,13 +93,13 @@ impl Place {
         }
     }
 
-    /// There is no claim.
+    /// A condition that holds if the resource has no claims.
     fn is_free(&self) -> Compare {
         let range_end = end_of(&self.prefix);
         Compare { range_end, ..Compare::new(self.prefix(), CompareResult::Equal, Than::Create(0)) }
     }
 
-    /// The claim of this key and token is there, and none is older.
+    /// Conditions that hold if the claim with this key and token exists and is the oldest.
     pub(crate) fn is_held(&self, key: Bytes, token: u64) -> Vec<Compare> {
         let oldest = Compare {
             range_end: end_of(&self.prefix),
@@ -109,8 +109,8 @@ impl Place {
     }
 }
 
-/// What a claimant says of itself, as the value of its key: `value` as it is, so that others read it, and in
-/// front of it the owner if it has a name.
+/// Encodes the value of a claim's key. Without an owner it is just `value`, so other etcd clients
+/// can read it. A header with the owner is added if there is one, or if `value` starts with 0.
 fn says(owner: &str, value: &Bytes) -> Bytes {
     if owner.is_empty() && value.first() != Some(&0) {
         return value.clone();
@@ -141,7 +141,7 @@ fn leader(kv: KeyValue) -> Leader {
     Leader { token: kv.create_revision, owner, value }
 }
 
-/// A lease of etcd.
+/// A lease granted by etcd.
 struct OfEtcd {
     on: Etcd,
     id: u64,
@@ -172,8 +172,7 @@ impl Lessor for OfEtcd {
 }
 
 impl Etcd {
-    /// Ends `leases` that nothing was written under. Nobody waits for it: they would end by themselves, only
-    /// later.
+    /// Revokes unused `leases` in the background. They would otherwise expire later on their own.
     pub(crate) fn give_back(&self, leases: Vec<u64>) {
         if leases.is_empty() {
             return;
@@ -186,7 +185,7 @@ impl Etcd {
         });
     }
 
-    /// Claims `resource`: waits until it is granted, or the time for that is over.
+    /// Requests `resource` and waits until it is granted or the wait time elapses.
     async fn claim(
         &self,
         resource: Resource,
@@ -202,7 +201,7 @@ impl Etcd {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let asked = clock.continuous();
         let (lease, ttl) = self.grant(ttl).await.map_err(AskError::from)?;
-        // Dropped, it ends the lease, and the claim with it.
+        // Dropping the keeper revokes the lease, which deletes the claim.
         let lessor = OfEtcd { on: self.clone(), id: lease };
         let keeper = Keeper::start_by(clock, lessor, lease, asked, ttl);
         let key: Bytes = [&place.prefix[..], format!("{lease:x}").as_bytes()].concat().into();
@@ -245,7 +244,7 @@ impl Etcd {
         if guard.is_held() { Ok(guard) } else { Err(Lost.into()) }
     }
 
-    /// For how long a lease lasts if it is not renewed.
+    /// Returns a lease's remaining time.
     async fn time_left(&self, lease: u64) -> Result<Duration, AskError> {
         let (method, lease) = ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseRequest { id: lease });
         let left: LeaseResponse =
@@ -253,7 +252,7 @@ impl Etcd {
         Ok(Duration::from_secs(u64::try_from(left.ttl).unwrap_or_default()))
     }
 
-    /// Waits until no claim is older than that of a guard.
+    /// Waits until the guard's claim is the oldest.
     async fn turn(&self, guard: &EtcdGuard) -> Result<(), LockError> {
         loop {
             let own = RangeRequest { key: guard.key.clone(), ..RangeRequest::default() };
@@ -262,7 +261,7 @@ impl Etcd {
             let look = TxnRequest { success, ..TxnRequest::default() };
             let answer = match self.run(look, Again::Harmless).await.map_err(AskError::from) {
                 Ok(answer) => answer,
-                // The lease says for how long it makes sense to go on.
+                // Keep retrying. The caller stops waiting when the lease is lost.
                 Err(error) => {
                     later(error).await?;
                     continue;
@@ -274,7 +273,7 @@ impl Etcd {
                 _ => None,
             });
             match (found.next().flatten(), found.next().flatten()) {
-                // Somebody has removed it, or the lease was over sooner than its keeper could know.
+                // The key was deleted, or its lease expired before the keeper noticed.
                 (None, _) => return Err(Lost.into()),
                 (Some(_), None) => return Ok(()),
                 (Some(_), Some(before)) => {
@@ -283,7 +282,7 @@ impl Etcd {
                         match feed.next().await {
                             Ok(events) if events.iter().any(|event| event.is_removal()) => break,
                             Ok(_) => {}
-                            // Looking again tells as much.
+                            // Reading the queue again replaces the compacted events.
                             Err(KvError::Compacted(_)) => break,
                             Err(KvError::Ask(error)) => return Err(error.into()),
                             Err(other) => return Err(odd(&other).into()),
@@ -295,9 +294,10 @@ impl Etcd {
     }
 }
 
-/// Something that is held in an etcd: a lock, or an office. Dropped, it is given back.
+/// A lock or leadership held in etcd. Dropping it releases it.
 ///
-/// As a [`Guard`](purlin_raft::client::Guard) of a group, it is in doubt before etcd gives it to another.
+/// As with a group's [`Guard`](purlin_raft::client::Guard), it is considered lost before etcd
+/// grants the resource to another client.
 #[derive(Debug)]
 pub struct EtcdGuard {
     keeper: Keeper,
@@ -378,19 +378,19 @@ impl ElectionService for Etcd {
     }
 }
 
-/// Who leads in an etcd, as it changes.
+/// Watches an election in etcd for leader changes.
 #[derive(Debug)]
 pub struct EtcdObserver {
     on: Etcd,
     place: Place,
     feed: Option<Feed>,
-    /// Something has changed since somebody looked.
+    /// Whether the claims may have changed since the leader was last read.
     is_stale: bool,
     told: Option<Option<Leader>>,
 }
 
 impl EtcdObserver {
-    /// Who leads, and in which revision that is so.
+    /// Returns the current leader and the revision of the read.
     async fn look(&self) -> Result<(Option<Leader>, u64), AskError> {
         let found = self.on.range(self.place.first()).await?;
         Ok((found.kvs.into_iter().next().map(leader), revision(found.header.as_ref())))
@@ -445,7 +445,7 @@ mod tests {
             let value = Bytes::from_static(value);
             assert_eq!(said(says(owner, &value)), (owner.to_owned(), value));
         }
-        // Of somebody else, and none of ours.
+        // Another client's value that starts with 0 but is not in our format.
         let odd = Bytes::from_static(b"\0\xff\xffx");
         assert_eq!(said(odd.clone()), (String::new(), odd));
     }

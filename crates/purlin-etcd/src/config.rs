@@ -1,17 +1,17 @@
-//! Where an etcd is, and who asks it.
+//! The endpoints and credentials of an etcd cluster.
 
 use std::{fmt, time::Duration};
 
 use purlin_raft::client::WITHIN;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
-/// How often a connection on which an answer is waited for is asked whether it lives. A server of etcd allows
-/// no less than 5 s, and ends connections that ask more often.
+/// The keep-alive interval while a request is pending. etcd closes connections that ping more often
+/// than every 5 s.
 const PING_EVERY: Duration = Duration::from_secs(10);
-/// How long it may take to answer that.
+/// The timeout of a keep-alive ping.
 const PONG_WITHIN: Duration = Duration::from_secs(5);
 
-/// How to reach an etcd.
+/// Connection settings for an etcd cluster.
 ///
 /// ```
 /// use purlin_etcd::{Etcd, EtcdConfig};
@@ -23,31 +23,31 @@ const PONG_WITHIN: Duration = Duration::from_secs(5);
 /// ```
 #[derive(Debug, Clone)]
 pub struct EtcdConfig {
-    /// The URLs of its members: `http://host:2379`, or `https://` with [`EtcdConfig::tls`]. One is asked at a
-    /// time; when it fails, the next in turn.
+    /// The members' URLs: `http://host:2379`, or `https://` with [`EtcdConfig::tls`]. The client
+    /// uses one at a time and moves to the next on failure.
     pub endpoints: Vec<String>,
-    /// How members are known, and we to them. Needed for `https`, refused for `http`.
+    /// The TLS settings. Required for `https`, refused for `http`.
     pub tls: Option<EtcdTls>,
-    /// Who asks, where etcd's authentication is switched on.
+    /// The credentials to use if etcd has authentication enabled.
     pub user: Option<EtcdUser>,
-    /// How long a call waits for an answer; [`Etcd::within`](crate::Etcd::within) changes it for some. 5 s
-    /// by default, as for a group.
+    /// The timeout of a call, which [`Etcd::within`](crate::Etcd::within) overrides per handle. The
+    /// default is 5 s, as for a group.
     pub within: Duration,
 }
 
-/// Mutual TLS, as `etcdctl` has it in `--cacert`, `--cert` and `--key`.
+/// Mutual TLS settings, equivalent to `etcdctl`'s `--cacert`, `--cert` and `--key`.
 #[derive(Clone)]
 pub struct EtcdTls {
-    /// The certificates of the authorities that members' certificates are signed by, as PEM. The system's own
-    /// are not trusted.
+    /// The CA certificates that verify members, as PEM. The system's root certificates are not
+    /// used.
     pub authorities: String,
-    /// Our certificate and its key, as PEM, if members ask for one.
+    /// The client certificate and its key, as PEM, if members require one.
     pub identity: Option<(String, String)>,
-    /// The name that members' certificates are for, if it is not the host of the URL.
+    /// The name expected in members' certificates, if it differs from the URL's host.
     pub server_name: Option<String>,
 }
 
-/// Not the certificates, which are long, and above all not the key.
+/// Omits the private key and the certificates.
 impl fmt::Debug for EtcdTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let identity = self.identity.is_some();
@@ -58,47 +58,47 @@ impl fmt::Debug for EtcdTls {
     }
 }
 
-/// A user of etcd.
+/// The credentials of an etcd user.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EtcdUser {
-    /// What it is called.
+    /// The user name.
     pub name: String,
-    /// Its password.
+    /// The password.
     pub password: String,
 }
 
-/// Not the password.
+/// Omits the password.
 impl fmt::Debug for EtcdUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdUser").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-/// Why nothing can be reached with a configuration.
+/// Why an etcd configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// There is no endpoint in it.
+    /// The list of endpoints is empty.
     #[error("an etcd without endpoints cannot be reached")]
     NoEndpoint,
-    /// An endpoint is none.
+    /// An endpoint is invalid.
     #[error("endpoint {endpoint:?} {why}")]
     Endpoint {
-        /// Which.
+        /// The invalid endpoint.
         endpoint: String,
-        /// What is wrong with it, so that the sentence goes on.
+        /// The problem, as a phrase that follows the endpoint in the error message.
         why: String,
     },
 }
 
 impl EtcdConfig {
-    /// Members at these URLs, without TLS and without a user.
+    /// Creates a configuration with these member URLs, without TLS or authentication.
     pub fn at(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
         Self { endpoints, tls: None, user: None, within: WITHIN }
     }
 
-    /// The endpoints, ready to be dialled.
+    /// Parses and validates the endpoints.
     pub(crate) fn parsed(&self, dial_within: Duration) -> Result<Vec<Endpoint>, ConfigError> {
         if self.endpoints.is_empty() {
             return Err(ConfigError::NoEndpoint);

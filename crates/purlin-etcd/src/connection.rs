@@ -1,8 +1,8 @@
-//! Calls to an etcd of several members, one connection at a time, and what came of each.
+//! Sends requests to one etcd member at a time, fails over, and classifies errors by outcome.
 //!
-//! The one question that matters after a failure is whether anything may have been done. A request that was
-//! written to a socket may have been; one that found no connection has not, and neither has one that etcd
-//! refused in its own words, with one exception: a full database ([`NO_SPACE`]).
+//! After a failure, the caller must know whether the request may have taken effect. A request
+//! written to a socket may have. It has not if no connection was made, or if etcd itself refused
+//! it. The one exception is a full database ([`NO_SPACE`]).
 
 use std::{error::Error, fmt, time::Duration};
 
@@ -27,38 +27,40 @@ use crate::{
     wire::{AuthenticateRequest, AuthenticateResponse, WatchRequest, WatchResponse},
 };
 
-/// How long one member may take to be connected to, before the next is tried.
+/// Timeout for connecting to one member, after which the next is tried.
 const DIAL_WITHIN: Duration = Duration::from_secs(2);
-/// How long one member may take to open a watch, before the next is tried.
+/// Timeout for opening a watch on one member, after which the next is tried.
 const OPEN_WITHIN: Duration = Duration::from_secs(5);
-/// How long nobody is asked after all were in vain.
+/// The delay before a retry after all members have failed.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
-/// The most bytes of an answer. Those of the largest transaction that etcd takes as it is shipped, 128 values
-/// of 1.5 MB, are fewer.
+/// Maximum size of a response, in bytes. It exceeds the largest transaction result under etcd's
+/// default limits, which is 128 values of 1.5 MB.
 const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// How its own errors begin.
+/// The prefix of error messages that come from etcd itself.
 pub(crate) const ETCD_SAYS: &str = "etcdserver: ";
 
-/// What etcd says of a write when its database is full. The member that notices it first has applied the write
-/// already (`quotaApplierV3` in its source); later writes are refused in the same words and not applied.
+/// etcd's error for a write to a full database. The member that first detects this has already
+/// applied the write (`quotaApplierV3` in etcd's source). Later writes get the same error and are
+/// not applied.
 const NO_SPACE: &str = "mvcc: database space exceeded";
 
-/// Whether a request may be sent again when nobody can tell whether it was done.
+/// Whether a request may be retried when its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
-    /// It changes nothing, or nothing more the second time.
+    /// The request is read-only or safe to repeat.
     Harmless,
-    /// It would be done twice.
+    /// A retry could apply the request twice.
     Never,
 }
 
-/// The members of an etcd, and the connection to one of them.
+/// The endpoints of an etcd cluster, and the current connection.
 pub(crate) struct Connections {
     endpoints: Vec<Endpoint>,
     user: Option<EtcdUser>,
     link: parking_lot::Mutex<Option<Link>>,
-    /// How many connections were begun: the next one is the next endpoint's turn. One is dialled at a time.
+    /// The number of connection attempts, which selects the next endpoint. The lock allows only one
+    /// attempt at a time.
     dialled: Mutex<u64>,
 }
 
@@ -69,7 +71,7 @@ impl fmt::Debug for Connections {
     }
 }
 
-/// A connection, and what we are to etcd on it.
+/// A connection and its authentication token.
 #[derive(Clone)]
 struct Link {
     number: u64,
@@ -84,7 +86,7 @@ impl Link {
 
     fn request<Q>(&self, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
-        // A member that knows of no leader then says so at once, instead of waiting for one.
+        // Makes a member without a leader fail immediately instead of waiting for one.
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -105,19 +107,19 @@ impl Link {
     }
 }
 
-/// What a failed call came to.
+/// The classification of a failed call.
 #[derive(Debug, PartialEq, Eq)]
 enum Fate {
-    /// Etcd did not take it. It may do so on another connection.
+    /// etcd did not accept the request. It may succeed on another connection.
     NotTaken,
-    /// Etcd does not know who asks, or not any more: tokens end after some minutes, or with the member that
-    /// gave them. Nothing was done.
+    /// The client is not authenticated. Tokens expire after a few minutes, or when the issuing
+    /// member stops. Nothing was done.
     Stranger,
-    /// Etcd refuses it. Nothing was done.
+    /// etcd refused the request. Nothing was done.
     Refused(Advice),
-    /// Etcd refuses it and what comes after it, but may have done it.
+    /// etcd refuses this request and later ones, but may have applied this one.
     RefusedLate,
-    /// Nobody can tell.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -125,7 +127,7 @@ impl Fate {
     fn of(status: &Status) -> Self {
         let mut cause: Option<&(dyn Error + 'static)> = Some(status);
         while let Some(error) = cause {
-            // The second is said of requests whose connection closed before they were written.
+            // hyper reports "canceled" if the connection closed before the request was written.
             if error.is::<ConnectError>()
                 || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
             {
@@ -133,7 +135,7 @@ impl Fate {
             }
             cause = error.source();
         }
-        // What libraries say with the same codes may be about the answer to something that was done.
+        // Libraries use the same codes for problems with the response to an applied request.
         let Some(words) = status.message().strip_prefix(ETCD_SAYS) else {
             let is_too_large =
                 status.message().starts_with("grpc: received message larger than max");
@@ -145,8 +147,8 @@ impl Fate {
         };
         match status.code() {
             Code::Unavailable if words == "no leader" => Self::NotTaken,
-            // A member that is still being brought up to date, or one that leads no more: others take it.
-            // Releases before 3.5 say the first as `Unavailable`.
+            // A learner or former leader, so try another member. Releases before 3.5 report a
+            // learner as `Unavailable`.
             Code::Unavailable | Code::FailedPrecondition
                 if ["rpc not supported for learner", "not leader"].contains(&words) =>
             {
@@ -160,7 +162,7 @@ impl Fate {
             }
             Code::ResourceExhausted if words == "too many requests" => Self::Refused(Advice::Retry),
             Code::ResourceExhausted if words == NO_SPACE => Self::RefusedLate,
-            // After its members disagreed: nothing is applied until an operator has repaired it.
+            // etcd's members have diverged. It applies nothing until an operator repairs it.
             Code::DataLoss if words == "corrupt cluster" => Self::Refused(Advice::GiveUp),
             Code::ResourceExhausted
             | Code::InvalidArgument
@@ -173,11 +175,11 @@ impl Fate {
     }
 }
 
-/// How far a call has come when its time is up.
+/// The state of a call, which determines its outcome on timeout.
 struct Progress {
-    /// On which connection it waits for an answer.
+    /// The connection on which the request is in flight.
     sent_on: Option<u64>,
-    /// What went wrong before.
+    /// The error of the previous attempt.
     why: String,
 }
 
@@ -188,7 +190,7 @@ impl Connections {
         Ok(Self { endpoints, user, link, dialled })
     }
 
-    /// Asks one member after the other until one answers or refuses, for `within` at most.
+    /// Tries the members in turn until one answers or refuses, for at most `within`.
     pub(crate) async fn ask<Q, A>(
         &self,
         method: &'static str,
@@ -202,7 +204,7 @@ impl Connections {
     {
         let until = Instant::now() + within;
         let mut progress = Progress { sent_on: None, why: String::new() };
-        // One that hangs must leave time for another, where that may be asked too.
+        // If the request may be retried, a hung member must not use up the whole timeout.
         let each = match again {
             Again::Harmless if self.endpoints.len() > 1 => within / 3,
             Again::Harmless | Again::Never => within,
@@ -260,13 +262,13 @@ impl Connections {
                 (Fate::RefusedLate, Again::Harmless) => {
                     return Err(refused(&status, Advice::GiveUp));
                 }
-                // The connection is as good as before.
+                // The connection is still usable.
                 (Fate::RefusedLate, Again::Never) => return Err(unknown(words(&status))),
                 (Fate::Unknown, Again::Never) => {
                     self.give_up(link.number);
                     return Err(unknown(causes(&status)));
                 }
-                // Also with a new token, or without any.
+                // Authentication failed even with a new token, or no user is configured.
                 (Fate::Stranger, _) if was_stranger => {
                     return Err(refused(&status, Advice::GiveUp));
                 }
@@ -284,7 +286,7 @@ impl Connections {
         }
     }
 
-    /// Follows what `create` asks for, on a connection that knows of a leader.
+    /// Opens the watch described by `create` on a member that has a leader.
     pub(crate) async fn watch(
         &self,
         create: WatchRequest,
@@ -299,7 +301,7 @@ impl Connections {
                     continue;
                 }
             };
-            // It ends with the answers: a watch whose requests have ended may end too.
+            // Keep the request stream open, because etcd may end a watch when that stream ends.
             let requests =
                 stream::StreamExt::chain(stream::iter([create.clone()]), stream::pending());
             let opening = async {
@@ -330,14 +332,14 @@ impl Connections {
         }
     }
 
-    /// The connection there is, or a new one to the next member that takes one.
+    /// Returns the current connection, or connects to the next reachable member.
     async fn link(&self) -> Result<Link, Unlinked> {
         let there_is = || self.link.lock().clone();
         if let Some(link) = there_is() {
             return Ok(link);
         }
         let mut dialled = self.dialled.lock().await;
-        // Dialled by another meanwhile.
+        // Another task may have connected meanwhile.
         if let Some(link) = there_is() {
             return Ok(link);
         }
@@ -345,7 +347,7 @@ impl Connections {
         let members = self.endpoints.len();
         let turn = usize::try_from(*dialled).unwrap_or_default() % members;
         for endpoint in self.endpoints.iter().cycle().skip(turn).take(members) {
-            // Now, so that a member whose silence outlasts its callers is not dialled for ever.
+            // Advance first, so that a hung member is skipped even if the caller times out.
             *dialled += 1;
             let dialling = timeout(2 * DIAL_WITHIN, self.dial(endpoint, *dialled)).await;
             match dialling {
@@ -368,7 +370,7 @@ impl Connections {
         let answer = link.ask("/etcdserverpb.Auth/Authenticate", who).await;
         let AuthenticateResponse { token } = match answer {
             Ok(answer) => answer,
-            // It may be switched on later, without anybody's standing still.
+            // Continue without a token, so that authentication can be enabled without downtime.
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => {
                 return Ok(link);
             }
@@ -386,7 +388,7 @@ impl Connections {
         Ok(link)
     }
 
-    /// Uses a connection no more; the next member is in turn.
+    /// Drops connection `number`, so that the next call tries the next member.
     pub(crate) fn give_up(&self, number: u64) {
         self.link.lock().take_if(|link| link.number == number);
     }
@@ -394,9 +396,9 @@ impl Connections {
 
 /// Why there is no connection.
 enum Unlinked {
-    /// Nobody could be reached.
+    /// No member was reachable.
     Failed(String),
-    /// We are nobody to etcd.
+    /// etcd refused the authentication request.
     Refused(Status),
 }
 
@@ -412,13 +414,13 @@ fn refused(status: &Status, advice: Advice) -> ServiceError {
     failed(words(status), Outcome::NotDone, advice)
 }
 
-/// What etcd says, without saying that it does.
+/// Returns etcd's error message without its `etcdserver: ` prefix.
 fn words(status: &Status) -> String {
     let words = status.message();
     words.strip_prefix(ETCD_SAYS).unwrap_or(words).to_owned()
 }
 
-/// What an error says, and what is behind it, which libraries leave out.
+/// Formats an error with its chain of causes, which the libraries' messages omit.
 pub(crate) fn causes(error: &(dyn Error + 'static)) -> String {
     let mut text = match error.downcast_ref::<Status>() {
         Some(status) => status.message().to_owned(),
@@ -451,7 +453,7 @@ mod tests {
             fate(Code::PermissionDenied, "etcdserver: permission denied"),
             Fate::Refused(Advice::GiveUp)
         );
-        // Said by a library about the answer to a transaction that was done.
+        // A library error about the response to a transaction that was applied.
         assert_eq!(fate(Code::OutOfRange, "decoded message length too large"), Fate::Unknown);
         assert_eq!(fate(Code::Unavailable, "connection reset"), Fate::Unknown);
     }

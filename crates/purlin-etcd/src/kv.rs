@@ -1,4 +1,4 @@
-//! Keys, and transactions in etcd's words.
+//! Translates key operations and transactions to etcd requests.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ use crate::{
     },
 };
 
-/// Where the keys end that begin with `prefix`, as etcd wants to be told. All of them for none.
+/// Returns etcd's `range_end` for the keys that begin with `prefix`. An empty prefix means all
+/// keys.
 pub(crate) fn end_of(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -34,11 +35,11 @@ pub(crate) fn end_of(prefix: &[u8]) -> Bytes {
             return end.into();
         }
     }
-    // From the key on, to the last there is.
+    // To etcd, a single zero byte means that the range has no upper bound.
     Bytes::from_static(&[0])
 }
 
-/// The first key there may be: etcd knows no empty one.
+/// Returns the first possible key with `prefix`. etcd does not allow an empty key.
 fn beginning(prefix: &str) -> Bytes {
     if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.to_owned().into() }
 }
@@ -47,7 +48,7 @@ pub(crate) fn revision(header: Option<&Header>) -> u64 {
     header.map_or(0, |header| header.revision)
 }
 
-/// A key, if it is text, as ours are.
+/// Decodes a key as UTF-8, which all of Purlin's keys are.
 pub(crate) fn text(key: &[u8]) -> Option<String> {
     std::str::from_utf8(key).ok().map(str::to_owned)
 }
@@ -63,7 +64,7 @@ fn entry(kv: KeyValue) -> Entry {
     }
 }
 
-/// What nobody could answer so.
+/// Builds the error for a response that does not match the request.
 pub(crate) fn odd(answer: &impl std::fmt::Debug) -> AskError {
     AskError::Command(CommandError::ReplyLost(format!("{answer:?} is no answer to this request")))
 }
@@ -73,7 +74,7 @@ fn refused(field: &str, value: impl ToString, why: &str) -> AskError {
     CommandError::from(Refused::Malformed { field, value, why }).into()
 }
 
-/// Refuses what a group would refuse.
+/// Applies the same stateless checks as a coordination group.
 pub(crate) fn check(command: &Command) -> Result<(), AskError> {
     Ok(command.check().map_err(CommandError::from)?)
 }
@@ -91,18 +92,18 @@ impl Etcd {
         self.connections.ask("/etcdserverpb.KV/Txn", txn, again, self.within).await
     }
 
-    /// Makes a lease that lasts for `ttl` at least: its number, and for how long it lasts.
+    /// Grants a lease that lasts at least `ttl`. Returns its ID and actual time to live.
     pub(crate) async fn grant(&self, ttl: Duration) -> Result<(u64, Duration), ServiceError> {
         let ttl = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
         let grant = LeaseGrantRequest { ttl };
-        // One of which nobody here knows ends by itself.
+        // Safe to retry: a duplicate lease expires on its own.
         let (method, again) = ("/etcdserverpb.Lease/LeaseGrant", Again::Harmless);
         let LeaseResponse { id, ttl } =
             self.connections.ask(method, grant, again, self.within).await?;
         Ok((id, Duration::from_secs(u64::try_from(ttl).unwrap_or_default())))
     }
 
-    /// Runs a transaction if `only_if` holds as well.
+    /// Runs a transaction with `only_if` as additional conditions.
     pub(crate) async fn txn_if(
         &self,
         mut only_if: Vec<Compare>,
@@ -150,7 +151,8 @@ impl Etcd {
         let answer = match self.run(request, again).await {
             Ok(answer) => answer,
             Err(error) => {
-                // Keys that were written after all would end with their leases.
+                // If the outcome is unknown, revoking the leases could delete keys that were
+                // written.
                 if error.outcome == Ended::NotDone {
                     self.give_back([leases.0, leases.1].concat());
                 }
@@ -165,7 +167,7 @@ impl Etcd {
         Ok((succeeded, outcomes, revision))
     }
 
-    /// What holds as long as the grant with this token does.
+    /// Returns conditions that are true while the grant with this token is held.
     async fn held(&self, resource: &Resource, token: u64) -> Result<Vec<Compare>, KvError> {
         let Some(place) = Place::of(resource) else {
             let why = "is a semaphore, and etcd has none";
@@ -178,7 +180,7 @@ impl Etcd {
             ..place.claims()
         };
         let claim = self.range(claim).await.map_err(AskError::from)?.kvs.into_iter().next();
-        // A claim that is gone does not come back.
+        // A deleted claim never returns, so its condition is always false.
         let never = Compare::new(place.prefix(), CompareResult::Less, Than::Version(0));
         Ok(match claim {
             Some(claim) if token > 0 => place.is_held(claim.key, token),
@@ -186,7 +188,8 @@ impl Etcd {
         })
     }
 
-    /// The branch that does `operations`. What it needs in leases is added to `leases`.
+    /// Translates `operations` into a branch. Adds the leases granted for expiring keys to
+    /// `leases`.
     async fn branch(
         &self,
         operations: Vec<Operation>,
@@ -236,11 +239,11 @@ impl Etcd {
     }
 }
 
-/// The operations of one branch of a transaction. Reads come first, because they are to see what was before
-/// it, and with etcd each sees what the one before it did.
+/// The operations of one branch of a transaction. Reads are moved first so that they see the state
+/// before the transaction. In etcd, each operation sees the effects of earlier ones.
 struct Branch {
     requests: Vec<RequestOp>,
-    /// The place among the requests of each operation.
+    /// For each original operation, its index in `requests`.
     order: Vec<usize>,
     reads: usize,
 }
@@ -272,11 +275,11 @@ fn result(relation: Relation) -> CompareResult {
     }
 }
 
-/// Does `then` if all of `only_if` hold and none of `unless`, and `otherwise` if not.
+/// Builds a transaction that runs `then` if all of `only_if` and none of `unless` hold, and
+/// `otherwise` if not.
 ///
-/// Etcd has no "none of", and of a key that is absent it says of any value that it is not another one's
-/// opposite either: neither equal nor unequal. So each of `unless` is a transaction inside the one before it,
-/// whose branches are exchanged.
+/// etcd cannot negate a condition, and every value comparison on an absent key is false, even "not
+/// equal". Each of `unless` therefore becomes a nested transaction with its branches swapped.
 fn nested(
     only_if: Vec<Compare>,
     unless: Vec<Compare>,
@@ -291,7 +294,7 @@ fn nested(
     TxnRequest { compare: only_if, success: inner, failure: otherwise.to_vec() }
 }
 
-/// Whether the first branch was done, and what came of it.
+/// Unwraps a nested response. Returns whether the `then` branch ran, and the responses.
 fn unnested(answer: TxnResponse) -> (bool, Vec<ResponseOp>) {
     let (mut succeeded, mut responses) = (answer.succeeded, answer.responses);
     while let [ResponseOp { response: Some(Response::Txn(inner)) }] = responses.as_mut_slice() {
@@ -322,7 +325,7 @@ impl KvStore for Etcd {
         after: Option<&str>,
         most: usize,
     ) -> Result<Listing, KvError> {
-        // The next key there can be.
+        // The smallest key greater than `key`.
         let behind = |key: &[u8]| Bytes::from([key, &[0]].concat());
         let mut key = match after {
             Some(after) if after >= prefix => behind(after.as_bytes()),
@@ -339,7 +342,7 @@ impl KvStore for Etcd {
             let entries = kvs.into_iter().filter_map(|kv| Some((text(&kv.key)?, entry(kv))));
             let entries: Vec<_> = entries.collect();
             match last {
-                // A page of keys that are no text says nothing of those behind them.
+                // This page had only non-UTF-8 keys, so continue with the next.
                 Some(last) if more && entries.is_empty() => key = last,
                 _ => {
                     let revision = revision(header.as_ref());

@@ -1,7 +1,7 @@
-//! Keys, locks and elections of Purlin, kept by an etcd that a team runs already.
+//! Purlin's keys, locks and elections, backed by an existing etcd cluster.
 //!
-//! [`Etcd`] keeps the promises of [`purlin_raft::services`], so that a program which is written against those
-//! runs over it as it runs over a group of its own cluster. A suite of tests holds both to them.
+//! [`Etcd`] implements the traits of [`purlin_raft::services`], so code written against them runs
+//! on either etcd or a Purlin group. One test suite checks both backends.
 //!
 //! ```no_run
 //! use purlin_etcd::{Etcd, EtcdConfig};
@@ -23,26 +23,28 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # What etcd does its own way
-//! - It counts leases in whole seconds, and none is shorter than about two. A time to live is rounded up.
-//! - A restored backup takes it back in time, fencing tokens included.
-//! - Releases before 3.5.23 may end a lease that was renewed, or answer that they renewed one that is over, when
-//!   a leader's disk hangs or leaders change. Its holder hears of that late. What it writes with
-//!   [`fenced_write`](purlin_raft::services::Holding::fenced_write) is refused all the same.
-//! - A transaction has at most 128 operations in total (`--max-txn-ops`), and a request 1.5 MiB
-//!   (`--max-request-bytes`). What is above that is refused, and nothing of it is done.
-//! - A write that finds the database full (`--quota-backend-bytes`) may have been done. Its outcome is unknown.
-//! - A user needs permission to read the keys that it writes: the answer to a write has the version before it.
-//!   One with a write permission alone is refused.
-//! - Keys that are no text are other programs', and left out.
-//! - It knows no lock of its own, only keys. Those of the lock `NAME` begin with `purlin/locks/NAME/`, and
-//!   those of an election with `purlin/elections/NAME/`, in the form that etcd's own clients use: who runs
+//! # Differences from a Purlin group
+//! - etcd counts leases in whole seconds, with a minimum of about two. A time to live is rounded
+//!   up.
+//! - Restoring a backup rolls back the state, including fencing tokens.
+//! - When the leader's disk hangs or the leader changes, releases before 3.5.23 may expire a
+//!   renewed lease or confirm the renewal of an expired one. The holder notices late, but its
+//!   [`fenced_write`](purlin_raft::services::Holding::fenced_write) calls are still refused.
+//! - A transaction has at most 128 operations in total (`--max-txn-ops`), and a request at most 1.5
+//!   MiB (`--max-request-bytes`). A larger request is refused and has no effect.
+//! - A write that finds the database full (`--quota-backend-bytes`) may have been done. Its outcome
+//!   is unknown.
+//! - A user needs read permission on the keys that it writes, because a write returns the previous
+//!   version. A user with only write permission is refused.
+//! - Keys that are not valid UTF-8 belong to other programs and are skipped.
+//! - Locks are ordinary keys. The lock `NAME` uses the prefix `purlin/locks/NAME/`, and an election
+//!   uses `purlin/elections/NAME/`. The format matches etcd's own clients, so
 //!   `etcdctl lock purlin/locks/NAME` waits in the same queue.
 //!
 //! In reading order:
 //! - `config`: [`EtcdConfig`]
-//! - `connection`: one member after the other, and what came of each call
-//! - `kv`: keys, and transactions in etcd's words
+//! - `connection`: failover between members, and the outcome of failed calls
+//! - `kv`: translates key operations and transactions to etcd requests
 //! - `watch`: [`EtcdWatch`]
 //! - `claims`: locks and elections: [`EtcdGuard`] and [`EtcdObserver`]
 //! - `wire`: the messages
@@ -62,7 +64,7 @@ pub use watch::EtcdWatch;
 
 use connection::Connections;
 
-/// An etcd. Clones are the same, and share a connection.
+/// A client for an etcd cluster. Clones share one connection.
 ///
 /// # Guarantees
 /// Those of the traits it implements: [`KvStore`](purlin_raft::services::KvStore),
@@ -75,7 +77,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// The etcd of a configuration. It is connected to when it is asked for something.
+    /// Creates a client, which connects on first use.
     ///
     /// # Errors
     /// [`ConfigError`].
@@ -84,7 +86,7 @@ impl Etcd {
         Ok(Self { connections: Arc::new(Connections::new(&config)?), within })
     }
 
-    /// The same, with calls that wait so long for an answer.
+    /// Returns a handle whose calls time out after `within`.
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
         Self { within, ..self.clone() }

@@ -1,4 +1,4 @@
-//! What changes, over all connections that are lost meanwhile.
+//! Watches that resume after a lost connection.
 
 use std::{collections::VecDeque, fmt};
 
@@ -19,30 +19,30 @@ use crate::{
     wire::{Event, WatchCreateRequest, WatchRequest, WatchResponse},
 };
 
-/// How far a watch is, over all connections: what of the events that arrive is new and complete.
+/// A watch's position across connections. Drops duplicate events and joins fragmented revisions.
 #[derive(Debug, Default)]
 struct Progress {
     /// Everything up to this revision was returned.
     after: u64,
-    /// Events of the revision that a divided answer ends in. The rest of it comes with the next one, or, on
-    /// another connection, all of it again.
+    /// The events of the last, possibly incomplete revision of a fragmented response. The next
+    /// fragment continues it. A new connection resends the whole revision.
     unfinished: Vec<Event>,
 }
 
 impl Progress {
-    /// On a new connection, etcd begins with the revision after the last one that was returned.
+    /// Resets for a new connection and returns the first revision not yet delivered.
     fn restart(&mut self) -> u64 {
         self.unfinished.clear();
         self.after + 1
     }
 
-    /// Takes what arrived and returns the events of all revisions that are complete.
+    /// Processes a response and returns the new events of all complete revisions.
     fn on_answer(&mut self, answer: WatchResponse) -> Vec<Event> {
         let WatchResponse { header, created, events, fragment, .. } = answer;
         let is_notice = events.is_empty() && self.unfinished.is_empty() && !created && !fragment;
         if is_notice {
-            // Nothing happened up to here. Without it, a watch of quiet keys would begin again at a revision
-            // that was compacted meanwhile.
+            // A progress notification. Without it, a watch on idle keys could resume from a
+            // revision that has since been compacted.
             self.after = self.after.max(revision(header.as_ref()));
             return events;
         }
@@ -65,15 +65,15 @@ fn revision_of(event: &Event) -> u64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Events of some keys, in order, none left out.
+/// An ordered, gap-free stream of events for a key range.
 pub(crate) struct Feed {
     on: Etcd,
     key: Bytes,
     range_end: Bytes,
     progress: Progress,
-    /// On which connection, and its answers.
+    /// The connection's number and its response stream.
     open: Option<(u64, Streaming<WatchResponse>)>,
-    /// Etcd refused the last one.
+    /// Whether etcd cancelled the previous watch request.
     was_refused: bool,
 }
 
@@ -87,13 +87,13 @@ impl fmt::Debug for Feed {
 }
 
 impl Feed {
-    /// Follows the keys from `key` up to `range_end`, or `key` alone if that is empty.
+    /// Watches the keys from `key` up to `range_end`, or only `key` if `range_end` is empty.
     pub(crate) fn new(on: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
         let progress = Progress { after, ..Progress::default() };
         Self { on: on.clone(), key, range_end, progress, open: None, was_refused: false }
     }
 
-    /// The next events: all of one revision or of several. Cancel safe.
+    /// Returns the events of one or more complete revisions. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Vec<Event>, KvError> {
         loop {
             let (link, answers) = match &mut self.open {
@@ -119,8 +119,8 @@ impl Feed {
                 Ok(Some(WatchResponse { canceled: true, cancel_reason: why, .. })) => {
                     let link = *link;
                     self.open = None;
-                    // A token that etcd has forgotten is refused like one that may not watch. The next
-                    // connection has a new one.
+                    // An expired token looks like a missing permission, so retry once on a new
+                    // connection with a new token.
                     if !std::mem::replace(&mut self.was_refused, true) {
                         self.on.connections.give_up(link);
                         continue;
@@ -151,7 +151,7 @@ impl Feed {
     }
 }
 
-/// Changes of keys in an etcd, in order, none left out.
+/// An ordered, gap-free stream of key changes in etcd.
 #[derive(Debug)]
 pub struct EtcdWatch {
     feed: Feed,
@@ -164,7 +164,7 @@ impl EtcdWatch {
     }
 }
 
-/// The change behind an event; `None` if its key is no text.
+/// Converts an event to a change. Returns `None` if its key is not valid UTF-8.
 fn change(event: Event) -> Option<Change> {
     let is_removal = event.is_removal();
     let kv = event.kv?;

@@ -1,12 +1,11 @@
-//! The messages of etcd's gRPC that are spoken here, by hand: few, and each of few fields.
+//! The few etcd gRPC messages that this crate uses, defined without code generation.
 //!
-//! Numbers and names are those of `rpc.proto` and `kv.proto` of etcd 3. What is an `int64` there and never
-//! negative is a `u64` here: on the wire they are the same. Fields that are not used are left out; a decoder
-//! passes over them.
+//! Tags and names follow `rpc.proto` and `kv.proto` of etcd 3. A never-negative `int64` is a `u64`
+//! here, which has the same encoding. Unused fields are omitted, and the decoder skips them.
 
 use bytes::Bytes;
 
-/// What every answer begins with.
+/// The header of every response.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Header {
     /// The store's revision.
@@ -240,10 +239,10 @@ pub(crate) struct WatchCreateRequest {
     pub(crate) range_end: Bytes,
     #[prost(uint64, tag = "3")]
     pub(crate) start_revision: u64,
-    /// Say now and then how far the watch is, also when nothing changes.
+    /// Requests periodic progress notifications, even if nothing changes.
     #[prost(bool, tag = "4")]
     pub(crate) progress_notify: bool,
-    /// Divide what is larger than a message may be.
+    /// Lets etcd split responses that exceed the message size limit.
     #[prost(bool, tag = "8")]
     pub(crate) fragment: bool,
 }
@@ -252,7 +251,7 @@ pub(crate) struct WatchCreateRequest {
 pub(crate) struct WatchResponse {
     #[prost(message, optional, tag = "1")]
     pub(crate) header: Option<Header>,
-    /// It answers the request, and says nothing about events.
+    /// Set on the response that confirms the watch. It implies no progress.
     #[prost(bool, tag = "3")]
     pub(crate) created: bool,
     #[prost(bool, tag = "4")]
@@ -261,7 +260,7 @@ pub(crate) struct WatchResponse {
     pub(crate) compact_revision: u64,
     #[prost(string, tag = "6")]
     pub(crate) cancel_reason: String,
-    /// The next one continues it.
+    /// Whether the next response continues this one.
     #[prost(bool, tag = "7")]
     pub(crate) fragment: bool,
     #[prost(message, repeated, tag = "11")]
@@ -290,8 +289,7 @@ pub(crate) struct LeaseGrantRequest {
     pub(crate) ttl: u64,
 }
 
-/// What is granted, and what is left of what was granted: in seconds, of which there are none, or fewer than
-/// none, when it is over.
+/// A lease's ID and its granted or remaining time in seconds, which is zero or less once expired.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct LeaseResponse {
     #[prost(uint64, tag = "2")]
