@@ -1,8 +1,8 @@
-//! Waiting until other nodes have what was written here.
+//! Waits until this node's writes are visible on other nodes.
 //!
-//! Confirmations of the replica set's log are not enough: what travels by comparison never passes
-//! it. So a waiter asks each node whether it has seen every write of ours up to a number, and the
-//! node answers when it has, and when its readers see them.
+//! Acknowledgements of the replica set's log are not enough, because anti-entropy bypasses the log.
+//! Instead the caller asks each node whether it has received all of this node's writes up to a
+//! sequence number. The node replies once those writes are visible to its readers.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,20 +16,20 @@ use tokio::sync::oneshot;
 
 use crate::{dist::Inner, error::SyncError};
 
-/// How many waiters a node keeps for others.
+/// Capacity of the queue of confirmation requests from other nodes.
 pub(crate) const WAITING_MAX: usize = 1_024;
-/// How long a node waits for writes of another before it says that it has not seen them.
+/// How long a node waits for another node's writes before it replies `false`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Whether every write of a life up to a number has been seen.
+/// Asks whether all writes of an incarnation, up to a sequence number, have been received.
 const SEEN: Method<(NodeTag, u64), bool> = Method::new("dist.seen");
 
-/// Whom to wait for.
+/// The nodes that must confirm a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncTo {
     /// Every other member that can be reached now.
     All,
-    /// So many other members, whichever are first.
+    /// The given number of other members, whichever confirm first.
     Nodes(usize),
 }
 
@@ -61,11 +61,11 @@ pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
 }
 
 impl Inner {
-    /// Waits until readers here see what the replica set holds now.
+    /// Waits until the replica set's current contents are visible to local readers.
     async fn catch_up(&self) {
         let (done, seen) = oneshot::channel();
         if self.barriers.send(done).await.is_ok() {
-            // Gone only with the node.
+            // Fails only if the node is shutting down.
             seen.await.ok();
         }
     }

@@ -1,11 +1,12 @@
-//! Who came and who went, without the flicker of a drain: pure.
+//! Turns presence changes into diffs of joins and leaves, debounced during a drain. Pure.
 //!
-//! When a node is drained its clients connect to another one a moment later, and everybody else
-//! would see each of them leave and join. So a leave because its node went in peace is held back
-//! for a while; who is there again by then has merely changed.
+//! The clients of a drained node reconnect to another node moments later, so other clients would
+//! see each of them leave and rejoin. To avoid that, leaves caused by a graceful node exit are held
+//! back. A key that rejoins in time is reported as an update.
 //!
-//! Changes that are taken together are one [`Diff`], in which everybody has at most one place: who
-//! was lost and found again in between did nothing, so a diff may be applied in any order.
+//! Changes are combined into one [`Diff`], in which each presence appears at most once. A presence
+//! that disappears and returns unchanged is omitted. The entries of a diff can therefore be applied
+//! in any order.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,55 +22,56 @@ use crate::{
     row::{Entry, RowKey},
 };
 
-/// How many leaves are held back at most; the oldest is told early for one more. Bounds what a
-/// drain costs each reader of diffs.
+/// Maximum number of held-back leaves. At the limit, the oldest is reported early. Bounds the
+/// memory that each diff reader uses during a drain.
 pub const HELD_MAX: usize = 10_000;
 
-/// What changed in a topic since the last one.
+/// The changes to a topic since the previous diff.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Diff {
-    /// Who is there now that was not.
+    /// Presences that joined.
     pub joins: Vec<Arc<Entry>>,
-    /// Who was there before and after.
+    /// Presences that changed.
     pub updates: Vec<Update>,
-    /// Who is there no more, and why.
+    /// Presences that left, each with the reason.
     pub leaves: Vec<(Arc<Entry>, Why)>,
-    /// Changes are missing here because they came faster than they were taken: list anew.
+    /// Whether changes were lost because the reader fell behind. If so, list the topic again.
     pub missed: bool,
 }
 
 impl Diff {
-    /// Whether it says nothing.
+    /// Whether the diff has no changes and none were missed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0 && !self.missed
     }
 
-    /// How many changes it holds.
+    /// Returns the number of changes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.joins.len() + self.updates.len() + self.leaves.len()
     }
 
-    /// The keys of who is there now: joined or changed. With these a
-    /// [`Fetcher`](crate::fetch::Fetcher) is asked.
+    /// Returns the keys that joined or changed, for passing to a
+    /// [`Fetcher`](crate::fetch::Fetcher).
     pub fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         let updated = self.updates.iter().map(|update| &update.now);
         self.joins.iter().chain(updated).map(|entry| &entry.key)
     }
 }
 
-/// Who was there before and after a change, with what was said then and now.
+/// A presence before and after a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
-    /// What was said before.
+    /// The previous entry.
     pub before: Arc<Entry>,
-    /// What is said now; in the same row, unless its client came back elsewhere after a drain.
+    /// The current entry. It is the same row, unless the client reconnected elsewhere after a
+    /// drain.
     pub now: Arc<Entry>,
 }
 
 impl Update {
-    /// What of the metadata differs, by name. Empty when only the row changed.
+    /// Returns the changed metadata fields, sorted by name. Empty if only the row changed.
     #[must_use]
     pub fn fields(&self) -> Vec<Field<'_>> {
         let (was, is) = (&self.before.metadata, &self.now.metadata);
@@ -84,14 +86,14 @@ impl Update {
     }
 }
 
-/// One name of the metadata whose value differs.
+/// A metadata field whose value changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// Which.
+    /// The field's name.
     pub name: &'a str,
-    /// Its value before; `None` when it had none.
+    /// The previous value, or `None` if the field was added.
     pub before: Option<&'a str>,
-    /// Its value now; `None` when it has none any more.
+    /// The current value, or `None` if the field was removed.
     pub now: Option<&'a str>,
 }
 
@@ -103,7 +105,7 @@ struct Held {
     why: Why,
 }
 
-/// What became of one row since the last diff.
+/// The net change to one row since the last diff.
 #[derive(Debug)]
 struct Net {
     before: Option<Arc<Entry>>,
@@ -111,17 +113,17 @@ struct Net {
     why: Why,
 }
 
-/// Makes the changes of one topic into diffs.
+/// Accumulates the changes of one topic into diffs.
 #[derive(Debug)]
 pub struct Diffs {
     calm_for: Duration,
-    /// Leaves held back, by the number of their event.
+    /// Held-back leaves, by event revision.
     held: BTreeMap<u64, Held>,
-    /// Whose they are, oldest first.
+    /// The revisions in `held` for each key, oldest first.
     held_of: BTreeMap<Arc<str>, VecDeque<u64>>,
-    /// Since the last diff, in the order in which it began.
+    /// Net changes since the last diff, ordered by each row's first change.
     nets: Vec<Net>,
-    /// Where in `nets` each row is that is, or was, there.
+    /// The index of each changed row in `nets`.
     places: BTreeMap<RowKey, usize>,
     missed: bool,
 }
@@ -140,7 +142,7 @@ impl Diffs {
         }
     }
 
-    /// Takes in what happened.
+    /// Applies one event.
     pub fn step(&mut self, now: Instant, event: &Event) {
         let change = &event.change;
         match (&change.before, &change.now) {
@@ -165,12 +167,12 @@ impl Diffs {
         }
     }
 
-    /// Takes in that events are missing.
+    /// Records that events were missed.
     pub fn missed(&mut self) {
         self.missed = true;
     }
 
-    /// Lets go of what was held back long enough.
+    /// Releases the held-back leaves whose delay has expired.
     pub fn woke(&mut self, now: Instant) {
         while self.held.first_key_value().is_some_and(|(_, held)| held.until <= now) {
             self.let_first_go();
@@ -183,13 +185,13 @@ impl Diffs {
         self.held.first_key_value().map(|(_, held)| held.until)
     }
 
-    /// How many changes the next diff has at most.
+    /// Returns an upper bound on the number of changes in the next diff.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.nets.len()
     }
 
-    /// What changed since the last one.
+    /// Takes the changes accumulated since the previous diff.
     pub fn take(&mut self) -> Diff {
         self.places.clear();
         let mut diff = Diff { missed: std::mem::take(&mut self.missed), ..Diff::default() };
@@ -206,8 +208,8 @@ impl Diffs {
         diff
     }
 
-    /// The number of the last event after which a new reader misses nothing, given that all up to
-    /// `read` were taken in: those held back have not been told yet.
+    /// Returns the revision after which a new reader can resume without missing a change, given
+    /// that all events up to `read` were applied. It precedes every held-back leave.
     #[must_use]
     pub fn told_until(&self, read: u64) -> u64 {
         self.held.first_key_value().map_or(read, |(revision, _)| revision - 1)
@@ -245,7 +247,7 @@ impl Diffs {
         self.add(Some(entry), None, why);
     }
 
-    /// The oldest leave of `key` that is held back.
+    /// Takes the oldest held-back leave of `key`.
     fn take_held(&mut self, key: &str) -> Option<Arc<Entry>> {
         let revisions = self.held_of.get_mut(key)?;
         let revision = revisions.pop_front()?;
@@ -271,7 +273,7 @@ mod tests {
     fn said(node: &str, key: &str, millis: u64, metadata: &[(&str, &str)]) -> Arc<Entry> {
         let owner = NodeId::new(NodeName::parse(node).unwrap(), Incarnation(1));
         let version = Hlc::new(&owner).now(WallTime::from_millis(millis)).unwrap();
-        // A row per key, as the tests need it.
+        // Derive the row number from the key, so that each key has its own row.
         let number = key
             .bytes()
             .fold(7, |sum: u64, byte| sum.wrapping_mul(1_000_003).wrapping_add(byte.into()));

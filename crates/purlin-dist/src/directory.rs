@@ -1,24 +1,26 @@
-//! What is visible, and why it changed: a pure state machine over rows and members.
+//! A pure state machine that derives the visible rows, and the reason for each change, from rows
+//! and membership.
 //!
-//! A registry that deletes a node's names when the node seems to be gone must send them all again
-//! when it was not, and two of them that heal both ways at once delete each other's. Here a
-//! verdict about a node only changes what is *visible*: rows of a node that is down are hidden,
-//! and shown again when the same life of it is back, without a byte on the wire. For good they go
-//! only when their owner left, was superseded by a later life, or is not remembered by anybody.
+//! A registry that deletes the names of an unreachable node must resend them all after a false
+//! alarm, and the two sides of a healing partition can delete each other's names. Here a node's
+//! membership state changes only what is *visible*. The rows of a down node are hidden, and
+//! reappear without network traffic when the same incarnation returns. They are deleted only when
+//! their owner has left, has restarted, or has been dropped from the membership.
 //!
 //! # Conflicts
-//! Two processes can come to hold one unique name: at the same moment on two nodes, or on two
-//! sides of a cut. Among all visible holders the one that registered last, by hybrid logical
-//! time, has the name; the identity of the row breaks ties. Every node that sees the same rows
-//! sees the same winner, and only the owner of a losing row acts on it ([`Output::Lost`]): the
-//! highest row of a name is nobody's loser, so never do all holders give up.
+//! Two processes can hold one unique name if they register it concurrently on two nodes or on both
+//! sides of a partition. The visible holder that registered last, by hybrid logical time, wins. The
+//! row key breaks ties. All nodes that see the same rows pick the same winner, and only the owner
+//! of a losing row acts on the result ([`Output::Lost`]). The latest row loses on no node, so a
+//! conflict never removes all holders.
 //!
-//! Last rather than first, because a name that was taken over while its holder was unreachable
-//! has its service on the new side.
+//! The last registration wins because, when a name is taken over from an unreachable holder, the
+//! new holder is the one in service.
 //!
 //! # Source
-//! Row ownership and hiding: Phoenix.Tracker (Shapiro et al.'s ORSWOT per replica). The choice of
-//! the later one: syn and OTP's `global` (`random_exit_name` aside); by HLC instead of wall time.
+//! Row ownership and hiding: Phoenix.Tracker (Shapiro et al.'s ORSWOT per replica). Last
+//! registration wins: syn and OTP's `global` (apart from `random_exit_name`), but ordered by HLC
+//! instead of wall time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,66 +32,66 @@ use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
 
 use crate::row::{End, Entry, RowKey, Space, Word};
 
-/// How many rows of nodes that are gone are removed at once.
+/// Maximum number of departed nodes' rows removed per batch.
 const SWEEP_ROWS: usize = 1_000;
-/// How long after one such batch the next one follows: 20,000 rows a second.
+/// Interval between sweep batches, which gives 20,000 rows per second.
 const SWEEP_EVERY: Duration = Duration::from_millis(50);
-/// How long a node must be gone before its rows are removed. Until then everybody has heard why it
-/// is gone: who misses rows first knows no reason, and takes those of a drain for lost ones.
+/// Delay between a node's departure and the removal of its rows. It lets all nodes learn why the
+/// node departed. A node that saw the removal first would report drained rows as unexplained.
 const SWEEP_AFTER: Duration = Duration::from_secs(5);
 
-/// How a member stands, as the membership sees it.
+/// A member's state, as far as it affects the member's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Alive, or merely suspected.
+    /// Alive or suspect.
     Present,
-    /// It cannot be reached; the same life may come back.
+    /// Unreachable. The same incarnation may return.
     Down,
-    /// It said goodbye; after a drain or just so.
+    /// Left gracefully, with or without a drain.
     Left {
-        /// Whether it had announced it.
+        /// Whether the member announced a drain before it left.
         drained: bool,
     },
-    /// A later life of it has joined.
+    /// A newer incarnation of the node has joined.
     Superseded,
 }
 
-/// Why something is visible that was not, is no more, or changed.
+/// The reason why an entry appeared, changed or disappeared.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Why {
-    /// It was registered, joined or tracked.
+    /// The entry was registered, joined or tracked.
     Registered,
-    /// Its metadata changed.
+    /// The entry's metadata changed.
     Updated,
-    /// It was unregistered, left or untracked on purpose.
+    /// The entry was removed by an explicit unregister, leave or untrack.
     Unregistered,
-    /// Its lease was not renewed.
+    /// The entry's lease was not renewed.
     Expired,
-    /// Its process ended as planned.
+    /// The entry's process exited normally.
     Normal,
-    /// Its process failed, in its own words.
+    /// The entry's process failed with this message.
     Crashed(Arc<str>),
-    /// Of two holders of one name the later one has it now.
+    /// Two processes held the name, and the later registration won.
     Conflict,
-    /// Its node cannot be reached.
+    /// The owning node is down.
     NodeDown,
-    /// Its node was down, or not known, and is here.
+    /// The owning node returned after it was down or considered departed.
     NodeBack,
-    /// Its node left without a drain.
+    /// The owning node left without a drain.
     NodeLeft,
-    /// Its node was drained and left.
+    /// The owning node was drained and left.
     NodeDrained,
-    /// Its node was started again: the life that wrote it is over.
+    /// The owning node restarted with a new incarnation.
     NodeRestarted,
-    /// Its node has been away for so long that nobody remembers it.
+    /// The owning node was absent for so long that the membership no longer lists it.
     NodeForgotten,
-    /// It ended while this node could not hear why.
+    /// The entry was removed, and this node did not receive the reason.
     Unexplained,
 }
 
 impl Why {
-    /// The word used in HTTP bodies, logs and metrics.
+    /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -123,19 +125,19 @@ impl From<End> for Why {
     }
 }
 
-/// A change of what is visible: of a unique name's holder, or of one entry elsewhere.
+/// A visible change: of the holder of a unique name, or of one entry in any other space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// What was there.
+    /// The entry before the change.
     pub before: Option<Arc<Entry>>,
-    /// What is there now.
+    /// The entry after the change.
     pub now: Option<Arc<Entry>>,
-    /// Why.
+    /// The reason for the change.
     pub why: Why,
 }
 
 impl Change {
-    /// Whichever of the two there is; both are of one key.
+    /// Returns the new entry, or the old one after a removal. Both have the same key.
     #[must_use]
     pub fn entry(&self) -> &Arc<Entry> {
         let either = self.now.as_ref().or(self.before.as_ref());
@@ -143,38 +145,38 @@ impl Change {
     }
 }
 
-/// Something that happened.
+/// An input to the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// The replica holds this under the row's key now; `None` for nothing.
+    /// The replica's current value for this row, or `None` if the row is absent.
     Row(RowKey, Option<Word>),
-    /// These are all members now, this node included or not.
+    /// The complete member list. Including this node is optional.
     Members(Vec<(NodeId, Standing)>),
-    /// The time asked for has come. Early or repeated is harmless.
+    /// The timer fired. Early or repeated wake-ups are harmless.
     Woke,
 }
 
-/// Something to do now, in order.
+/// An effect for the shell to perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Show this to readers and watchers.
+    /// Publish this change to readers and watchers.
     Changed(Change),
-    /// A row of this node lost its name: end it, and tell its process.
+    /// A local row lost a name conflict: end the row and notify its process.
     Lost {
         /// This node's row.
         mine: Arc<Entry>,
-        /// Who has the name.
+        /// The row that now holds the name.
         winner: Arc<Entry>,
     },
     /// Remove this row from the replica: its owner will never be back.
     Sweep(RowKey),
-    /// Write this row of this node again: somebody took its owner for gone and removed it.
+    /// Rewrite this local row: another node wrongly considered this node departed and removed it.
     Restore(Arc<Entry>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Belief {
-    /// Its rows are here, it is not: it may not have been introduced yet.
+    /// The owner has rows but is not in the member list. Its join may not have arrived yet.
     Unknown {
         since: Instant,
     },
@@ -198,15 +200,15 @@ impl Belief {
 #[derive(Debug)]
 struct Owner {
     belief: Belief,
-    /// Since when `belief` is that it is gone.
+    /// When `belief` became `Gone`.
     gone_since: Option<Instant>,
     rows: BTreeMap<u64, Arc<Entry>>,
-    /// How many of its rows are of each space.
+    /// Number of rows in each space.
     counts: [usize; 4],
 }
 
 impl Owner {
-    /// From when on its rows may be removed, once it is gone.
+    /// Returns the earliest time at which a departed owner's rows may be removed.
     fn sweep_from(&self) -> Instant {
         self.gone_since.map_or(Instant::ZERO, |since| since + SWEEP_AFTER)
     }
@@ -224,21 +226,21 @@ impl Name {
     }
 }
 
-/// What one node knows of everybody's rows. Owned by one shell.
+/// One node's view of the rows of all nodes. Owned by one shell.
 #[derive(Debug)]
 pub struct Directory {
     me: NodeId,
     unknown_for: Duration,
     owners: BTreeMap<NodeId, Owner>,
-    /// The visible holders of each unique name, the one that has it last.
+    /// The visible holders of each unique name, with the winner last.
     names: BTreeMap<Name, Vec<Arc<Entry>>>,
     members: BTreeMap<NodeName, (NodeId, Standing)>,
     sweep_at: Instant,
 }
 
 impl Directory {
-    /// What `me` knows when it starts: nothing. Rows of owners that no view shows are kept for
-    /// `unknown_for` before they count as left behind.
+    /// Creates an empty directory for `me`. Rows whose owner is not in the member list are kept for
+    /// `unknown_for` before they count as orphaned.
     #[must_use]
     pub fn new(me: NodeId, unknown_for: Duration) -> Self {
         Self {
@@ -294,19 +296,19 @@ impl Directory {
         self.owners.get(&at.owner)?.rows.get(&at.number)
     }
 
-    /// Every row there is, visible or not.
+    /// Returns all rows, visible or not.
     pub fn rows(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.owners.values().flat_map(|owner| owner.rows.values())
     }
 
-    /// The rows that are visible, in the order of their owners and numbers. Of a unique name these
-    /// are all its holders, for the short time in which it has several.
+    /// Returns the visible rows, ordered by owner and number. Includes every holder of a unique
+    /// name while a conflict is unresolved.
     pub fn visible(&self) -> impl Iterator<Item = &Arc<Entry>> {
         let visible = self.owners.values().filter(|owner| owner.belief == Belief::Present);
         visible.flat_map(|owner| owner.rows.values())
     }
 
-    /// Who has the unique name `key` of `scope`.
+    /// Returns the holder of the unique name `key` in `scope`.
     #[must_use]
     pub fn holder(&self, scope: &str, key: &str) -> Option<&Arc<Entry>> {
         self.names.get(&Name { scope: scope.into(), key: key.into() })?.last()
@@ -361,7 +363,7 @@ impl Directory {
         }
     }
 
-    /// What to think of `owner`, given what was thought before.
+    /// Derives the state of `owner` from the member list and its previous state.
     fn belief(&self, now: Instant, owner: &NodeId, before: Option<&Belief>) -> Belief {
         if *owner == self.me {
             return Belief::Present;
@@ -373,7 +375,7 @@ impl Directory {
                 Belief::Gone(Why::NodeForgotten)
             }
             (_, Some(before @ (Belief::Unknown { .. } | Belief::Gone(_)))) => before.clone(),
-            // It was a member and is none any more.
+            // The owner was dropped from the member list.
             (_, Some(Belief::Present | Belief::Down)) => Belief::Gone(Why::NodeForgotten),
             (_, None) => Belief::Unknown { since: now },
         }
@@ -399,7 +401,7 @@ impl Directory {
                 (Belief::Present, Belief::Gone(why)) => why,
                 (Belief::Unknown { .. }, Belief::Present) => Why::Registered,
                 (Belief::Down | Belief::Gone(_), Belief::Present) => Why::NodeBack,
-                // Neither was it visible nor is it now.
+                // The rows were hidden and stay hidden.
                 _ => continue,
             };
             let is_back = owner.belief == Belief::Present;
@@ -411,7 +413,7 @@ impl Directory {
         }
     }
 
-    /// A visible row changed: what that means to readers.
+    /// Emits the outputs for a change to a visible row, resolving name conflicts.
     fn show(
         &mut self,
         before: Option<Arc<Entry>>,
@@ -433,7 +435,8 @@ impl Directory {
         let has_it = holders.last().cloned();
         if had_it != has_it {
             let is_other = had_it.as_ref().zip(has_it.as_ref()).is_some_and(|(a, b)| a.at != b.at);
-            // Why the present holder is there, unless the former one went: then why that is.
+            // A new row that displaces the holder is a conflict. If the previous holder was
+            // removed, keep the reason for its removal.
             let why = match why {
                 Why::Registered | Why::NodeBack | Why::Updated if is_other => Why::Conflict,
                 why => why,
@@ -450,8 +453,8 @@ impl Directory {
         }
     }
 
-    /// Whether this node is the one that removes what others left behind. During a cut each side
-    /// has one; two of them remove the same rows, which is harmless.
+    /// Whether this node removes orphaned rows. During a partition each side has a sweeper. Both
+    /// may remove the same rows, which is harmless.
     fn is_sweeper(&self) -> bool {
         let present = self.members.values().filter(|(_, standing)| *standing == Standing::Present);
         present.map(|(node, _)| node).min().is_none_or(|first| *first >= self.me)
@@ -468,7 +471,7 @@ impl Directory {
         out.extend(rows.map(|row| Output::Sweep(row.at.clone())));
     }
 
-    /// The versions of all rows, to find what a comparison with the replica must look at.
+    /// Returns the version of the row `at`, so that unchanged rows need not be decoded again.
     pub(crate) fn version(&self, at: &RowKey) -> Option<HlcTimestamp> {
         self.row(at).map(|row| row.version)
     }

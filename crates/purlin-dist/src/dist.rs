@@ -1,9 +1,9 @@
-//! The shell around the [`Directory`]: rows come from a replica set and the members from the
-//! cluster, processes that end take their rows with them, and readers see what came out.
+//! The I/O shell around the [`Directory`]. It supplies rows from a replica set and members from the
+//! cluster, removes the rows of exited processes, and publishes the result to readers.
 //!
-//! A write runs in the writer's task: it changes the directory, shows the change and hands the row
-//! to the replica set, so whoever wrote reads it at once. One task takes in what other nodes said
-//! and how members stand; it decides nothing.
+//! A write runs in the caller's task and updates the directory, the index and the replica set, so
+//! the caller can read it immediately. One background task forwards remote writes and membership
+//! changes. That task makes no decisions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,44 +42,45 @@ use crate::{
     row::{self, End, Entry, RowKey, Space, Word},
 };
 
-/// The replica set of all rows, on the wire.
+/// The service id of the replica set that holds all rows.
 pub const ROWS: ServiceId = ServiceId(12);
 
-/// The scope of names and groups for which none was given.
+/// The scope used for names and groups unless another is specified.
 pub const DEFAULT_SCOPE: &str = "default";
 
-/// How long the reason of an end is kept for those who have not heard it yet. Who hears of the end
-/// later only hears that it ended. Default: some round trips and retries.
+/// How long the reason for a row's removal stays in the replica set: several round trips and
+/// retries. A node that syncs later sees the removal without its reason.
 const REASON_KEPT_FOR: Duration = Duration::from_secs(5);
-/// How often what the clock or the disk refused is tried again.
+/// Retry interval for writes that failed because of the clock or the disk.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// For how long rows gather on their way to a node that was sent some just now.
+/// How long rows are batched for a node that was just sent some.
 const GATHER_FOR: Duration = Duration::from_millis(1);
-/// Keys per page when everything is compared.
+/// Keys per page in a full comparison with the replica set.
 const PAGE: usize = 1_000;
 /// How many merges of conflicting names run at once.
 const MERGES_MAX: usize = 64;
 
-/// The bounds of names, groups and presences of one node.
+/// One node's limits for names, groups and presences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DistConfig {
     /// How many entries of each kind (names and shared keys, group memberships, presences) this
     /// node may have. Each costs about 1.5 KB here and as much on every other node. Default 1
     /// million.
     pub entries_max: usize,
-    /// How many presences one key may have in one topic, on all nodes together, for this node to
-    /// add another: a client that comes under ever new sessions must not use up the place of all
-    /// others. Default 1,000.
+    /// Maximum presences of one key in one topic, counted across all nodes and checked when this
+    /// node adds one. Stops a client that keeps opening sessions from using up all entries. Default
+    /// 1,000.
     pub presences_per_key_max: usize,
-    /// The most bytes of metadata an entry may have. At most
-    /// [`METADATA_BYTES_LIMIT`](row::METADATA_BYTES_LIMIT), which others refuse. Default 4 KiB.
+    /// Maximum metadata size of an entry, in bytes. Capped at
+    /// [`METADATA_BYTES_LIMIT`](row::METADATA_BYTES_LIMIT), above which other nodes reject the row.
+    /// Default 4 KiB.
     pub metadata_bytes_max: usize,
     /// How many events are kept for watchers that come later or fall behind. Default 16,384.
     pub events_max: usize,
-    /// How many scopes of names, and how many of groups, there may be for this node to open
-    /// another. Default 1,024.
+    /// Maximum number of name scopes, and separately of group scopes. Checked when this node
+    /// creates a scope. Default 1,024.
     pub scopes_max: usize,
-    /// How long rows of a node that this one has not been introduced to are kept. Default 60 s.
+    /// How long rows are kept whose owner is not yet in this node's member list. Default 60 s.
     pub unknown_for: Duration,
 }
 
@@ -97,18 +98,18 @@ impl Default for DistConfig {
 }
 
 impl DistConfig {
-    /// What the replica set must be like that [`Dist::start`] is given.
+    /// Returns the configuration required for the replica set passed to [`Dist::start`].
     #[must_use]
     pub fn replica() -> ReplicaConfig {
         let mut config = ReplicaConfig::new(ROWS, "rows");
-        // Bounded above, per node and kind.
+        // `entries_max` already limits the rows per node and kind.
         config.keys_max = usize::MAX;
         config.sync.gather_for = GATHER_FOR;
         config
     }
 }
 
-/// What happened to rows so far; everything only grows.
+/// Cumulative counters of row events.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DistStats {
@@ -120,7 +121,7 @@ pub struct DistStats {
     pub swept: u64,
     /// Rows of this node written again because others had removed them.
     pub restored: u64,
-    /// Times everything was compared because changes came faster than they were taken in.
+    /// Full comparisons with the replica set: one at startup, and one whenever changes were missed.
     pub compared: u64,
 }
 
@@ -148,31 +149,31 @@ impl fmt::Debug for Dist {
     }
 }
 
-/// What a node's names, groups and presences stand on.
+/// The services that names, groups and presences depend on.
 #[derive(Debug, Clone)]
 pub struct Ground {
-    /// Who is here.
+    /// Cluster membership.
     pub cluster: Cluster,
     /// Calls between members.
     pub rpc: MembersRpc,
-    /// Processes elsewhere.
+    /// Access to processes on other nodes.
     pub remote: Remote,
     /// The processes of this node.
     pub processes: Processes,
-    /// A replica set of its own, as [`DistConfig::replica`] says.
+    /// A dedicated replica set, configured by [`DistConfig::replica`].
     pub rows: ReplicaSet,
 }
 
 impl Dist {
-    /// Starts them. Once per node, inside its runtime.
+    /// Starts the registry, groups and presence. Call it once per node, inside the node's runtime.
     ///
     /// # Errors
-    /// [`ServeError`] when this was done before on the same `rpc`.
+    /// [`ServeError`] if this service is already registered on `rpc`.
     pub fn start(config: DistConfig, ground: Ground, rng: Rng) -> Result<Self, ServeError> {
         let Ground { cluster, rpc, remote, processes, rows } = ground;
         let me = cluster.node().clone();
         rows.follow(&cluster);
-        // Before anything is read, so that no change falls between.
+        // Subscribe before the first read, so that no change is missed.
         let (told, views) = (rows.watch_others(), cluster.watch());
         let (barriers, asked) = mpsc::channel(confirm::WAITING_MAX);
         let inner = Arc::new_cyclic(|weak| Inner {
@@ -220,13 +221,13 @@ impl Dist {
         &self.groups
     }
 
-    /// Who is present where.
+    /// Returns the presence tracker.
     #[must_use]
     pub fn presence(&self) -> &Presence {
         &self.presence
     }
 
-    /// What happened so far.
+    /// Returns the current counters.
     #[must_use]
     pub fn stats(&self) -> DistStats {
         let counts = &self.inner.counts;
@@ -240,13 +241,13 @@ impl Dist {
         }
     }
 
-    /// The replica set the rows travel in, for its status.
+    /// Returns the replica set that holds the rows, for inspecting its status.
     #[must_use]
     pub fn rows(&self) -> &ReplicaSet {
         &self.inner.rows
     }
 
-    /// Publishes the counts as metrics; call it now and then, for instance at every scrape.
+    /// Publishes the counters as metrics. Call it periodically, for example at every scrape.
     pub fn publish_metrics(&self) {
         let stats = self.stats();
         for (name, value) in [
@@ -261,16 +262,16 @@ impl Dist {
     }
 }
 
-/// A name that a process of this node lost, because it was held twice. Who keeps it has it already.
+/// A name conflict that a local process lost. The winner already holds the name.
 #[derive(Debug, Clone)]
 pub struct Lost {
-    /// The process that lost it; it still runs.
+    /// The losing process, which is still running.
     pub process: AnyProcess,
-    /// What it was registered as.
+    /// The loser's registration.
     pub mine: Arc<Entry>,
-    /// Who has the name now.
+    /// The winner's registration.
     pub winner: Arc<Entry>,
-    /// The scope of the name, on the node that lost it.
+    /// The registry for the name's scope on the loser's node.
     pub registry: Registry,
 }
 
@@ -302,36 +303,36 @@ pub(crate) struct Inner {
 struct State {
     directory: Directory,
     bound: BTreeMap<ProcessId, Bound>,
-    /// What to do with processes that lose their names.
+    /// Non-default conflict policies, by row number.
     on_conflict: BTreeMap<u64, OnConflict>,
     next_row: u64,
-    /// Ends that the replica set has refused so far.
+    /// Row removals that the replica set rejected and that await a retry.
     owed: BTreeMap<u64, End>,
     leases: BTreeMap<u64, Lease>,
-    /// Who holds which row by a lease.
+    /// The leased row of each session.
     sessions: BTreeMap<Session, u64>,
-    /// When leases end, first to last.
+    /// Lease expiry times and their row numbers, earliest first.
     ends: BTreeSet<(Instant, u64)>,
-    /// How many entries scopes may hold: of names ([`Space::Unique`]) and of groups.
+    /// Entry limits of name scopes (keyed by [`Space::Unique`]) and of group scopes.
     quotas: BTreeMap<(Space, Arc<str>), usize>,
 }
 
 /// Topic, key and session.
 type Session = (Arc<str>, Arc<str>, Arc<str>);
 
-/// What keeps a row that no process does.
+/// The lease of a row that is not tied to a process.
 struct Lease {
     session: Session,
     until: Instant,
 }
 
-/// A process with rows, which end with it.
+/// The rows of one process, which are removed when it exits.
 struct Bound {
     rows: BTreeMap<(Space, Arc<str>, Arc<str>), u64>,
     watching: Option<Unwatch>,
 }
 
-/// What to write.
+/// The contents of a row to be written.
 pub(crate) struct Draft<'a> {
     pub(crate) space: Space,
     pub(crate) scope: &'a Arc<str>,
@@ -358,8 +359,8 @@ impl State {
 
 /// Writing.
 impl Inner {
-    /// Writes a row for `process`, which it ends with. A second one of the same kind, scope and
-    /// key replaces the metadata of the first, unless the key is unique.
+    /// Writes a row that is removed when `process` exits. If the process already has a row with
+    /// this space, scope and key, replaces its metadata, or fails for a unique name.
     pub(crate) fn add(
         &self,
         draft: &Draft<'_>,
@@ -374,7 +375,7 @@ impl Inner {
             self.bind(process)?;
             let mut state = self.state.lock();
             let Some(bound) = state.bound.get(&process.id()) else {
-                // Its last row went in between, and the watch with it.
+                // The process's last row was removed since `bind`, which dropped the monitor.
                 continue;
             };
             let place = (draft.space, Arc::clone(draft.scope), Arc::from(draft.key));
@@ -399,13 +400,13 @@ impl Inner {
         }
     }
 
-    /// Writes a row that no process ends.
+    /// Writes a row that is not tied to a process.
     pub(crate) fn add_free(&self, draft: &Draft<'_>) -> Result<Arc<Entry>, DistError> {
         self.check(draft)?;
         self.write_new(&mut self.state.lock(), draft, None)
     }
 
-    /// Writes or renews a row that ends by itself after `lease`.
+    /// Writes or renews a row that expires after `lease`.
     pub(crate) fn lease(
         &self,
         draft: &Draft<'_>,
@@ -442,7 +443,7 @@ impl Inner {
         Ok(entry)
     }
 
-    /// Ends what a session holds; whether there was anything.
+    /// Removes the row of a session. Returns whether it existed.
     pub(crate) fn release(&self, topic: &str, key: &str, session: &str) -> bool {
         let session: Session = (topic.into(), key.into(), session.into());
         let mut state = self.state.lock();
@@ -468,7 +469,7 @@ impl Inner {
         self.end(&mut self.state.lock(), number, end);
     }
 
-    /// Checks what a user said.
+    /// Validates the caller's scope, key and metadata.
     fn check(&self, draft: &Draft<'_>) -> Result<(), DistError> {
         let (scope, key) = match draft.space {
             Space::Unique | Space::Shared => ("scope", "key"),
@@ -547,7 +548,7 @@ impl Inner {
         }
     }
 
-    /// Bounds what the scope may hold for this node to add more.
+    /// Sets the number of entries at which this node stops adding to `scope`.
     pub(crate) fn set_quota(&self, space: Space, scope: &Arc<str>, max: Option<usize>) {
         let (mut state, scope) = (self.state.lock(), (space, Arc::clone(scope)));
         match max {
@@ -569,7 +570,7 @@ impl Inner {
         self.publish(state, Entry { metadata, ..entry })
     }
 
-    /// Hands a row of this node to the replica set and shows it.
+    /// Writes a local row to the replica set and makes it visible.
     fn publish(&self, state: &mut State, entry: Entry) -> Result<Arc<Entry>, DistError> {
         let version = self.rows.put(entry.at.to_bytes(), row::held(&entry), None)?;
         let entry = Arc::new(Entry { version, ..entry });
@@ -578,7 +579,7 @@ impl Inner {
         Ok(entry)
     }
 
-    /// Ends whatever `process` has under a key; whether there was anything.
+    /// Removes the row of `process` under `key`. Returns whether it existed.
     pub(crate) fn remove(
         &self,
         space: Space,
@@ -595,7 +596,7 @@ impl Inner {
         number.is_some()
     }
 
-    /// Who of this node has the unique name `key`, or why nobody of this node does.
+    /// Returns the holder of the unique name `key`, or an error if no local process holds it.
     fn own_name<'a>(
         &self,
         state: &'a State,
@@ -611,7 +612,7 @@ impl Inner {
         }
     }
 
-    /// Ends the unique name `key`, if a process of this node has it.
+    /// Unregisters the unique name `key`, if a local process holds it.
     pub(crate) fn remove_name(&self, scope: &str, key: &str) -> Result<(), DistError> {
         let mut state = self.state.lock();
         let number = self.own_name(&state, scope, key)?.at.number;
@@ -637,8 +638,8 @@ impl Inner {
         self.rewrite(&mut state, number, metadata)
     }
 
-    /// Replaces the metadata of what `process` has under a key that others may be under too, if its
-    /// version is still `expected`.
+    /// Replaces the metadata of `process` under a non-unique key, if its version is still
+    /// `expected`.
     pub(crate) fn update_shared(
         &self,
         (space, scope, key): (Space, &Arc<str>, &str),
@@ -656,7 +657,7 @@ impl Inner {
         self.rewrite(&mut state, number, metadata)
     }
 
-    /// Ends a row of this node: hidden at once, and told to the others with the reason.
+    /// Ends a local row: hides it immediately and replicates the reason.
     fn end(&self, state: &mut State, number: u64, end: End) {
         let at = RowKey { owner: self.me.clone(), number };
         let Some(entry) = state.directory.row(&at).cloned() else { return };
@@ -674,15 +675,16 @@ impl Inner {
         self.step(state, Input::Row(at, Some(Word::Ended(end.clone()))));
         self.tell_end(state, number, end);
         if state.owed.contains_key(&number) {
-            // So that the retry is on its way. The retry itself wakes nobody: it would never rest.
+            // Wake the background task to schedule the retry. `tell_end` must not do this, or
+            // failing retries would spin.
             self.wake.notify_one();
         }
     }
 
-    /// Tells the others why a row ended; what is refused now is owed, and tried again after a pause.
+    /// Replicates the reason why a row ended. A failed write is queued in `owed` for a retry.
     fn tell_end(&self, state: &mut State, number: u64, end: End) {
         let at = RowKey { owner: self.me.clone(), number };
-        // It ends by itself everywhere: no second message is needed to forget it.
+        // The tombstone expires on every node, so no second message is needed to delete it.
         let told = self.rows.put(at.to_bytes(), row::ended(&end), Some(REASON_KEPT_FOR));
         if let Err(error) = told {
             tracing::warn!(?at, %error, "end of a row is told later");
@@ -690,7 +692,7 @@ impl Inner {
         }
     }
 
-    /// Makes sure that rows of `process` end with it.
+    /// Monitors `process`, so that its rows are removed when it exits.
     fn bind(&self, process: &AnyProcess) -> Result<(), DistError> {
         let id = process.id();
         {
@@ -700,7 +702,8 @@ impl Inner {
             }
             state.bound.insert(id, Bound { rows: BTreeMap::new(), watching: None });
         }
-        // Not under the lock: of a process that has ended, the end is told within this call.
+        // The lock must not be held: if the process has already exited, `watch` calls the sink
+        // synchronously.
         let sink = Arc::new(EndsWith(Weak::clone(&self.weak)));
         let watching = process.watch(self.processes.next_monitor(), sink);
         let mut state = self.state.lock();
@@ -714,7 +717,7 @@ impl Inner {
     }
 
     fn unbind_if_idle(&self, state: &mut State, process: ProcessId) {
-        // One that is not watched yet is being bound by another task right now.
+        // A process without a monitor is still being bound by another task.
         let is_idle = |bound: &Bound| bound.rows.is_empty() && bound.watching.is_some();
         if state.bound.get(&process).is_some_and(is_idle) {
             state.bound.remove(&process);
@@ -731,7 +734,7 @@ impl Inner {
     }
 }
 
-/// What becomes of inputs.
+/// Input handling.
 impl Inner {
     fn step(&self, state: &mut State, input: Input) {
         let mut out = Vec::new();
@@ -754,8 +757,8 @@ impl Inner {
                         if was_there {
                             count(&self.counts.swept);
                         }
-                        // What this node does itself it is not told: the next batch would be the
-                        // same one again.
+                        // Local writes produce no change notification. Update the directory here,
+                        // or the next sweep would repeat this batch.
                         self.step(state, Input::Row(at, None));
                     }
                 }
@@ -790,7 +793,7 @@ impl Inner {
         self.merges.write().insert(Arc::clone(scope), merge);
     }
 
-    /// Takes in that the replica set holds something else under `key`.
+    /// Passes the replica set's current value of `key` to the directory.
     fn hear(&self, state: &mut State, key: &[u8]) {
         let Some(at) = RowKey::from_bytes(key) else {
             count(&self.counts.malformed);
@@ -799,7 +802,7 @@ impl Inner {
         let cell = self.rows.get(key);
         let written = cell.as_ref().and_then(Cell::register);
         if at.owner == self.me {
-            // What we wrote we know; what matters is whether somebody removed it.
+            // The directory already has local rows. Only a removal by another node matters.
             if written.is_none() {
                 self.step(state, Input::Row(at, None));
             }
@@ -876,7 +879,7 @@ impl Inner {
     fn pause(&self) -> Duration {
         let now = self.clock.now();
         let state = self.state.lock();
-        // At most a second before looking whether anybody is left.
+        // Wake at least once per second to check whether all handles were dropped.
         let mut pause = Duration::from_secs(1);
         if !state.owed.is_empty() {
             pause = RETRY_EVERY;
@@ -902,7 +905,7 @@ fn unchanged(entry: &Entry, expected: HlcTimestamp) -> Result<(), DistError> {
     Err(DistError::Overwritten { key: entry.key.to_string(), is: entry.version, expected })
 }
 
-/// A session may have no name: then it is the only one.
+/// Validates a session name. The empty name is allowed, for keys with a single session.
 fn check_session(session: &str) -> Result<(), DistError> {
     if session.is_empty() { Ok(()) } else { check_scope("session", session) }
 }
@@ -911,7 +914,7 @@ fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// Ends the rows of a process with it.
+/// Removes the rows of a process when it exits.
 struct EndsWith(Weak<Inner>);
 
 impl DownSink for EndsWith {
@@ -922,7 +925,7 @@ impl DownSink for EndsWith {
     }
 }
 
-/// Lets the user merge two holders of a name, then tells the loser.
+/// Runs the user's merge callback for a name conflict, then notifies the loser.
 async fn settle(
     lost: Lost,
     merge: Option<Arc<dyn Merge<Lost>>>,
@@ -938,7 +941,7 @@ async fn settle(
         Some(winner) => ExitReason::stopped(format!("name {:?} went to {winner}", mine.key)),
         None => ExitReason::stopped(format!("name {:?} went to another", mine.key)),
     };
-    // A process that is ending or overwhelmed is stopped all the same.
+    // Fails if the process is exiting or its mailbox is full. The stop below still applies.
     process.send_info(NameLost { mine, winner }).ok();
     match then {
         OnConflict::Stop => process.stop(reason),
@@ -946,7 +949,7 @@ async fn settle(
     }
 }
 
-/// Takes in what others wrote and how the members stand. Ends with the last handle.
+/// Applies remote writes and membership changes until the last handle is dropped.
 async fn follow(
     weak: Weak<Inner>,
     mut told: broadcast::Receiver<Told>,
@@ -961,7 +964,7 @@ async fn follow(
         let Some(inner) = weak.upgrade() else { return };
         tokio::select! {
             biased;
-            // Members first: they are few, and rows are shown by them.
+            // Membership changes come first: they are rare and determine which rows are visible.
             view = views.changed() => inner.look(&view),
             heard = news(&mut told) => match heard {
                 Some(News::Keys(keys)) => {
@@ -971,7 +974,8 @@ async fn follow(
                 Some(News::All) => inner.compare(),
                 None => return,
             },
-            // After the changes that came before it.
+            // Polled after row changes, so a barrier completes only once earlier changes are
+            // applied.
             Some(done) = barriers.recv() => drop(done.send(())),
             () = inner.wake.notified() => {}
             () = tokio::time::sleep(pause) => {}

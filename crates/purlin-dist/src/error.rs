@@ -1,4 +1,4 @@
-//! Why something was not registered, joined, tracked or changed.
+//! Errors of the registry, groups and presence.
 
 use purlin_core::{Advice, HlcTimestamp, NodeId, Outcome};
 use purlin_process::{Pid, ProcessId};
@@ -6,100 +6,100 @@ use purlin_replica::StateError;
 
 use crate::row::{KEY_BYTES_MAX, SCOPE_BYTES_MAX};
 
-/// Why nothing was changed.
+/// The reason why a write was rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DistError {
     /// A key, scope, group or topic is empty or too long.
     #[error("{field} of {bytes} bytes is outside 1 to {max}")]
     Length {
-        /// Which.
+        /// The invalid field.
         field: &'static str,
-        /// How long it is.
+        /// Its length in bytes.
         bytes: usize,
-        /// The bound.
+        /// The maximum length.
         max: usize,
     },
-    /// It holds a zero byte, which divides keys from what follows them.
+    /// A key, scope, group or topic contains a zero byte, which is reserved as a separator.
     #[error("{field} holds a zero byte")]
     ZeroByte {
-        /// Which.
+        /// The invalid field.
         field: &'static str,
     },
     /// The metadata is too large.
     #[error("metadata of {bytes} bytes exceeds limit {max}")]
     Metadata {
-        /// How large it is: all names and values together.
+        /// The total size of all names and values, in bytes.
         bytes: usize,
-        /// The bound.
+        /// The maximum size.
         max: usize,
     },
-    /// This node has as many entries as it may.
+    /// This node has reached its entry limit.
     #[error("{count} entries of this node reach the limit {max}")]
     TooMany {
-        /// How many there are.
+        /// The current number of entries.
         count: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// One key has as many presences in one topic as it may.
+    /// The key has reached its limit of presences in the topic.
     #[error("{count} presences of {key:?} in one topic reach the limit {max}")]
     TooManyOfKey {
-        /// Whose.
+        /// The presence key.
         key: String,
-        /// How many there are.
+        /// The current number of presences.
         count: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// There are as many scopes as there may be.
+    /// The limit on the number of scopes has been reached.
     #[error("{count} scopes reach the limit {max}")]
     TooManyScopes {
-        /// How many there are.
+        /// The current number of scopes.
         count: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// A scope holds as many entries as it may.
+    /// The scope has reached its quota.
     #[error("{count} entries of scope {scope:?} reach the limit {max}")]
     ScopeFull {
-        /// Which.
+        /// The scope's name.
         scope: String,
-        /// How many there are, of all nodes.
+        /// The number of entries in the scope, across all nodes.
         count: usize,
-        /// The bound.
+        /// The quota.
         max: usize,
     },
-    /// A process has the name: here or, as far as this node has heard, elsewhere.
+    /// A process holds the name. If that process is remote, the information may be stale.
     #[error("name {key:?} is taken by process {by}")]
     NameTaken {
         /// The name.
         key: String,
-        /// Who has it.
+        /// The holder.
         by: Pid,
     },
     /// The process has ended.
     #[error("process {0} has ended")]
     NoProcess(ProcessId),
-    /// It belongs to another node, and only that node may change it.
+    /// The entry or process belongs to another node, and only that node may change it.
     #[error("{key:?} belongs to node {node}, which alone may change it")]
     Elsewhere {
-        /// Which key.
+        /// The key or process id.
         key: String,
-        /// Whose it is.
+        /// The owning node.
         node: NodeId,
     },
-    /// There is nothing under the key.
+    /// No entry exists for the key.
     #[error("there is nothing under {0:?}")]
     Absent(String),
-    /// Somebody changed it meanwhile. Read again.
+    /// The entry changed since the caller read it. Read it again.
     #[error("{key:?} was changed at {is}, not at {expected}")]
     Overwritten {
-        /// Which key.
+        /// The entry's key.
         key: String,
-        /// Its version now.
+        /// The current version.
         is: HlcTimestamp,
-        /// The caller's.
+        /// The version that the caller expected.
         expected: HlcTimestamp,
     },
     /// The replica or its clock refused the row.
@@ -114,7 +114,7 @@ impl DistError {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -155,24 +155,24 @@ fn check(field: &'static str, text: &str, max: usize) -> Result<(), DistError> {
     Ok(())
 }
 
-/// Not as many nodes as wanted have confirmed what was written here; some may have it.
+/// Too few nodes confirmed this node's writes in time. The others may still have received them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} of {wanted} nodes confirmed in time", confirmed.len())]
 pub struct SyncError {
-    /// Who confirmed.
+    /// The nodes that confirmed.
     pub confirmed: Vec<NodeId>,
-    /// How many were wanted.
+    /// The number of confirmations required.
     pub wanted: usize,
 }
 
 impl SyncError {
-    /// Always "unknown": those that did not confirm may have it.
+    /// Always "unknown": nodes that did not confirm may have received the writes.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         Outcome::Unknown
     }
 
-    /// Waiting again does no harm.
+    /// Always "retry": waiting again is safe.
     #[must_use]
     pub fn advice(&self) -> Advice {
         Advice::Retry

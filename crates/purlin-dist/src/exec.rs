@@ -1,25 +1,26 @@
-//! Programs of the operating system as children of the cluster.
+//! Runs operating-system programs as supervised children of the cluster.
 //!
-//! Starting a program is one system call; being the one who answers for it is not. Who ends it, and
-//! everything it started, when the node is killed without a chance to say so? What if it floods its
-//! standard output, or writes a line without an end? Which of two copies may write to the database
-//! after a cut? And what is left to read when it has failed on a machine nobody looks at?
+//! Supervising a program takes more than starting it. The program and its descendants must be
+//! killed if the node is killed. Output floods and unterminated lines must be bounded. Only one of
+//! two copies may write to a database after a partition. Logs must remain readable after a failure
+//! on a remote node.
 //!
-//! Here a program is an [`Exec`], a process like any other: it has an exit reason that names status
-//! or signal, a supervisor that starts it again, here or elsewhere, and an address. Beside it runs a
-//! [`guard`](mod@guard), a second operating-system process that outlives a killed node just long
-//! enough to end what the node started. Output is kept line by line, bounded, and can be read from any
-//! node. The program is told which start of its name it is (`PURLIN_FENCE`), so that what it writes
-//! to can refuse an earlier one; a singleton runs only while its node holds a lease, if somebody gives
-//! any.
+//! Each program is wrapped in an [`Exec`], an ordinary process with an address, an exit reason that
+//! gives the status or signal, and a supervisor that restarts it on any node. A
+//! [`guard`](mod@guard) runs beside it: a second OS process that outlives a killed node just long
+//! enough to kill the program. Output is stored as a bounded log of lines, readable from any node.
+//! Each start receives a fencing token (`PURLIN_FENCE`), so that external systems can reject writes
+//! from an earlier start. If a lease service is configured, a singleton runs only while its node
+//! holds the lease.
 //!
 //! In reading order:
-//! - [`spec`]: what to run and how; pure
-//! - `lines`, [`log`]: output, cut into lines and bounded; pure. [`logs`]: of all names, with files
-//! - [`server`]: [`Exec`]; `run`: the node's end of the line to a guard; [`turn`]: what a singleton runs by
-//! - [`programs`]: [`Programs`], all of them, on whichever node
-//! - `wire`: what node and guard say to each other; [`guard`](mod@guard): the other end
-//! - `os`: what is asked of the kernel
+//! - [`spec`]: the program specification (pure)
+//! - `lines`, [`log`]: line splitting and one bounded log (pure); [`logs`]: all logs of a node and
+//!   their files
+//! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`turn`]: singleton leases
+//! - [`programs`]: [`Programs`], the cluster-wide API
+//! - `wire`: the protocol between node and guard; [`guard`](mod@guard): the guard process
+//! - `os`: system calls
 
 mod files;
 pub mod guard;

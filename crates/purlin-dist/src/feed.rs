@@ -1,13 +1,13 @@
-//! Copies of topics for clients: everybody in pages and then what changes, or only how many.
+//! Streams that keep a client's copy of a topic, or of topic counts, up to date.
 //!
-//! A client that lists first and watches second misses what happens in between; one that watches
-//! first keeps everything that comes until the list is there. Here both are one [`Feed`]: changes
-//! come between the pages as they happen, none is missing and any order of applying them is right,
-//! because a row's version only grows. A reader that comes back with its place gets what it missed;
-//! one whose place is no longer remembered, or that was too slow, starts over with a first page.
+//! A client that lists and then watches misses the changes in between. A client that watches first
+//! must buffer changes until the list arrives. A [`Feed`] combines both by interleaving changes
+//! with pages. No change is lost, and they can be applied in any order because row versions only
+//! increase. A reader that resumes from its cursor receives what it missed. If the cursor has
+//! expired or the reader is too slow, the feed restarts at the first page.
 //!
 //! # Source
-//! Phoenix's `presence_state` and `presence_diff`. We differ by pages, and by resuming.
+//! Phoenix's `presence_state` and `presence_diff`, extended with paging and resumption.
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
@@ -21,12 +21,12 @@ use crate::{
     row::Entry,
 };
 
-/// How many changes one diff holds; what comes faster waits for the next.
+/// Maximum changes per diff. Further changes go into the next diff.
 const DIFF_MAX: usize = 1_000;
 /// How many topics one [`Counted`] holds at most.
 const TOPICS_MAX: usize = 1_000;
 
-/// How a [`Feed`] is told.
+/// Options of a [`Feed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeedOptions {
     /// How many presences a page has at most; 0 counts as 1. Default 1,000.
@@ -41,37 +41,38 @@ impl Default for FeedOptions {
     }
 }
 
-/// The next piece of a [`Feed`].
+/// An item of a [`Feed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fed {
-    /// Some of those who are there.
+    /// A page of current presences.
     Page(Page),
-    /// What changed, also between two pages. It never says [`Diff::missed`]: a first page says so.
+    /// Changes, which may also arrive between pages. [`Diff::missed`] is never set: the feed sends
+    /// a new first page instead.
     Diff(Diff),
 }
 
-/// Some of those who are in a topic, by key.
+/// A page of a topic's presences, ordered by key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// Who.
+    /// The presences.
     pub entries: Vec<Arc<Entry>>,
-    /// Whether it is the first: forget everything known so far.
+    /// Whether this is the first page. If so, discard the existing copy.
     pub first: bool,
-    /// Whether it is the last: the copy is complete.
+    /// Whether this is the last page, which completes the copy.
     pub last: bool,
-    /// How many are in the topic now.
+    /// The current number of presences in the topic.
     pub count: usize,
 }
 
-/// Everybody in a topic, in pages, and then what changes. See [`Presence::feed`].
+/// A stream of a topic's presences in pages, followed by its changes. See [`Presence::feed`].
 pub struct Feed {
     presence: Presence,
     topic: Arc<str>,
     options: FeedOptions,
     following: Following,
-    /// Which page is next, until there is none.
+    /// The cursor of the next page, or `None` after the last page.
     paging: Option<Paging>,
-    /// Whether what changed comes before the next page.
+    /// Whether pending changes are sent before the next page.
     is_turn_of_diff: bool,
     place: Option<u64>,
 }
@@ -94,7 +95,7 @@ impl Feed {
         after: Option<u64>,
         options: FeedOptions,
     ) -> Self {
-        // Before anything is listed, so that nothing falls between.
+        // Take the revision before listing, so that no change is missed.
         let revision = presence.revision();
         let after = after.filter(|after| *after <= revision);
         let watch = presence.watch(topic, after.unwrap_or(revision));
@@ -110,21 +111,21 @@ impl Feed {
         }
     }
 
-    /// Waits for the next piece.
+    /// Waits for the next item.
     ///
     /// # Cancel safety
-    /// Safe: no piece is skipped.
+    /// Safe: no item is skipped.
     pub async fn next(&mut self) -> Fed {
         loop {
             if let Some(next) = self.try_next() {
                 return next;
             }
-            // Pages never wait, so this is about changes.
+            // Pages are always ready, so only changes need waiting for.
             self.following.wait().await;
         }
     }
 
-    /// The next piece, if there is one already.
+    /// Returns the next item if one is ready.
     pub fn try_next(&mut self) -> Option<Fed> {
         if self.paging.is_some() && !std::mem::take(&mut self.is_turn_of_diff) {
             return self.page().map(Fed::Page);
@@ -144,7 +145,8 @@ impl Feed {
         }
     }
 
-    /// Where a later feed of this node goes on; `None` until the last page was told.
+    /// Returns the cursor from which a later feed on this node can resume, or `None` until the last
+    /// page has been returned.
     #[must_use]
     pub fn place(&self) -> Option<u64> {
         self.place
@@ -174,12 +176,12 @@ impl Feed {
     }
 }
 
-/// The changes of one topic as diffs, as they come.
+/// A stream of one topic's diffs.
 pub(crate) struct Following {
     watch: Watch,
     diffs: Diffs,
     clock: Arc<dyn Clock>,
-    /// Up to here everything was handed out, except what is held back.
+    /// The revision up to which all changes were returned, except held-back leaves.
     taken: u64,
 }
 
@@ -189,7 +191,7 @@ impl Following {
         Self { watch, diffs: Diffs::new(calm_for), clock, taken }
     }
 
-    /// Waits for the next diff that says something. Cancel-safe.
+    /// Waits for the next non-empty diff. Cancel-safe.
     pub(crate) async fn diff(&mut self) -> Diff {
         loop {
             if let Some(diff) = self.try_diff() {
@@ -199,7 +201,7 @@ impl Following {
         }
     }
 
-    /// What changed already, if anything did.
+    /// Returns the pending changes, if any.
     pub(crate) fn try_diff(&mut self) -> Option<Diff> {
         while self.diffs.waiting() < DIFF_MAX
             && let Some(next) = self.watch.try_next()
@@ -212,7 +214,7 @@ impl Following {
         Some(diff).filter(|diff| !diff.is_empty())
     }
 
-    /// Waits until there may be something. Cancel-safe: what was taken in stays.
+    /// Waits until a diff may be ready. Cancel-safe: received events are kept.
     pub(crate) async fn wait(&mut self) {
         let now = self.clock.now();
         let pause = self.diffs.wake_at().map(|at| at.saturating_since(now));
@@ -223,7 +225,7 @@ impl Following {
         }
     }
 
-    /// After which event somebody who was told all diffs so far goes on.
+    /// Returns the resume cursor for a reader that has received all diffs so far.
     pub(crate) fn told_until(&self) -> u64 {
         self.diffs.told_until(self.taken)
     }
@@ -238,48 +240,47 @@ impl Following {
 
 async fn sleep_if(pause: Option<Duration>) {
     match pause {
-        // The clock's resolution, so that what is due is due.
+        // Sleep for at least the clock's resolution, so that the deadline has passed on waking.
         Some(pause) => tokio::time::sleep(pause.max(Duration::from_millis(1))).await,
         None => std::future::pending().await,
     }
 }
 
-/// How many are in some topics.
+/// A batch of presence counts by topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counted {
-    /// Which, by topic; those that nobody is in any more with 0.
+    /// The counts, ordered by topic. A topic that became empty has count 0.
     pub topics: Vec<TopicCount>,
-    /// Whether everything known so far is to be forgotten.
+    /// Whether the reader must discard all earlier counts.
     pub first: bool,
-    /// Whether all topics have been told by now.
+    /// Whether all topics have now been reported.
     pub last: bool,
 }
 
-/// How many are in a topic.
+/// The presence count of one topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicCount {
-    /// Which.
+    /// The topic's name.
     pub topic: Arc<str>,
-    /// How many.
+    /// The total number of presences.
     pub count: usize,
-    /// On which nodes, and how many on each.
+    /// The number of presences on each node.
     pub nodes: Vec<(NodeId, usize)>,
 }
 
-/// How many are in each topic, and then in those where it changes. See
-/// [`Presence::watch_counts`].
+/// A stream of the count of each topic, followed by updated counts. See [`Presence::watch_counts`].
 ///
-/// However many come and go, what is told is at most one number per topic and answer.
+/// Each batch has at most one count per topic, however many presences joined or left.
 #[derive(Debug)]
 pub struct Counts {
     presence: Presence,
     prefix: Arc<str>,
     every: Duration,
     watch: Watch,
-    /// After which topic the rest is to be told, until all are.
+    /// The cursor of the initial listing, or `None` once the listing is complete.
     paging: Option<Option<Arc<str>>>,
     changed: BTreeSet<Arc<str>>,
-    /// When the last changes were told.
+    /// When the last batch of changes was returned.
     told_at: Option<Instant>,
     place: Option<u64>,
 }
@@ -334,7 +335,8 @@ impl Counts {
         }
     }
 
-    /// Where a later one of this node goes on; `None` until all topics were told.
+    /// Returns the cursor from which a later stream on this node can resume, or `None` until all
+    /// topics have been reported.
     #[must_use]
     pub fn place(&self) -> Option<u64> {
         self.place
@@ -359,7 +361,8 @@ impl Counts {
         Counted { topics, first, last }
     }
 
-    /// What changed, unless events are missing.
+    /// Returns the counts of the changed topics. If events were missed, restarts and returns
+    /// `None`.
     fn gather(&mut self) -> Option<Counted> {
         while self.changed.len() < TOPICS_MAX
             && let Some(next) = self.watch.try_next()
@@ -381,7 +384,7 @@ impl Counts {
 
     fn count(&self, topic: Arc<str>) -> TopicCount {
         let nodes = self.presence.counts_in(&topic);
-        // From one reading, so that the sum is the sum.
+        // Sum one reading, so that the total matches the per-node counts.
         TopicCount { count: nodes.iter().map(|(_, count)| count).sum(), topic, nodes }
     }
 }

@@ -1,13 +1,13 @@
-//! What is not in the rows: names, pictures, whatever a database knows of those who are present.
+//! Loads external data for presences, such as user names and pictures from a database.
 //!
-//! A topic that a thousand clients open at once would ask a database a thousand times for the same
-//! users. Here one task asks for all of them: a key that many ask for is fetched once, keys that
-//! wait go in one batch, and what was fetched is kept for a while, absence included.
+//! If a thousand clients open a topic at once, each would query the database for the same users.
+//! Here one task fetches for all of them. It coalesces requests for the same key, batches waiting
+//! keys, and caches the results, including absent values.
 //!
-//! The decisions are [`Batches`], pure; the task around it waits.
+//! [`Batches`] is the pure core, and the task is its I/O shell.
 //!
 //! # Source
-//! Phoenix.Presence's `fetch/2`. We differ by the cache, by coalescing, and by bounds.
+//! Phoenix.Presence's `fetch/2`, extended with caching, coalescing and limits.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,26 +26,26 @@ use tokio::{
     task::JoinSet,
 };
 
-/// What a fetch brought: the values of those keys that have one, or why it failed.
+/// The result of a fetch callback: the values of the keys that exist, or an error.
 pub type Fetched<V> = Result<BTreeMap<Arc<str>, V>, Box<dyn Error + Send + Sync>>;
 
-/// What an asker is told.
+/// The result returned to a caller.
 type Brought<V> = Result<BTreeMap<Arc<str>, V>, FetchError>;
 
-/// The bounds of a [`Fetcher`].
+/// The limits of a [`Fetcher`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchConfig {
-    /// How many keys are fetched at once. 0 counts as 1. Default 500.
+    /// Maximum keys per batch. 0 counts as 1. Default 500.
     pub batch_max: usize,
-    /// How many batches are under way at once. 0 counts as 1. Default 4.
+    /// Maximum concurrent batches. 0 counts as 1. Default 4.
     pub batches_max: usize,
-    /// How many keys may be waited for, counted once for everybody who waits. Default 100,000.
+    /// Maximum pending keys, counted once per waiting caller. Default 100,000.
     pub waiting_max: usize,
     /// How long a batch may take. Default 5 s.
     pub within: Duration,
-    /// How many values are kept; the oldest goes for a new one. Default 10,000.
+    /// Maximum cached values. At the limit, the oldest is evicted. Default 10,000.
     pub kept_max: usize,
-    /// How long a value is kept. A longer time spares fetches and shows older values. Default 30 s.
+    /// How long a value is cached. Longer means fewer fetches and staler values. Default 30 s.
     pub kept_for: Duration,
 }
 
@@ -66,17 +66,17 @@ impl Default for FetchConfig {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchError {
-    /// More keys are waited for than may be.
+    /// The request would exceed the limit on pending keys.
     #[error("{wanted} keys beside the {waiting} waited for exceed the limit {max}")]
     Full {
-        /// How many were asked for.
+        /// The number of uncached keys in the request.
         wanted: usize,
-        /// How many are waited for.
+        /// The number of keys already pending.
         waiting: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// The fetch failed, in its own words.
+    /// The fetch callback failed with this message.
     #[error("fetch failed: {0}")]
     Failed(Arc<str>),
     /// The fetch took too long and was dropped.
@@ -85,7 +85,7 @@ pub enum FetchError {
     /// The fetch panicked.
     #[error("fetch panicked")]
     Panicked,
-    /// The runtime that would fetch is ending.
+    /// The runtime is shutting down.
     #[error("fetches are over")]
     Over,
 }
@@ -97,7 +97,7 @@ impl FetchError {
         Outcome::NotDone
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -107,7 +107,7 @@ impl FetchError {
     }
 }
 
-/// Fetches what is not in the rows. Cheap to clone; ends with its last clone.
+/// Loads and caches external data by key. Cheap to clone. Stops when the last clone is dropped.
 pub struct Fetcher<V> {
     asks: mpsc::Sender<Ask<V>>,
 }
@@ -124,19 +124,18 @@ impl<V> fmt::Debug for Fetcher<V> {
     }
 }
 
-/// How many asks wait to be taken in, which happens at once.
+/// Capacity of the request channel, which the task drains immediately.
 const ASKS: usize = 256;
 
-/// What somebody asks the task.
+/// A request to the fetcher task.
 enum Ask<V> {
     For(BTreeSet<Arc<str>>, oneshot::Sender<Brought<V>>),
     Forget(Arc<str>),
 }
 
 impl<V: Clone + Send + Sync + 'static> Fetcher<V> {
-    /// Begins to fetch with `fetch`, which is called with the keys of one batch and runs in a task
-    /// of its own: one that is slow, fails or panics costs those who wait for that batch, and
-    /// nobody else.
+    /// Starts the fetcher. `fetch` is called with the keys of each batch, and its future runs in a
+    /// separate task. A slow, failing or panicking fetch affects only the callers of that batch.
     pub(crate) fn start<F, Fut>(config: FetchConfig, clock: Arc<dyn Clock>, fetch: F) -> Self
     where
         F: Fn(Vec<Arc<str>>) -> Fut + Send + 'static,
@@ -147,29 +146,29 @@ impl<V: Clone + Send + Sync + 'static> Fetcher<V> {
         Self { asks }
     }
 
-    /// What there is for each of `keys`: from what is kept, else fetched, together with what others
-    /// ask for. Keys that have nothing are not in the answer.
+    /// Returns the values of `keys`, from the cache or fetched in batches shared with other
+    /// callers. Keys without a value are omitted.
     ///
     /// # Errors
-    /// [`FetchError`]; nothing is returned of a part that was there.
+    /// [`FetchError`]. No partial result is returned.
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the answer; a fetch under way goes on and is kept.
+    /// Dropping the future abandons the result. A fetch in progress continues and is cached.
     pub async fn get<K: Into<Arc<str>>>(
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<BTreeMap<Arc<str>, V>, FetchError> {
         let keys = keys.into_iter().map(Into::into).collect();
         let (tell, told) = oneshot::channel();
-        // The task takes asks in without waiting for anything, so this is no hidden queue.
+        // The task never blocks while accepting requests, so senders do not pile up here.
         self.asks.send(Ask::For(keys, tell)).await.map_err(|_over| FetchError::Over)?;
         told.await.unwrap_or(Err(FetchError::Over))
     }
 
-    /// Lets go of what is kept for `key`: it has changed. A fetch under way that may have read the
-    /// old value still answers, and is not kept.
+    /// Invalidates the cached value of `key`. A fetch in progress, which may have read the old
+    /// value, still returns it but does not cache it.
     pub async fn forget(&self, key: impl Into<Arc<str>>) {
-        // Without the task there is nothing kept.
+        // If the task has stopped, there is no cache to invalidate.
         self.asks.send(Ask::Forget(key.into())).await.ok();
     }
 }
@@ -191,7 +190,7 @@ async fn work<V, F, Fut>(
         let mut input = tokio::select! {
             biased;
             Some(done) = running.join_next() => {
-                // Neither aborted nor panicking: that is caught inside.
+                // The task is never aborted and catches panics, so joining does not fail.
                 let Ok((batch, fetched)) = done else { continue };
                 Some(Input::Fetched(batch, fetched))
             }
@@ -200,7 +199,7 @@ async fn work<V, F, Fut>(
                 None => return,
             },
         };
-        // Whoever asks at the same moment shares the batch.
+        // Drain the channel first, so that concurrent requests share a batch.
         while let Some(next) = input {
             batches.step(clock.now(), next, &mut out);
             let ask = asked.try_recv().ok();
@@ -212,7 +211,7 @@ async fn work<V, F, Fut>(
             match output {
                 Output::Answer(asker, answer) => {
                     if let Some(tell) = waiting.remove(&asker) {
-                        // Who went away needs no answer.
+                        // The caller may have stopped waiting.
                         oneshot::Sender::send(tell, answer).ok();
                     }
                 }
@@ -251,46 +250,44 @@ fn take_in<V>(ask: Ask<V>, next_asker: &mut u64, waiting: &mut Answers<V>) -> In
     }
 }
 
-/// Something that happened.
 #[derive(Debug)]
 enum Input<V> {
-    /// This asker wants these.
+    /// A caller requested these keys.
     Asked(u64, BTreeSet<Arc<str>>),
-    /// This batch is over.
+    /// A batch completed.
     Fetched(u64, Brought<V>),
-    /// What is kept of it is old.
+    /// The cached value of this key is stale.
     Forget(Arc<str>),
 }
 
-/// Something to do now.
 #[derive(Debug, PartialEq, Eq)]
 enum Output<V> {
-    /// Fetch these as this batch.
+    /// Fetch these keys under this batch id.
     Fetch(u64, Vec<Arc<str>>),
-    /// Tell this asker.
+    /// Reply to this caller.
     Answer(u64, Brought<V>),
 }
 
-/// What is kept, asked for and under way: pure.
+/// The fetcher's pure core: the cache, pending requests and running batches.
 #[derive(Debug)]
 struct Batches<V> {
     config: FetchConfig,
     kept: BTreeMap<Arc<str>, (Instant, Option<V>)>,
-    /// When what is kept is old, first to last.
+    /// Cache expiry times, earliest first.
     ends: BTreeSet<(Instant, Arc<str>)>,
     askers: BTreeMap<u64, Asker<V>>,
-    /// Who waits for each key, whether it is queued or under way.
+    /// The callers waiting for each queued or in-flight key.
     wanted: BTreeMap<Arc<str>, Vec<u64>>,
     queue: VecDeque<Arc<str>>,
     running: BTreeMap<u64, Vec<Arc<str>>>,
-    /// Under way, and no longer to be kept.
+    /// In-flight keys that were invalidated and must not be cached.
     old: BTreeSet<Arc<str>>,
     next_batch: u64,
-    /// How many keys are waited for, counted once for everybody who waits.
+    /// The number of pending keys, counted once per waiting caller.
     waiting: usize,
 }
 
-/// Somebody who waits.
+/// A waiting caller.
 #[derive(Debug)]
 struct Asker<V> {
     found: BTreeMap<Arc<str>, V>,
@@ -334,14 +331,14 @@ impl<V: Clone> Batches<V> {
         }
     }
 
-    /// Begins as many batches as there may be. After all that came together was taken in.
+    /// Starts as many batches as the limit allows. Call it after applying all ready inputs.
     fn begin(&mut self, out: &mut Vec<Output<V>>) {
         while self.running.len() < self.config.batches_max.max(1) {
             let mut keys = Vec::new();
             while keys.len() < self.config.batch_max.max(1)
                 && let Some(key) = self.queue.pop_front()
             {
-                // Nobody waits for it any more when another batch of its askers failed.
+                // Skip a key whose callers have all failed because of another batch.
                 match self.wanted.get(&key) {
                     Some(askers) if askers.iter().any(|asker| self.askers.contains_key(asker)) => {
                         keys.push(key);
@@ -481,7 +478,7 @@ mod tests {
         Instant::from_start(Duration::from_secs(seconds))
     }
 
-    /// Steps once and begins.
+    /// Applies one input and starts batches.
     fn step(batches: &mut Batches<u64>, now: u64, input: Input<u64>) -> Vec<Output<u64>> {
         let mut out = Vec::new();
         batches.step(at(now), input, &mut out);
@@ -499,7 +496,7 @@ mod tests {
         assert_eq!(step(&mut batches, 0, Input::Asked(0, keys("a b"))), [fetch(0, "a b")]);
         assert_eq!(step(&mut batches, 0, Input::Asked(1, keys("b c"))), []);
         assert_eq!(step(&mut batches, 0, Input::Asked(2, keys("d"))), []);
-        // `b` is nobody's: an answer all the same.
+        // `b` has no value, but the request still completes.
         assert_eq!(
             step(&mut batches, 1, Input::Fetched(0, Ok(values("a")))),
             [Output::Answer(0, Ok(values("a"))), fetch(1, "c d")]
@@ -509,9 +506,9 @@ mod tests {
             [Output::Answer(1, Ok(values("c"))), Output::Answer(2, Ok(values("d")))]
         );
         assert_eq!((batches.waiting, batches.wanted.len(), batches.askers.len()), (0, 0, 0));
-        // Two are kept, the last two.
+        // Only the last two values are cached.
         assert_eq!(step(&mut batches, 2, Input::Asked(3, keys("a c"))), [fetch(2, "a")]);
-        // And not for ever.
+        // Cached values expire.
         assert_eq!(step(&mut batches, 6, Input::Asked(4, keys("d"))), []);
     }
 
@@ -532,7 +529,7 @@ mod tests {
         let mut batches = Batches::new(config());
         step(&mut batches, 0, Input::Asked(0, keys("a b c d")));
         step(&mut batches, 0, Input::Asked(1, keys("e")));
-        // Asker 0 fails, so nobody wants d any more.
+        // Caller 0 fails, so `d` is no longer needed.
         assert_eq!(
             step(&mut batches, 0, Input::Fetched(0, Err(FetchError::Panicked))),
             [Output::Answer(0, Err(FetchError::Panicked)), fetch(1, "e")]

@@ -1,4 +1,4 @@
-//! Groups of processes, known on every node: who is in, who is near, and all of them at once.
+//! Cluster-wide process groups: membership, member selection and broadcast.
 
 use std::{
     borrow::Cow,
@@ -22,15 +22,15 @@ use crate::{
     row::{Entry, Space},
 };
 
-/// How many calls of one [`Groups::multi_call`] are under way at once.
+/// Maximum concurrent calls of one [`Groups::multi_call`].
 const CALLS_AT_ONCE: usize = 256;
 
-/// What [`Groups::publish`] did.
+/// The result of [`Groups::publish`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Published {
-    /// To how many members the message was handed.
+    /// The number of members that the message was sent to.
     pub sent: usize,
-    /// Who did not take it, and why.
+    /// The members whose cast failed, each with its error.
     pub refused: Vec<(Pid, CastError)>,
     /// Members of another kind, to which nothing was sent.
     pub skipped: usize,
@@ -38,22 +38,22 @@ pub struct Published {
 
 /// The groups of one scope. Cheap to clone.
 ///
-/// A process is in a group at most once; joining again replaces its metadata. It leaves when it
-/// ends.
+/// A process is in a group at most once, and joining again replaces its metadata. It is removed
+/// from its groups when it exits.
 ///
 /// # Guarantees
-/// Healthy: a member is seen here when `join` returns, elsewhere a round trip later. Partitioned:
-/// each side sees its own members once the other counts as down, and all again after the heal.
-/// Restarted: nothing is kept; the new life joins anew.
+/// Healthy: a member is visible locally when `join` returns, and on other nodes a round trip later.
+/// Partitioned: once the other side is down, each side sees only its own members, until the heal.
+/// Restarted: nothing is persisted, so processes must join again.
 ///
 /// # Source
-/// OTP's `pg`: scopes, local members, monitors. We differ by metadata, and by counting a process
-/// once however often it joins.
+/// OTP's `pg`: scopes, local members, monitors. Unlike in `pg`, members have metadata, and a
+/// process counts once however often it joins.
 #[derive(Clone)]
 pub struct Groups {
     inner: Arc<Inner>,
     scope: Arc<str>,
-    /// Filled once the scope holds something: to look opens nothing.
+    /// The scope's index, cached once the scope has entries. Reads never create a scope.
     shelf: OnceLock<Arc<Shelf>>,
 }
 
@@ -81,26 +81,26 @@ impl Groups {
         Ok(Self::new(Arc::clone(&self.inner), scope))
     }
 
-    /// What the scope is called.
+    /// Returns the scope's name.
     #[must_use]
     pub fn scope_name(&self) -> &str {
         &self.scope
     }
 
-    /// The scopes there are: up to `limit` that begin with `prefix`, after `after`.
+    /// Lists up to `limit` scopes that begin with `prefix`, after `after`.
     #[must_use]
     pub fn scopes(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<str>> {
         let scopes = self.inner.index.list(Space::Group, prefix, after, limit);
         scopes.into_iter().map(|(scope, _)| scope).collect()
     }
 
-    /// How many memberships the scope may hold, on all nodes together, for this node to add another: as
-    /// [`Registry::set_quota`](crate::Registry::set_quota).
+    /// Limits the scope's memberships, counted across all nodes and checked when this node adds
+    /// one. See [`Registry::set_quota`](crate::Registry::set_quota).
     pub fn set_quota(&self, max: Option<usize>) {
         self.inner.set_quota(Space::Group, &self.scope, max);
     }
 
-    /// Makes the process of this node a member of `group`, until it ends or leaves.
+    /// Adds a local process to `group` until it exits or leaves.
     ///
     /// # Errors
     /// [`DistError`], but never [`DistError::NameTaken`]; nothing was changed.
@@ -115,7 +115,7 @@ impl Groups {
         self.inner.add(&draft, &process.into().0)
     }
 
-    /// Replaces the metadata of the process of this node in `group`, if its version is still `expected`.
+    /// Replaces the metadata of a local process in `group`, if its version is still `expected`.
     ///
     /// # Errors
     /// As [`Registry::update_shared`](crate::Registry::update_shared).
@@ -130,7 +130,7 @@ impl Groups {
         self.inner.update_shared(place, process.into().0.id(), expected, metadata)
     }
 
-    /// Takes the process of this node out of `group`; whether it was in.
+    /// Removes a local process from `group`. Returns whether it was a member.
     pub fn leave<'a>(&self, group: &str, process: impl Into<ProcessOf<'a>>) -> bool {
         self.inner.remove(Space::Group, &self.scope, group, process.into().0.id())
     }
@@ -141,7 +141,7 @@ impl Groups {
         self.page(group, None, usize::MAX)
     }
 
-    /// Up to `limit` members of `group`, after the place `after`.
+    /// Lists up to `limit` members of `group`, after the cursor `after`.
     #[must_use]
     pub fn page(&self, group: &str, after: Option<&Cursor>, limit: usize) -> Vec<Arc<Entry>> {
         let after = after.map(|cursor| cursor.place().1);
@@ -154,7 +154,7 @@ impl Groups {
         self.members_on(group, &self.inner.me)
     }
 
-    /// The members of `group` that run on `node`. Costs as much as there are of them.
+    /// Returns the members of `group` on `node`, in time linear in their number.
     #[must_use]
     pub fn members_on(&self, group: &str, node: &NodeId) -> Vec<Arc<Entry>> {
         self.shelf().map(|shelf| shelf.of_key_on(group, node)).unwrap_or_default()
@@ -178,8 +178,8 @@ impl Groups {
         self.shelf().map_or(0, |shelf| shelf.count_on(group, node))
     }
 
-    /// How many memberships each node has, in all groups of all scopes. Costs as much as there are
-    /// nodes.
+    /// Returns each node's number of memberships across all groups and scopes, in time linear in
+    /// the number of nodes.
     #[must_use]
     pub fn counts(&self) -> Vec<(NodeId, usize)> {
         self.inner.counts(Space::Group).into_iter().collect()
@@ -192,9 +192,8 @@ impl Groups {
         self.shelf().map(|shelf| shelf.keys(prefix, after, limit)).unwrap_or_default()
     }
 
-    /// The member of `group` that is nearest: here, else in this zone, else in this region, else
-    /// the one whose node answers fastest. One whose node is being drained only if there is no
-    /// other.
+    /// Returns the nearest member of `group`. Prefers this node, then this zone, then this region,
+    /// then the lowest round-trip time. Members on draining nodes are a last resort.
     #[must_use]
     pub fn nearest(&self, group: &str) -> Option<Arc<Entry>> {
         let view = self.inner.cluster.view();
@@ -218,15 +217,15 @@ impl Groups {
         self.members(group).into_iter().min_by_key(distance)
     }
 
-    /// A member of `group` at random, each as likely as its metadata `weight` says: a number from
-    /// 0, and 1 if there is none. One whose node is being drained only if there is no other.
+    /// Picks a random member of `group`, weighted by its `weight` metadata (a non-negative integer,
+    /// default 1). Members on draining nodes are a last resort.
     #[must_use]
     pub fn pick(&self, group: &str) -> Option<Arc<Entry>> {
         let weight = |entry: &Entry| entry.metadata.get("weight")?.parse().ok();
         self.pick_by(group, |entry| weight(entry).unwrap_or(1))
     }
 
-    /// A member of `group` at random, each as likely as `weight` says; never one of weight 0.
+    /// Picks a random member of `group`, weighted by `weight`. Never picks a member of weight 0.
     #[must_use]
     pub fn pick_by(&self, group: &str, weight: impl Fn(&Entry) -> u32) -> Option<Arc<Entry>> {
         let view = self.inner.cluster.view();
@@ -249,7 +248,7 @@ impl Groups {
         draw(staying).or_else(|| draw(going))
     }
 
-    /// A member, to call and cast to wherever it is.
+    /// Returns the address of a local or remote member, for calls and casts.
     ///
     /// # Errors
     /// [`AnotherKind`] when it is not an `S`.
@@ -257,8 +256,8 @@ impl Groups {
         self.inner.address(member)
     }
 
-    /// Casts `message` to every member of `group` that is an `S`, now or not at all. What becomes
-    /// of it is as with [`Address::try_cast`]: at most once, and nobody waits for slow members.
+    /// Casts `message` to every member of `group` that is an `S`. As with [`Address::try_cast`],
+    /// delivery is at most once and never waits for a slow member.
     pub fn publish<S, M>(&self, group: &str, message: &M) -> Published
     where
         S: RemoteServer + Handle<M>,
@@ -278,14 +277,14 @@ impl Groups {
         published
     }
 
-    /// Calls every member of `group` that is an `S` with `message`, 256 at once, and returns what
-    /// each answered within `within`.
+    /// Calls every member of `group` that is an `S` with `message`, up to 256 concurrently, and
+    /// returns each result. `within` is the timeout of each call.
     ///
     /// # Errors
-    /// Each answer has its own: see [`Address::call_within`].
+    /// Each call can fail independently: see [`Address::call_within`].
     ///
     /// # Cancel safety
-    /// Dropping the future abandons the replies; the work may be done all the same.
+    /// Dropping the future abandons the replies. The calls may still run.
     pub async fn multi_call<S, M>(
         &self,
         group: &str,
@@ -307,21 +306,20 @@ impl Groups {
         stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).collect().await
     }
 
-    /// The number of the last event of groups so far.
+    /// Returns the revision of the latest group event.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.inner.groups.last()
     }
 
-    /// Follows who joins and leaves the one group `group`, after the event `after`; 0 for all that
-    /// are remembered.
+    /// Watches joins and leaves in `group` after revision `after`. Pass 0 for all retained events.
     #[must_use]
     pub fn monitor(&self, group: &str, after: u64) -> Watch {
         let filter = Filter::Key(Arc::clone(&self.scope), group.into());
         Watch::new(&self.inner.groups, filter, after)
     }
 
-    /// Follows who joins and leaves the groups that begin with `prefix`, as [`Groups::monitor`].
+    /// Watches all groups that begin with `prefix`, like [`Groups::monitor`].
     #[must_use]
     pub fn watch(&self, prefix: &str, after: u64) -> Watch {
         let filter = Filter::Prefix(Arc::clone(&self.scope), prefix.into());

@@ -1,4 +1,4 @@
-//! What happened to names, groups or presences, and who follows which part of it.
+//! Change events of names, groups and presences, and filtered watches over them.
 
 use std::sync::Arc;
 
@@ -9,25 +9,25 @@ use purlin_core::{
 
 use crate::directory::Change;
 
-/// One change, with its number on this node.
+/// A change and its revision on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Its number: from 1, without gaps, on this node and in this life of it.
+    /// The sequence number: consecutive from 1 within this incarnation of this node.
     pub revision: u64,
-    /// When this node saw it, by its wall clock; for people.
+    /// When this node saw the change, by its wall clock. For display only.
     pub at: WallTime,
     /// What changed, and why.
     pub change: Change,
 }
 
-/// What a watcher wants to hear of.
+/// Selects the events that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Filter {
-    /// Keys of a scope that begin with this.
+    /// The keys of a scope that have a prefix.
     Prefix(Arc<str>, Arc<str>),
     /// One key of a scope.
     Key(Arc<str>, Arc<str>),
-    /// Every key of the scopes that begin with this.
+    /// All keys of the scopes that have a prefix.
     Scopes(Arc<str>),
 }
 
@@ -44,10 +44,10 @@ impl Filter {
     }
 }
 
-/// Follows the changes of some keys, from any event that is still remembered.
+/// A stream of changes to selected keys, starting at any retained event.
 ///
-/// To miss nothing, take the revision first, read second, and watch from that revision: what is
-/// then told twice says the same twice.
+/// To miss nothing, take the revision, then read, then watch from that revision. The watch may
+/// repeat changes that the read already included, which is harmless.
 #[derive(Debug, Clone)]
 pub struct Watch {
     filter: Filter,
@@ -59,11 +59,10 @@ impl Watch {
         Self { filter, reader: story.follow(after) }
     }
 
-    /// Waits for the next event. After the node stopped there is none any more, and this waits for
-    /// ever.
+    /// Waits for the next event. Never completes once the node has stopped and no events remain.
     ///
     /// # Errors
-    /// [`Missed`] once, when events between the last one read and the next are gone.
+    /// [`Missed`], once per gap, if unread events were dropped from the history.
     ///
     /// # Cancel safety
     /// Safe: no event is skipped.
@@ -76,7 +75,7 @@ impl Watch {
         self.reader.try_next_where(|event| self.filter.fits(&event.change))
     }
 
-    /// The number of the last event this looked at; a watch from here misses nothing.
+    /// Returns the revision of the last event examined. A watch resumed from it misses nothing.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.reader.revision()

@@ -1,8 +1,8 @@
-//! What readers see: visible entries by name, read without a lock.
+//! The lock-free read index of visible entries.
 //!
-//! To look a unique name up costs a hash and a look; what has an order is found by it.
+//! Unique names are looked up in a hash table. Ordered listings use skip lists.
 //!
-//! Written under the shell's lock from the [`Change`]s of the directory, read by anybody.
+//! The shell applies the directory's [`Change`]s under its lock. Any task can read.
 
 use std::{
     borrow::Cow,
@@ -23,11 +23,12 @@ use crate::{
     row::{Entry, RowKey, Space},
 };
 
-/// Who has a unique name. What is asked of every holder found is known without looking at its entry.
+/// The holder of a unique name. The variant lets a lookup decide whether a liveness check is needed
+/// without reading the entry.
 enum Holder {
-    /// A process of this node: only as long as it takes messages.
+    /// A local process, visible only while it accepts messages.
     Here(Arc<Entry>),
-    /// A process of another node, or nobody's.
+    /// A remote process, or an entry without a process.
     Elsewhere(Arc<Entry>),
 }
 
@@ -48,21 +49,21 @@ impl Holder {
 /// All entries of one scope of one space.
 #[derive(Default)]
 pub(crate) struct Shelf {
-    /// Who has each unique name.
+    /// The holder of each unique name.
     holders: ByKey<Holder>,
     /// The unique names, in order.
     names: SkipSet<Arc<str>>,
-    /// Entries of keys that may have several, by key and row: see [`place`].
+    /// Entries of non-unique keys, by key and row: see [`place`].
     entries: SkipMap<Box<[u8]>, Arc<Entry>>,
-    /// How many entries each such key has.
+    /// The number of entries per non-unique key.
     keys: SkipMap<Arc<str>, Arc<AtomicUsize>>,
-    /// How many entries there are of all such keys.
+    /// The total number of entries of non-unique keys.
     entry_count: AtomicUsize,
-    /// How many of them each node owns.
+    /// The number of entries of non-unique keys per owning node.
     on_nodes: SkipMap<NodeId, AtomicUsize>,
-    /// How many members each group has on each node, by the place of its first possible row.
+    /// The number of members per group and node, keyed by `group_on`.
     groups_on: SkipMap<Box<[u8]>, AtomicUsize>,
-    /// Whether its scope was emptied: what comes into that later is on another.
+    /// Whether this shelf was removed when its scope became empty. Later entries go to a new shelf.
     is_closed: AtomicBool,
 }
 
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Shelf {
 }
 
 impl Shelf {
-    /// Who has the unique name `key`, if it still takes messages as far as this node knows.
+    /// Returns the holder of the unique name `key`, unless it is known to have stopped.
     pub(crate) fn name(&self, key: &str) -> Option<Arc<Entry>> {
         self.holders.read(key.as_bytes(), Holder::live)?
     }
@@ -157,12 +158,12 @@ impl Shelf {
         self.keys.get(key).map_or(0, |count| count.value().load(Ordering::Relaxed))
     }
 
-    /// How many entries all keys have that may have several.
+    /// Returns the total number of entries of non-unique keys.
     pub(crate) fn entry_count(&self) -> usize {
         self.entry_count.load(Ordering::Relaxed)
     }
 
-    /// How many entries of keys that may have several each node owns.
+    /// Returns the number of entries of non-unique keys per owning node.
     pub(crate) fn node_counts(&self) -> Vec<(NodeId, usize)> {
         let counts = self.on_nodes.iter();
         counts.map(|it| (it.key().clone(), it.value().load(Ordering::Relaxed))).collect()
@@ -202,7 +203,7 @@ impl Shelf {
     fn apply(&self, change: &Change) {
         match (&change.before, &change.now) {
             (_, Some(now)) if now.space == Space::Unique => {
-                // Found by name before it is found in order: who scans looks it up.
+                // Insert into `holders` first, because scans look up each name there.
                 if self.holders.insert(Arc::clone(&now.key).into(), Holder::of(now)) {
                     self.names.insert(Arc::clone(&now.key));
                 }
@@ -227,7 +228,7 @@ impl Shelf {
                 drop(self.entries.remove(&*place(&before.key, &before.at)));
                 self.entry_count.fetch_sub(1, Ordering::Relaxed);
                 let count = self.keys.get(&*before.key);
-                // Only one task at a time changes the counts: nobody joins in between.
+                // There is a single writer, so no join can occur between decrement and removal.
                 if let Some(count) = count
                     && count.value().fetch_sub(1, Ordering::Relaxed) == 1
                 {
@@ -243,13 +244,13 @@ impl Shelf {
     }
 }
 
-/// Where an entry of a key that may have several stands: keys hold no zero byte, so those of one
-/// key stand together and in front of all longer keys.
+/// Builds the index key of a non-unique entry. Keys contain no zero byte, so the entries of one key
+/// are adjacent and sort before those of any longer key with that prefix.
 fn place(key: &str, at: &RowKey) -> Box<[u8]> {
     [key.as_bytes(), &[0], &at.to_bytes()].concat().into()
 }
 
-/// Under what the members of a group on one node are counted.
+/// Builds the key under which a group's members on one node are counted.
 fn group_on(entry: &Entry) -> Box<[u8]> {
     place(&entry.key, &RowKey { owner: entry.at.owner.clone(), number: 0 })
 }
@@ -258,7 +259,7 @@ fn one_more<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: K) {
     counts.get_or_insert_with(key, AtomicUsize::default).value().fetch_add(1, Ordering::Relaxed);
 }
 
-/// Only one task at a time changes the counts: nobody joins between the last leave and the removal.
+/// Decrements a count and removes it at zero. This cannot race, because there is a single writer.
 fn one_less<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: &K) {
     if let Some(count) = counts.get(key)
         && count.value().fetch_sub(1, Ordering::Relaxed) == 1
@@ -285,7 +286,7 @@ fn is_empty_range(from: Bound<&str>, until: Bound<&str>) -> bool {
     }
 }
 
-/// Every shelf.
+/// The indexes (shelves) of all scopes and topics.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     names: Scopes,
@@ -311,7 +312,7 @@ impl Index {
         }
     }
 
-    /// The shelf of `scope`, made now if there is none.
+    /// Returns the shelf of `scope`, creating it if needed.
     pub(crate) fn open(&self, space: Space, scope: &str) -> Arc<Shelf> {
         let scopes = &self.scopes(space).0;
         match scopes.get(scope) {
@@ -325,8 +326,7 @@ impl Index {
         Some(Arc::clone(self.scopes(space).0.get(scope)?.value()))
     }
 
-    /// As [`Index::get`], for a handle of that scope, which remembers the first one found: to find
-    /// that again costs nothing.
+    /// Like [`Index::get`], but caches the first shelf found in `known` to skip later lookups.
     pub(crate) fn get_known<'a>(
         &self,
         space: Space,
@@ -336,7 +336,7 @@ impl Index {
         if known.get().is_none()
             && let Some(shelf) = self.get(space, scope)
         {
-            // Whoever was first will do.
+            // Another thread may have set it first. Either value works.
             known.set(shelf).ok();
         }
         let known = known.get()?;
@@ -346,7 +346,7 @@ impl Index {
         Some(Cow::Borrowed(known))
     }
 
-    /// Up to `limit` scopes that begin with `prefix` and hold something, after `after`.
+    /// Lists up to `limit` non-empty scopes that begin with `prefix`, after `after`.
     pub(crate) fn list(
         &self,
         space: Space,
@@ -370,13 +370,13 @@ impl Index {
         self.scopes(space).0.len()
     }
 
-    /// Shows a change. Called by one task at a time.
+    /// Makes a change visible. Must be called by one task at a time.
     pub(crate) fn apply(&self, change: &Change) {
         let entry = change.entry();
         let shelf = self.open(entry.space, &entry.scope);
         shelf.apply(change);
-        // Topics and scopes come and go, but for one, of which every node has handles that are to
-        // stay fast.
+        // Remove empty topics and scopes. Keep the default scope, so that the shelf cached by its
+        // handles stays valid.
         if shelf.is_empty() && *entry.scope != *DEFAULT_SCOPE {
             self.scopes(entry.space).0.remove(&entry.scope);
             shelf.is_closed.store(true, Ordering::Release);

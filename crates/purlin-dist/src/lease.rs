@@ -1,8 +1,8 @@
-//! Leases: what one node holds at a time, for a while, with a token that only grows.
+//! Leases: exclusive, expiring rights with increasing fencing tokens.
 //!
-//! Here is only what singletons, names and split policies ask of a lease service. One that keeps its word
-//! across partitions and restarts is built on consensus, several floors above (`Node::leases` of the
-//! `purlin` crate); [`SoleLeases`] is for one process.
+//! This module defines only the interface that singletons, leased names and split policies need. A
+//! service that is safe across partitions and restarts requires consensus and lives in a higher
+//! layer (`Node::leases` of the `purlin` crate). [`SoleLeases`] works within one OS process.
 
 mod explained;
 
@@ -14,105 +14,106 @@ use tokio::time::sleep;
 
 /// A lease that was granted.
 ///
-/// Its holder counts its time from the moment it asked, by its own [continuous](Clock::continuous) clock, and
-/// stops before that is over: the service's clock began later.
+/// The holder measures the TTL from when it sent the request, on its own
+/// [continuous](Clock::continuous) clock, and stops before the TTL elapses. This is safe because
+/// the service starts counting later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// What is leased.
+    /// The lease's name.
     pub name: Arc<str>,
-    /// To whom.
+    /// The node that holds the lease.
     pub holder: NodeId,
-    /// Greater than that of every earlier lease of the name, for ever. Stays when it is renewed.
+    /// The fencing token, greater than that of every earlier lease of this name. Renewal keeps it.
     pub token: u64,
 }
 
-/// Why there is no lease.
+/// The reason why a lease operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseError {
-    /// Another holds it. Nothing was changed; ask again later.
+    /// Another node holds the lease. Nothing was changed. Retry later.
     #[error("lease {name:?} is held by {by}")]
     Held {
-        /// Which lease.
+        /// The lease's name.
         name: String,
-        /// Who holds it.
+        /// The current holder.
         by: NodeId,
     },
-    /// It is over, or was never granted. The holder must have stopped.
+    /// The lease has ended or was never granted. The holder must already have stopped.
     #[error("lease {0:?} is over")]
     Over(String),
-    /// The service cannot be reached, or has no quorum. What was asked may have been done.
+    /// The service is unreachable or has no quorum. The outcome is unknown.
     #[error("leases cannot be asked for: {0}")]
     Unreachable(String),
 }
 
-/// What a lease service answers with.
+/// The future returned by a lease service.
 pub type Leased<'a, T> = Pin<Box<dyn Future<Output = Result<T, LeaseError>> + Send + 'a>>;
 
 /// A lease service.
 ///
 /// # Guarantees
-/// At any moment at most one holder of a name may believe that it holds it, provided that holders
-/// count as [`Lease`] says and their monotonic clocks run at one rate. Tokens of a name only grow,
-/// across restarts of the service too.
+/// At most one node at a time considers itself the holder of a name, provided that holders measure
+/// time as [`Lease`] describes and their monotonic clocks run at the same rate. The tokens of a
+/// name only increase, even across restarts of the service.
 pub trait Leases: Send + Sync + fmt::Debug + 'static {
-    /// Leases `name` to `holder` for `ttl`, unless another has it. Whoever holds it already gets
-    /// the same lease, renewed.
+    /// Leases `name` to `holder` for `ttl`, unless another node holds it. If `holder` already holds
+    /// it, renews and returns the same lease.
     fn acquire<'a>(&'a self, name: &'a str, holder: &'a NodeId, ttl: Duration)
     -> Leased<'a, Lease>;
 
-    /// Holds it for `ttl` more, from now on.
+    /// Extends the lease to `ttl` from now.
     fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> Leased<'a, ()>;
 
-    /// Gives it back. One that is over is given back already.
+    /// Releases the lease. Succeeds if the lease has already ended.
     fn release<'a>(&'a self, lease: &'a Lease) -> Leased<'a, ()>;
 
-    /// Who holds `name` now, as far as the service knows.
+    /// Returns the current holder of `name`, according to the service.
     fn holder<'a>(&'a self, name: &'a str) -> Leased<'a, Option<NodeId>>;
 }
 
-/// By which lease service something is fenced, and for how long it is leased.
+/// The lease service and lease duration used for fencing.
 #[derive(Debug, Clone)]
 pub struct Fencing {
     /// The service.
     pub leases: Arc<dyn Leases>,
-    /// For how long, at least 1 s: less counts as 1 s. Shorter takes over sooner after a crash, and
-    /// stops sooner when the service is slow. It is renewed five times in that time.
+    /// The lease duration. Values below 1 s count as 1 s. A shorter lease gives faster failover,
+    /// but is lost sooner when the service is slow. The lease is renewed five times per `ttl`.
     pub ttl: Duration,
 }
 
 /// The shortest time a lease may be held for.
 const TTL_MIN: Duration = Duration::from_secs(1);
-/// How much of a lease's time is kept back, as one part of so many.
+/// The safety margin is the TTL divided by this.
 const KEPT_BACK: u32 = 4;
-/// How often a lease is renewed in its time.
+/// Renewals per TTL.
 const RENEWALS: u32 = 5;
-/// How long a lease is held for after each renewal, if nobody says otherwise.
+/// The default lease duration.
 const TTL_DEFAULT: Duration = Duration::from_millis(3_500);
-/// How often a service is asked again that gave no answer.
+/// Retry interval when the service is unreachable.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
-/// How often it is asked for a lease that another holds: so much later at most a holder that died is replaced.
+/// Retry interval while another node holds the lease. Adds at most this delay to a failover.
 const ASK_HELD_EVERY: Duration = Duration::from_millis(200);
 
 impl Fencing {
-    /// By `leases`, for 3.5 s after each renewal.
+    /// Uses `leases` with a TTL of 3.5 s.
     #[must_use]
     pub fn new(leases: Arc<dyn Leases>) -> Self {
         Self { leases, ttl: TTL_DEFAULT }
     }
 
-    /// The same with a time that leases may have.
+    /// Raises the TTL to the minimum if necessary.
     #[must_use]
     pub(crate) fn checked(self) -> Self {
         Self { ttl: self.ttl.max(TTL_MIN), ..self }
     }
 
-    /// For how long its holder may believe in a lease, from when he asked for it.
+    /// Returns how long the holder may rely on a lease, counted from its request.
     pub(crate) fn of_use(&self) -> Duration {
         self.ttl - self.kept_back()
     }
 
-    /// What is left then: for clocks that run at different rates, and for its holder to end.
+    /// Returns the safety margin, which covers clock drift and the time the holder needs to stop.
     pub(crate) fn kept_back(&self) -> Duration {
         self.ttl / KEPT_BACK
     }
@@ -125,12 +126,12 @@ pub(crate) struct HeldLease {
     clock: Arc<dyn Clock>,
     lease: Lease,
     asked_at: Instant,
-    /// Moves while the lease is renewed.
+    /// The time until which the lease is usable. Each renewal extends it.
     until: Mutex<Instant>,
 }
 
 impl HeldLease {
-    /// `lease`, for which the service was asked when the continuous time of `clock` was `asked_at`.
+    /// Wraps `lease`, which was requested at `asked_at` in the continuous time of `clock`.
     pub(crate) fn new(
         fencing: &Fencing,
         clock: &Arc<dyn Clock>,
@@ -141,8 +142,8 @@ impl HeldLease {
         Self { fencing: fencing.clone(), clock: Arc::clone(clock), lease, asked_at, until }
     }
 
-    /// Asks until there is a lease that can be used, with a token above `last`. `refused` is why there is
-    /// none yet.
+    /// Retries until it acquires a usable lease with a token above `last`. Stores the latest error
+    /// in `refused`.
     pub(crate) async fn acquire(
         fencing: &Fencing,
         clock: &Arc<dyn Clock>,
@@ -154,7 +155,8 @@ impl HeldLease {
         loop {
             let asked_at = clock.continuous();
             match fencing.leases.acquire(name, holder, fencing.ttl).await {
-                // Of a turn here that was killed. This is another, and has a token of its own.
+                // This lease belongs to a killed earlier run on this node. Release it to get a new
+                // token.
                 Ok(lease) if lease.token <= last => {
                     if fencing.leases.release(&lease).await.is_ok() {
                         continue;
@@ -165,7 +167,8 @@ impl HeldLease {
                     if held.is_held() {
                         return held;
                     }
-                    // The answer came too late: whoever holds it already is asked for no waiting.
+                    // The reply came too late to use. This node is the holder, so retry
+                    // immediately.
                     continue;
                 }
                 Err(error) => {
@@ -185,24 +188,24 @@ impl HeldLease {
         self.lease.token
     }
 
-    /// Whether this node may rely on it now.
+    /// Whether this node may still rely on the lease.
     pub(crate) fn is_held(&self) -> bool {
         self.clock.continuous() < *self.until.lock()
     }
 
-    /// In which time whatever runs under it must have ended, if it is not renewed.
+    /// Returns the time left until work under the lease must have stopped, unless it is renewed.
     pub(crate) fn ends_in(&self) -> Duration {
         let end = *self.until.lock() + self.last_chance();
         end - self.clock.continuous()
     }
 
-    /// How long its holder has to end when it is lost: half of what is kept back of the lease's time. The rest is
-    /// for clocks that run at different rates.
+    /// Returns how long the holder has to stop after losing the lease: half of the safety margin.
+    /// The other half covers clock drift.
     pub(crate) fn last_chance(&self) -> Duration {
         self.fencing.kept_back() / 2
     }
 
-    /// Renews the lease for as long as that succeeds; returns why it must be taken for over.
+    /// Renews the lease until it is lost, and returns the reason.
     pub(crate) async fn keep(&self) -> String {
         let Fencing { leases, ttl } = &self.fencing;
         let late = || "the lease could not be renewed in time".to_owned();
@@ -234,7 +237,7 @@ impl HeldLease {
         }
     }
 
-    /// Gives it back. If that fails it ends on its own.
+    /// Releases the lease. If that fails, the lease expires on its own.
     ///
     /// # Errors
     /// [`LeaseError`].
@@ -243,10 +246,10 @@ impl HeldLease {
     }
 }
 
-/// Leases of one process, in memory: for tests, and for a node that stands alone.
+/// An in-memory lease service for tests and single-node deployments.
 ///
-/// Shared by several nodes of one process it is a lease service for them; between processes it
-/// promises nothing. Tokens begin anew with it.
+/// Nodes in one OS process can share it. It gives no guarantees across OS processes, and tokens
+/// restart with each new instance.
 #[derive(Debug)]
 pub struct SoleLeases {
     clock: Arc<dyn Clock>,
@@ -256,12 +259,12 @@ pub struct SoleLeases {
 #[derive(Debug, Default)]
 struct Held {
     token: u64,
-    /// Bounded by the names that are asked for: those that are over are dropped with the next.
+    /// Bounded by the number of names in use: each operation drops expired leases.
     leases: BTreeMap<String, (Lease, Instant)>,
 }
 
 impl SoleLeases {
-    /// Nothing is leased yet.
+    /// Creates a service with no leases.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, held: Mutex::default() }

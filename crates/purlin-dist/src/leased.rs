@@ -1,20 +1,20 @@
 //! Names that only one process may have at a time: each registration is a fenced lease.
 //!
-//! [`Registry`] answers at once and on every side of a cut, and so two sides can give one name to
-//! two processes. Here the name is leased first, from a service that gives it to one node at a time,
-//! and the process that has it is stopped before its lease can be another's. Each
-//! registration has a *token*, greater than that of every earlier one of the name: whoever is
-//! written to refuses a token smaller than the greatest it has seen, and is safe from a process
-//! that was paused and woke up after its time.
+//! [`Registry`] stays available on both sides of a partition, so two processes can get the same
+//! name. Here the name is first leased from a service that grants it to one node at a time, and the
+//! holder is stopped before the lease can pass to another node. Each registration has a *fencing
+//! token*, greater than that of every earlier registration of the name. A system that rejects
+//! tokens below the greatest it has seen is safe from a paused process that resumes after its lease
+//! has expired.
 //!
-//! Asking for a name costs what the service costs, and while the service cannot be reached nobody is
-//! given one. Looking one up is local: who has the lease says so in the registry of all nodes, and
-//! what is read there may be a moment old. [`LeasedNames::holder`] asks the service instead.
+//! Registering costs one request to the service and fails while the service is unreachable. Lookups
+//! are local and may be slightly stale, because they read the entry that the holder publishes in
+//! the registry. [`LeasedNames::holder`] asks the service instead.
 //!
 //! # Engines
-//! Whatever implements [`Leases`](crate::lease::Leases). In this crate that is
-//! [`SoleLeases`](crate::lease::SoleLeases) alone, for one process. A service that keeps its word
-//! across nodes, partitions and restarts takes consensus: `Node::leases` of the `purlin` crate is one.
+//! Any implementation of [`Leases`](crate::lease::Leases). This crate provides only
+//! [`SoleLeases`](crate::lease::SoleLeases), for one OS process. Safety across nodes, partitions
+//! and restarts requires consensus, as in `Node::leases` of the `purlin` crate.
 //!
 //! # Source
 //! Leases: Gray and Cheriton 1989. Tokens: Burrows 2006 ("sequencers"); Kleppmann 2016.
@@ -37,22 +37,22 @@ use crate::{
     row::{Entry, Space},
 };
 
-/// What the scopes of the registry begin with in which holders of leased names say so.
+/// Prefix of the registry scopes in which the holders of leased names are published.
 const SCOPE_PREFIX: &str = "leased/";
-/// Under what the token stands beside a process that has a leased name.
+/// The metadata key that stores the fencing token of a leased name.
 pub const TOKEN: &str = "purlin.token";
 
-/// The names of one scope of which each is leased to one process at a time. Cheap to clone; made by
+/// The leased names of one scope, each held by one process at a time. Cheap to clone. Created by
 /// [`Registry::linearizable`].
 ///
 /// # Guarantees
-/// As far as the service keeps its word ([`Leases`](crate::lease::Leases)), at any moment at most
-/// one process has a name and runs, unless it chose [`OnConflict::Tell`], never reaches an await
-/// point or was paused with its whole node; then its token tells.
-/// Partitioned: on the side that does not reach the service nobody is given a name, and who has
-/// one loses it within the time of its lease. Its node is killed: the name is free when the lease is
-/// over. Drained, or its process ended: at once. Restarted: nothing is kept; the new life asks
-/// anew.
+/// If the service meets the guarantees of [`Leases`](crate::lease::Leases), at most one running
+/// process holds a name at a time. The exceptions are a process that chose [`OnConflict::Tell`],
+/// never reaches an await point, or was paused with its whole node. Its fencing token then
+/// identifies it as stale. Partitioned: on a side that cannot reach the service, registration fails
+/// and holders lose their names within the TTL. Node killed: the name is freed when the lease
+/// expires. Node drained or process exited: the name is freed immediately. Restarted: nothing is
+/// persisted, so processes must register again.
 ///
 /// ```no_run
 /// # use std::{sync::Arc, time::Duration};
@@ -68,7 +68,7 @@ pub const TOKEN: &str = "purlin.token";
 #[derive(Clone)]
 pub struct LeasedNames {
     inner: Arc<Inner>,
-    /// Where holders say that they are.
+    /// The registry scope in which holders are published.
     said: Registry,
     fencing: Fencing,
 }
@@ -85,9 +85,9 @@ impl fmt::Debug for LeasedNames {
 /// A process with a leased name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leased {
-    /// What it says of itself on all nodes; its metadata has the token, too, under [`TOKEN`].
+    /// The holder's registry entry. Its metadata includes the token under [`TOKEN`].
     pub entry: Arc<Entry>,
-    /// Greater than that of every earlier registration of the name.
+    /// The fencing token, greater than that of every earlier registration of the name.
     pub token: u64,
 }
 
@@ -98,15 +98,15 @@ impl Leased {
     }
 }
 
-/// The info a process gets when the lease of its name is over and its options say
-/// [`OnConflict::Tell`], as [`Info::Message`](purlin_process::Info::Message).
+/// Sent as [`Info::Message`](purlin_process::Info::Message) to a process that lost the lease of its
+/// name, if it registered with [`OnConflict::Tell`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseLost {
-    /// Which name.
+    /// The lost name.
     pub key: Arc<str>,
-    /// The token it had.
+    /// The fencing token of the lost lease.
     pub token: u64,
-    /// Why, in the words of the service.
+    /// The reason why the lease was lost.
     pub why: String,
 }
 
@@ -114,25 +114,24 @@ pub struct LeaseLost {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LeaseNameError {
-    /// The key, the metadata or the process is refused, or there is no room. Nothing was changed.
+    /// The key, metadata or process is invalid, or a limit was reached. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] DistError),
-    /// A process of that node has it, or had it a moment ago and its lease is being given back.
-    /// Nothing was changed.
+    /// Another process holds the name, or its lease is still being released. Nothing was changed.
     #[error("name {key:?} is leased to node {by}")]
     Taken {
-        /// Which name.
+        /// The requested name.
         key: String,
-        /// Whose it is.
+        /// The node that holds the lease.
         by: NodeId,
     },
-    /// The service gave no answer in time. This node may have the lease, until that is over by
-    /// itself; no process has the name.
+    /// The service did not reply in time. This node may hold the lease until it expires, but the
+    /// process was not registered.
     #[error("name {key:?} may have been leased: {why}")]
     Unknown {
-        /// Which name.
+        /// The requested name.
         key: String,
-        /// Why there is no answer.
+        /// The underlying error.
         why: String,
     },
 }
@@ -147,34 +146,34 @@ impl LeaseNameError {
         }
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
             Self::Refused(error) => error.advice(),
             Self::Taken { .. } => Advice::GiveUp,
-            // Whoever asks again from this node gets the lease it may have.
+            // If the lease was granted, a retry from this node gets the same lease.
             Self::Unknown { .. } => Advice::Retry,
         }
     }
 }
 
-/// The leased names that processes of this node have, are asking for or are giving back.
+/// The leased names that this node holds, is acquiring or is releasing.
 #[derive(Default)]
 pub(crate) struct OwnNames(Mutex<BTreeMap<Name, Own>>);
 
 /// Scope and key.
 type Name = (Arc<str>, Arc<str>);
 
-/// A name of this node.
+/// The local state of one leased name.
 struct Own {
-    /// Who has it; none while it is asked for or given back.
+    /// The holding process, or `None` while the lease is being acquired or released.
     holder: Option<ProcessId>,
-    /// Told that it is to be given back.
+    /// Set to `true` to request a release.
     stop: watch::Sender<bool>,
 }
 
-/// Keeps others of this node from asking for a name. Until it is dropped.
+/// Prevents other local callers from requesting a name, until dropped.
 struct Reserved {
     inner: Weak<Inner>,
     name: Name,
@@ -190,7 +189,7 @@ impl Reserved {
         Some(Self { inner: Arc::downgrade(inner), name })
     }
 
-    /// Notes who has it, or that nobody has any more; whoever waits for that hears of it.
+    /// Sets or clears the holder. Returns a receiver for release requests.
     fn set_holder(&self, holder: Option<ProcessId>) -> Option<watch::Receiver<bool>> {
         let inner = self.inner.upgrade()?;
         let mut own = inner.leased.0.lock();
@@ -224,29 +223,28 @@ impl LeasedNames {
         (self.said.scope_name().into(), key.into())
     }
 
-    /// Under which name the service knows it.
+    /// Returns the lease name for `key`.
     fn leased_as(&self, key: &str) -> String {
         format!("name/{}/{key}", self.said.scope_name())
     }
 
-    /// Gives the process of this node the name `key`, until it ends, the name is unregistered or the
-    /// lease is over.
+    /// Registers a local process as `key` until it exits, is unregistered or loses the lease.
     ///
-    /// The lease is renewed five times in its time. When that fails, the process is stopped, with
-    /// the reason, without handling what waits, and killed if it does not stop, all of that before
-    /// the lease can be another's. With [`OnConflict::Tell`] it is told ([`LeaseLost`]) instead.
+    /// The lease is renewed five times per TTL. If renewal fails, the process is stopped with the
+    /// reason, without handling its queued messages, and killed if it does not stop. Both happen
+    /// before another node can acquire the lease. With [`OnConflict::Tell`], the process receives
+    /// [`LeaseLost`] instead.
     ///
     /// # Units and limits
-    /// As [`Registry::register`]. The service is waited for as long as the lease would be of use.
-    /// Each name costs a task and a renewal in a fifth of the lease's time: this is for hundreds of
-    /// names, not for millions.
+    /// As [`Registry::register`]. The request times out after the usable part of the TTL. Each name
+    /// costs one task and five renewals per TTL, so this suits hundreds of names, not millions.
     ///
     /// # Errors
     /// [`LeaseNameError`]; no process has been given the name.
     ///
     /// # Cancel safety
-    /// Dropping the future gives nobody the name. The service may have leased it to this node: then
-    /// other nodes get it when that lease is over.
+    /// Dropping the future registers nothing. If the service has already granted the lease, other
+    /// nodes can get the name once it expires.
     pub async fn register<'a>(
         &self,
         key: &str,
@@ -255,7 +253,7 @@ impl LeasedNames {
     ) -> Result<Leased, LeaseNameError> {
         let (process, options) = (process.into().0.into_owned(), options.into());
         check_key("key", key)?;
-        // Before the service is asked, what can be known to be refused.
+        // Run the local checks before contacting the service.
         self.inner.check_metadata(&options.metadata)?;
         if process.pid().node != self.inner.me {
             let node = process.pid().node.clone();
@@ -302,14 +300,14 @@ impl LeasedNames {
         if held.is_held() { Ok(held) } else { Err(late()) }
     }
 
-    /// Takes the name `key` from the process of this node that has it, and waits until the lease is
-    /// given back, so that anybody can have it.
+    /// Unregisters the locally held name `key` and waits until its lease is released, so that any
+    /// node can acquire it.
     ///
     /// # Errors
-    /// [`DistError::Absent`] when no process of this node has it.
+    /// [`DistError::Absent`] if no local process holds the name.
     ///
     /// # Cancel safety
-    /// Dropping the future does not leave the process the name.
+    /// Dropping the future does not cancel the release.
     pub async fn unregister(&self, key: &str) -> Result<(), DistError> {
         let mut stopped = {
             let own = self.inner.leased.0.lock();
@@ -318,24 +316,23 @@ impl LeasedNames {
             own.stop.send_replace(true);
             own.stop.subscribe()
         };
-        // Gone when the name is.
+        // The sender is dropped once the name is released.
         while stopped.changed().await.is_ok() {}
         Ok(())
     }
 
-    /// Who has the name `key`, as far as this node has heard: of several who say so, the one with
-    /// the greatest token. Local; takes no lock.
+    /// Returns the holder of `key` from local state, without locking. If several entries exist,
+    /// returns the one with the greatest token.
     ///
-    /// A holder is heard of a round trip after it was given the name, and may be found for as long
-    /// after it lost it, or until its node counts as down. So give the token to what is
-    /// asked for in its name.
+    /// The result lags registration and removal by a round trip, and a failed node's holder stays
+    /// visible until that node is down. Pass the token with every request made under the name.
     #[must_use]
     pub fn lookup(&self, key: &str) -> Option<Leased> {
         let said = self.said.lookup_shared(key, None, usize::MAX).into_iter();
         said.filter_map(Leased::of).max_by_key(|leased| leased.token)
     }
 
-    /// On which node the name `key` is now, as the service says.
+    /// Asks the lease service which node currently holds `key`.
     ///
     /// # Errors
     /// [`LeaseError`].
@@ -344,7 +341,7 @@ impl LeasedNames {
     }
 }
 
-/// Keeps the lease for as long as the process has the name, and sees to it that it has it no longer.
+/// Renews the lease while the process holds the name, then unregisters it and releases the lease.
 async fn hold(
     inner: Weak<Inner>,
     lease: HeldLease,
@@ -355,7 +352,7 @@ async fn hold(
 ) {
     let lost = tokio::select! {
         biased;
-        // First: the process must not go on for one more moment when the lease is over.
+        // Polled first, so that the process is stopped as soon as the lease is lost.
         why = lease.keep() => Some(why),
         _stop = stop.wait_for(|stop| *stop) => None,
         _ended = process.exited() => None,
@@ -368,12 +365,12 @@ async fn hold(
         tracing::warn!(%scope, %key, ?process, %why, "lease of a name lost");
         match on_conflict {
             OnConflict::Tell => {
-                // One that is ending or overwhelmed has its token refused all the same.
+                // Fails if the process is exiting or its mailbox is full. Fencing still applies.
                 process.send_info(LeaseLost { key, token: lease.token(), why }).ok();
             }
             OnConflict::Stop => {
                 let why = format!("the lease of its name {key:?} is over: {why}");
-                // Not as a message: what waits in front of that would still be handled.
+                // Use a stop signal: a message would let the queued messages be handled first.
                 process.stop(ExitReason::stopped(why));
                 let within = lease.last_chance();
                 if tokio::time::timeout(within, process.exited()).await.is_err() {
@@ -387,8 +384,8 @@ async fn hold(
     give_back(inner, lease, reserved).await;
 }
 
-/// Gives a lease back, and the name free when the service has confirmed that: a lease that this node
-/// may still have would be given to its next process with the same token.
+/// Releases a lease, and frees the name locally only after the service confirms. Otherwise the next
+/// local process could get the same lease and token.
 async fn give_back(inner: Weak<Inner>, lease: HeldLease, reserved: Reserved) {
     while lease.release().await.is_err() {
         tokio::time::sleep(ASK_EVERY).await;

@@ -1,23 +1,24 @@
-//! Names, groups and presences that every node knows, and that end with their owners.
+//! Cluster-wide process names, groups and presences that are removed when their owners exit.
 //!
-//! In most registries of this kind a writer cannot read its own registration, a node that was
-//! merely slow loses its names, and two sides that heal kill each other's holders. Here rows
-//! belong to the life of the node that wrote them: they are hidden while it is down, back without
-//! being sent when it is, and gone for good only with it. Every change has a reason that watchers
-//! hear.
+//! In most distributed registries a writer cannot read its own registration, a slow node loses its
+//! names, and both holders of a name are killed when a partition heals. Here each registration is a
+//! row owned by the node incarnation that wrote it. Rows are hidden while their node is down and
+//! reappear, without being resent, when it returns. Other nodes delete them only when the
+//! incarnation has ended. Watchers receive a reason with every change.
 //!
 //! In reading order:
-//! - [`row`]: what travels; [`directory`]: what is visible and why, a pure state machine
-//! - `index`, [`history`]: what readers and watchers see
-//! - [`dist`]: [`Dist`], the shell: replica set, members, processes; `news`: what others wrote;
-//!   `confirm`: waiting for others
-//! - [`registry`]: [`Registry`], names; [`leased`]: [`LeasedNames`], names of one at a time;
-//!   [`groups`]: [`Groups`]; [`error`]: why something was refused
+//! - [`row`]: the replicated data; [`directory`]: the pure state machine that decides visibility
+//! - `index`: lock-free lookups for readers; [`history`]: change events for watchers
+//! - [`dist`]: [`Dist`], the I/O shell; `news`: batches of remote changes; `confirm`: waiting for
+//!   replication
+//! - [`registry`]: [`Registry`], process names; [`leased`]: [`LeasedNames`], exclusive names;
+//!   [`groups`]: [`Groups`]; [`error`]: error types
 //! - [`supervisor`]: processes that survive their node; [`singleton`]: work that runs once;
-//!   [`lease`]: what fences it
-//! - `exec`: programs of the operating system as processes (on Unix)
-//! - [`presence`]: [`Presence`]; [`diffs`]: who came and went, without the flicker of a drain; pure
-//! - [`feed`]: a client's copy of a topic, and counts without rows; [`fetch`]: what is not in rows
+//!   [`lease`]: leases and fencing tokens
+//! - `exec`: operating-system programs as supervised processes (Unix only)
+//! - [`presence`]: [`Presence`]; [`diffs`]: joins and leaves, debounced during a drain (pure)
+//! - [`feed`]: streams of a topic's presences or counts; [`fetch`]: batched loading of external
+//!   data
 
 mod confirm;
 pub mod diffs;

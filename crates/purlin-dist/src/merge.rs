@@ -1,22 +1,24 @@
-//! Two had, since a cut, what only one may have: the user makes one state of theirs.
+//! User callbacks that merge the state of duplicate processes after a partition.
 
 use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use tokio::{task::JoinSet, time::timeout};
 
-/// How long one merge may take before the loser ends without it.
+/// Timeout of one merge, after which the conflict is resolved without it.
 const MERGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Told of one that loses because another stays, on the node of the loser, before that happens: of a name
-/// ([`Lost`](crate::Lost)) or of a copy of a child ([`LostCopy`](crate::supervisor::LostCopy)).
+/// A callback for a lost conflict over a name ([`Lost`](crate::Lost)) or between copies of a child
+/// ([`LostCopy`](crate::supervisor::LostCopy)). Runs on the loser's node before the loser is
+/// stopped.
 ///
-/// Ask the loser, which still runs, for what it knows, and give it to the one that stays. It runs in a task of its
-/// own, away from reads and writes. After 5 s, or when it panics, the loser loses all the same.
+/// Use it to read the state of the loser, which is still running, and send that state to the
+/// winner. It runs in its own task and blocks neither reads nor writes. If it takes more than 5 s
+/// or panics, the conflict is resolved without it.
 ///
-/// The node keeps it. So it must hold no handle of its own node, which would keep the node alive for ever: what it is
-/// told has one, for as long as it runs.
+/// The node owns the callback, so capturing a handle to the node would keep the node alive forever.
+/// Use the handle in the callback's argument instead.
 pub trait Merge<L>: Send + Sync + 'static {
-    /// Brings what the loser knows to the one that stays.
+    /// Transfers the loser's state to the winner.
     fn merge(&self, lost: L) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
@@ -30,13 +32,13 @@ where
     }
 }
 
-/// Has `merge` bring together what `what` names. Whoever drops this ends it.
+/// Runs `merge` with a timeout. `what` identifies it in logs. Dropping the future aborts the merge.
 pub(crate) async fn run<L: Send + 'static>(
     merge: Arc<dyn Merge<L>>,
     lost: L,
     what: &(dyn fmt::Display + Sync),
 ) {
-    // In a task of its own: a panic of the user's is a failed merge, and nothing else.
+    // Use a separate task, so that a panic in user code fails only the merge.
     let mut user = JoinSet::new();
     user.spawn(async move { merge.merge(lost).await });
     match timeout(MERGE_WITHIN, user.join_next()).await {

@@ -1,4 +1,4 @@
-//! What others wrote into a replica set, as much at a time as is taken in under one lock.
+//! Batches remote changes to a replica set, so that each batch is applied under one lock.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +9,18 @@ use tokio::sync::broadcast::{
     error::{RecvError, TryRecvError},
 };
 
-/// How many keys that is.
+/// Maximum keys per batch.
 const BATCH: usize = 256;
 
-/// What a reader looks at again.
+/// The keys that must be reread.
 pub(crate) enum News {
     Keys(BTreeSet<Bytes>),
     /// Everything: some changes were missed.
     All,
 }
 
-/// Waits for a change and takes those that came with it; `None` when there will be no more. Dropped
-/// before it is ready, it has taken none.
+/// Waits for a change and batches it with any others that are ready. Returns `None` if the channel
+/// is closed. Cancel-safe.
 pub(crate) async fn news(changes: &mut Receiver<Change>) -> Option<News> {
     let (mut keys, mut is_missing) = (BTreeSet::new(), false);
     let mut next = changes.recv().await;

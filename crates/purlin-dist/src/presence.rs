@@ -1,9 +1,9 @@
-//! Who is present in which topic, known on every node.
+//! Cluster-wide tracking of the keys, typically users, that are present in each topic.
 //!
-//! A presence that outlives its client is a lie, and one that flickers at every deploy is noise.
-//! Here each presence ends with the process, the handle or the lease behind it, a dead node's end
-//! with the verdict of the membership instead of a timer of their own, and the leaves of a drained
-//! node wait a moment for their clients to be back.
+//! A presence should neither outlive its client nor leave and rejoin at every deploy. Each presence
+//! is tied to a process, a handle or a lease. The presences of a failed node disappear when the
+//! membership declares it down, without a separate timer. The leaves of a drained node are delayed
+//! to let its clients reconnect.
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
@@ -21,23 +21,24 @@ use crate::{
     row::{End, Entry, Space},
 };
 
-/// How long the leaves of a drained node are held back, unless said otherwise. Default: as long as
-/// clients take to connect again, jitter included.
+/// Default delay for the leaves of a drained node: the time that clients need to reconnect,
+/// including jitter.
 pub const CALM_FOR: Duration = Duration::from_secs(5);
 
-/// Who is present where. Cheap to clone.
+/// Tracks which keys are present in which topics. Cheap to clone.
 ///
 /// One key may be present several times, as a user with two devices is; each has its own metadata.
 ///
 /// # Guarantees
-/// Healthy: seen here when `track` returns, elsewhere a round trip later. A node that was killed:
-/// its presences go when the membership says so. Drained: when it leaves, and diffs hold the
-/// leaves back for a moment. Partitioned: each side sees its own once the other counts as down,
-/// and all again after the heal, without their being sent again. Restarted: nothing is kept.
+/// Healthy: a presence is visible locally when `track` returns, and on other nodes a round trip
+/// later. Node killed: its presences disappear when the membership declares it down. Drained: they
+/// disappear when it leaves, and diffs delay those leaves. Partitioned: once the other side is
+/// down, each side sees only its own presences. The rest reappear after the heal without being
+/// resent. Restarted: nothing is persisted.
 ///
 /// # Source
-/// Phoenix.Tracker and Phoenix.Presence. We differ by leaving detection to the membership, and by
-/// never sending a whole state: what a node lacks is found by digests.
+/// Phoenix.Tracker and Phoenix.Presence. Unlike them, this leaves failure detection to the
+/// membership and never sends full state: digests identify the rows that a node lacks.
 #[derive(Clone)]
 pub struct Presence {
     inner: Arc<Inner>,
@@ -63,7 +64,7 @@ impl fmt::Debug for Tracked {
 }
 
 impl Tracked {
-    /// Says something else about it.
+    /// Replaces the presence's metadata.
     ///
     /// # Errors
     /// [`DistError::Metadata`] or [`DistError::State`]; nothing was changed.
@@ -94,12 +95,13 @@ impl Presence {
         Self { inner }
     }
 
-    /// Makes `key` present in `topic` for as long as the process of this node lives, or until
-    /// [`Presence::untrack`]. A second time replaces the metadata.
+    /// Makes `key` present in `topic` until the local `process` exits or [`Presence::untrack`] is
+    /// called. Calling it again replaces the metadata.
     ///
     /// # Units and limits
-    /// `topic` has 1 to 255 bytes, `key` 1 to 1,024, neither a zero byte; metadata, presences per
-    /// node and of one key as [`DistConfig`](crate::DistConfig) says.
+    /// `topic` has 1 to 255 bytes and `key` 1 to 1,024, without zero bytes.
+    /// [`DistConfig`](crate::DistConfig) limits the metadata and the presences per node and per
+    /// key.
     ///
     /// # Errors
     /// [`DistError`], but never [`DistError::NameTaken`]; nothing was changed.
@@ -113,7 +115,8 @@ impl Presence {
         self.inner.add(&draft(&topic.into(), key, metadata), &process.into().0)
     }
 
-    /// Ends the presence of `key` in `topic` that goes with the process; whether there was one.
+    /// Removes the presence of `key` in `topic` that is tied to `process`. Returns whether it
+    /// existed.
     pub fn untrack<'a>(&self, topic: &str, key: &str, process: impl Into<ProcessOf<'a>>) -> bool {
         self.inner.remove(Space::Presence, &topic.into(), key, process.into().0.id())
     }
@@ -132,8 +135,8 @@ impl Presence {
         Ok(Tracked { inner: Arc::clone(&self.inner), number: entry.at.number })
     }
 
-    /// Makes `key` present in `topic` as `session` for `lease`; saying it again renews the lease
-    /// and replaces the metadata. For clients that have no process here.
+    /// Makes `key` present in `topic` as `session` for the duration `lease`. Calling it again
+    /// renews the lease and replaces the metadata. Use it for clients that have no local process.
     ///
     /// # Units and limits
     /// As [`Presence::track`]; `session` has at most 255 bytes and tells apart several presences of
@@ -152,14 +155,14 @@ impl Presence {
         self.inner.lease(&draft(&topic.into(), key, metadata), session, lease)
     }
 
-    /// Ends the presence of `key` in `topic` as `session`; whether there was one on this node.
+    /// Removes the presence of `key` in `topic` as `session`. Returns whether this node had it.
     #[expect(clippy::must_use_candidate, reason = "it ends something; whether it did is extra")]
     pub fn release(&self, topic: &str, key: &str, session: &str) -> bool {
         self.inner.release(topic, key, session)
     }
 
-    /// Everybody in `topic`, by key: up to `limit` presences, after the place `after`. Local; takes
-    /// no lock.
+    /// Lists up to `limit` presences in `topic`, ordered by key, after the cursor `after`. Local;
+    /// takes no lock.
     #[must_use]
     pub fn list(&self, topic: &str, after: Option<&Cursor>, limit: usize) -> Vec<Arc<Entry>> {
         let Some(shelf) = self.inner.index.get(Space::Presence, topic) else { return Vec::new() };
@@ -173,13 +176,14 @@ impl Presence {
         shelf.of_key(key, None, usize::MAX)
     }
 
-    /// How many presences `topic` has. Costs one lookup, however many they are.
+    /// Returns the number of presences in `topic`. Costs one lookup.
     #[must_use]
     pub fn count(&self, topic: &str) -> usize {
         self.inner.index.get(Space::Presence, topic).map_or(0, |shelf| shelf.entry_count())
     }
 
-    /// How many presences each node has, in all topics. Costs as much as there are nodes.
+    /// Returns each node's number of presences across all topics, in time linear in the number of
+    /// nodes.
     #[must_use]
     pub fn counts(&self) -> Vec<(NodeId, usize)> {
         self.inner.counts(Space::Presence).into_iter().collect()
@@ -198,32 +202,32 @@ impl Presence {
         topics.into_iter().map(|(topic, shelf)| (topic, shelf.entry_count())).collect()
     }
 
-    /// The number of the last event of presences so far.
+    /// Returns the revision of the latest presence event.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.inner.presences.last()
     }
 
-    /// Follows who comes and goes in `topic`, after the event `after`; 0 for all that are
-    /// remembered. Every change as it is, drains included.
+    /// Watches the changes in `topic` after revision `after`. Pass 0 for all retained events.
+    /// Leaves caused by a drain are not delayed.
     #[must_use]
     pub fn watch(&self, topic: &str, after: u64) -> Watch {
         Watch::new(&self.inner.presences, Filter::Prefix(topic.into(), "".into()), after)
     }
 
-    /// Calls `handler` with what changed in `topic` from now on, until the handle is dropped.
+    /// Calls `handler` with each future diff of `topic`, until the returned handle is dropped.
     ///
-    /// Changes that come together are one [`Diff`]. Leaves of drained nodes are held back for
-    /// `calm_for` ([`CALM_FOR`] is a good one): who is there again by then is an update. The handler
-    /// runs in a task of its own, one call after the other: a slow one makes diffs larger and at
-    /// last miss some, and says so; one that panics is called again with the next diff; one that
-    /// never returns is called no more, and is dropped with the handle. None of them disturbs
-    /// anybody else.
+    /// Pending changes are combined into one [`Diff`]. Leaves of drained nodes are held back for
+    /// `calm_for` ([`CALM_FOR`] is a good default), and a key that rejoins in time is reported as
+    /// an update. Calls run one at a time in a separate task and never affect other readers. A slow
+    /// handler receives larger diffs, and eventually diffs marked as `missed`. If the handler's
+    /// future panics, the handler is called again with the next diff. If the future never
+    /// completes, no more calls are made, and it is dropped with the handle.
     ///
     /// # Units and limits
-    /// A diff has at most about 1,000 changes. What waits for a slow handler is the node's history
-    /// ([`DistConfig::events_max`](crate::DistConfig::events_max)), which all readers share, and at
-    /// most [`HELD_MAX`](crate::diffs::HELD_MAX) leaves that are held back.
+    /// A diff has at most about 1,000 changes. A slow handler's backlog consists of the node's
+    /// shared event history ([`DistConfig::events_max`](crate::DistConfig::events_max)) and at most
+    /// [`HELD_MAX`](crate::diffs::HELD_MAX) held-back leaves.
     pub fn on_diff<F, Fut>(&self, topic: &str, calm_for: Duration, handler: F) -> Handling
     where
         F: Fn(Diff) -> Fut + Send + 'static,
@@ -235,7 +239,7 @@ impl Presence {
         let task = tokio::spawn(async move {
             loop {
                 let diff = following.diff().await;
-                // In a task of its own, so that a panic ends nothing but that.
+                // Use a separate task, so that a panic in the future does not end this loop.
                 let mut handling = tokio::spawn(handler(diff));
                 let _end = Handling(handling.abort_handle());
                 if (&mut handling).await.is_err() {
@@ -246,33 +250,34 @@ impl Presence {
         Handling(task.abort_handle())
     }
 
-    /// Everybody in `topic`, in pages, and then what changes: for a client that keeps a copy.
+    /// Streams the presences of `topic` in pages and then its changes, for a client that keeps a
+    /// copy.
     ///
-    /// With `after`, what [`Feed::place`] said to an earlier feed of this node, only what changed
-    /// since then, if that is still remembered.
+    /// To resume, pass the [`Feed::place`] of an earlier feed on this node as `after`. The feed
+    /// then sends only the changes since that cursor, if they are still retained.
     #[must_use]
     pub fn feed(&self, topic: &str, after: Option<u64>, options: FeedOptions) -> Feed {
         Feed::new(self.clone(), topic, after, options)
     }
 
-    /// How many are in the topics that begin with `prefix`, and then how many in those where it
-    /// changes: for who wants the numbers and not the rows. With `after`, only those that have
-    /// changed after that event; at most one answer each `every`.
+    /// Streams the presence counts of the topics that begin with `prefix`, and then updated counts,
+    /// at most once per `every`. With `after`, reports only the topics that changed after that
+    /// revision.
     #[must_use]
     pub fn watch_counts(&self, prefix: &str, after: Option<u64>, every: Duration) -> Counts {
         Counts::new(self.clone(), prefix, after, every)
     }
 
-    /// How many presences each node has in `topic`. Costs as much as there are nodes in it.
+    /// Returns each node's number of presences in `topic`, in time linear in the number of those
+    /// nodes.
     #[must_use]
     pub fn counts_in(&self, topic: &str) -> Vec<(NodeId, usize)> {
         let shelf = self.inner.index.get(Space::Presence, topic);
         shelf.map(|shelf| shelf.node_counts()).unwrap_or_default()
     }
 
-    /// Brings what is not in the rows, such as names and pictures of users, from where `fetch`
-    /// finds it: many keys at once, each once however many ask, and kept for a while. See
-    /// [`Fetcher`].
+    /// Creates a [`Fetcher`] that loads external data, such as user names and pictures, through
+    /// `fetch`. Requests are batched, coalesced and cached.
     pub fn fetcher<V, F, Fut>(&self, config: FetchConfig, fetch: F) -> Fetcher<V>
     where
         V: Clone + Send + Sync + 'static,

@@ -1,9 +1,9 @@
 //! Names of processes, known on every node.
 //!
-//! A registry that asks another node on every lookup is as slow and as available as that node;
-//! one whose writer cannot read what it wrote makes every caller retry. Here a lookup is local and
-//! takes no lock, what is found carries the incarnation of its node, so that a process of an
-//! earlier life is told from one of this, and what was registered is found by its writer at once.
+//! A registry that queries another node for each lookup depends on that node's latency and
+//! availability. A registry without read-your-writes forces callers to retry. Here lookups are
+//! local and lock-free, and a registration is immediately visible on its own node. Each result
+//! includes its node's incarnation, which identifies processes from before a restart.
 
 use std::{
     borrow::Cow,
@@ -29,32 +29,31 @@ use crate::{
     row::{Entry, RowKey, Space},
 };
 
-/// What becomes of a process that loses its name to another node's.
+/// What happens to a process that loses its name to a process on another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnConflict {
-    /// It is told ([`NameLost`]) and stopped: two copies must not go on.
+    /// The process receives [`NameLost`] and is stopped, so that only one copy keeps running.
     #[default]
     Stop,
-    /// It is told, and decides for itself.
+    /// The process is notified and keeps running.
     Tell,
 }
 
-/// The info a process gets when a name of it went to another, as
-/// [`Info::Message`](purlin_process::Info::Message).
+/// Sent as [`Info::Message`](purlin_process::Info::Message) to a process that lost a name conflict.
 #[derive(Debug, Clone)]
 pub struct NameLost {
-    /// What it was registered as.
+    /// The loser's registration.
     pub mine: Arc<Entry>,
-    /// Who has the name now.
+    /// The winner's registration.
     pub winner: Arc<Entry>,
 }
 
-/// How to register.
+/// Options for registering a name.
 #[derive(Debug, Clone, Default)]
 pub struct RegisterOptions {
-    /// What lookups find beside the process.
+    /// Metadata that lookups return with the process.
     pub metadata: Metadata,
-    /// What becomes of the process when it loses the name.
+    /// What happens to the process if it loses the name.
     pub on_conflict: OnConflict,
 }
 
@@ -64,7 +63,7 @@ impl From<Metadata> for RegisterOptions {
     }
 }
 
-/// The process under a name is of another kind than asked for.
+/// The registered process is not of the requested kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("process {pid} under {key:?} is a {found}, not a {wanted}")]
 pub struct AnotherKind {
@@ -72,13 +71,13 @@ pub struct AnotherKind {
     pub key: String,
     /// The process.
     pub pid: Pid,
-    /// What it is.
+    /// The actual kind.
     pub found: String,
-    /// What was asked for.
+    /// The requested kind.
     pub wanted: &'static str,
 }
 
-/// A place in a listing of entries that share keys; text that can be kept and given back.
+/// A position in a listing of entries with non-unique keys. Converts to and from a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     key: Arc<str>,
@@ -86,7 +85,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The place behind `entry`.
+    /// Returns the cursor that continues after `entry`.
     #[must_use]
     pub fn after(entry: &Entry) -> Self {
         Self { key: Arc::clone(&entry.key), at: entry.at.clone() }
@@ -103,7 +102,7 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// A text is no [`Cursor`].
+/// A string is not a valid [`Cursor`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is no place in a listing; use one that a listing gave")]
 pub struct CursorError(String);
@@ -124,22 +123,20 @@ impl FromStr for Cursor {
 
 /// The names of one scope. Cheap to clone.
 ///
-/// A name belongs to one process; a *shared* key to any number. Both end with their process, and
-/// are known on every node.
+/// A name belongs to one process, and a *shared* key to any number. Both kinds of registration are
+/// visible on every node and are removed when their process exits.
 ///
 /// # Guarantees
-/// Healthy: what was registered is found here when the call returns, elsewhere a round trip later
-/// (wait for it with [`Registry::sync_to`]). A lookup never finds a process of this node that has
-/// stopped taking messages.
-/// Partitioned: each side registers and finds its own; names of the other side are hidden once it
-/// counts as down. After the heal they are back without being sent again, and of two holders of
-/// one name the later keeps it on all nodes ([`directory`](crate::directory#conflicts)).
-/// A node that was killed: its names go when the membership says so. A node that was drained: when
-/// it leaves. Restarted: nothing is kept; the new life registers anew.
+/// Healthy: a registration is visible locally when the call returns, and on other nodes a round
+/// trip later ([`Registry::sync_to`] waits for that). A lookup never returns a local process that
+/// has stopped accepting messages. Partitioned: each side keeps registering names, and hides those
+/// of the other side once it is down. After the heal they reappear without being resent. If a name
+/// has two holders, the later one wins on all nodes ([`directory`](crate::directory#conflicts)).
+/// Node killed: its names disappear when the membership declares it down. Drained: they disappear
+/// when it leaves. Restarted: nothing is persisted, so processes must register again.
 ///
-/// Not for what only one may do at a time: two sides of a cut may both have the name. That is for
-/// [`Registry::linearizable`], whose names are leased, and for the locks and elections of the next
-/// rung.
+/// Do not use a name for mutual exclusion: both sides of a partition may hold it. Use the leased
+/// names of [`Registry::linearizable`], or consensus-based locks and elections.
 ///
 /// ```
 /// # use purlin_dist::Registry;
@@ -155,7 +152,7 @@ impl FromStr for Cursor {
 pub struct Registry {
     inner: Arc<Inner>,
     scope: Arc<str>,
-    /// Filled once the scope holds something: to look opens nothing.
+    /// The scope's index, cached once the scope has entries. Reads never create a scope.
     shelf: OnceLock<Arc<Shelf>>,
 }
 
@@ -174,54 +171,54 @@ impl Registry {
         self.inner.index.get_known(Space::Unique, &self.scope, &self.shelf)
     }
 
-    /// The names of the scope `scope`: other names than those of every other scope.
+    /// Returns the registry for `scope`. Each scope is a separate namespace.
     ///
     /// # Errors
-    /// [`DistError::Length`] or [`DistError::ZeroByte`]. A scope exists once something is in it,
-    /// and so there being too many is an error of registering.
+    /// [`DistError::Length`] or [`DistError::ZeroByte`]. A scope is created by its first entry, so
+    /// the limit on scopes is checked at registration.
     pub fn scope(&self, scope: &str) -> Result<Self, DistError> {
         check_scope("scope", scope)?;
         Ok(Self::new(Arc::clone(&self.inner), scope))
     }
 
-    /// Names beside those of this scope, each of which one process has at a time: leased by
-    /// `fencing`, from a service that all nodes ask. See [`leased`](crate::leased) for which there
-    /// are.
+    /// Returns this scope's leased names, a separate namespace in which each name has one holder at
+    /// a time. All nodes must use the same lease service in `fencing`. See
+    /// [`leased`](crate::leased) for the available services.
     ///
     /// # Errors
-    /// [`DistError::Length`] for a scope whose name leaves no room for `leased/` in front of it.
+    /// [`DistError::Length`] if the scope's name is too long once prefixed with `leased/`.
     pub fn linearizable(&self, fencing: Fencing) -> Result<LeasedNames, DistError> {
         LeasedNames::new(&self.inner, &self.scope, fencing)
     }
 
-    /// What the scope is called.
+    /// Returns the scope's name.
     #[must_use]
     pub fn scope_name(&self) -> &str {
         &self.scope
     }
 
-    /// The scopes there are: up to `limit` that begin with `prefix`, after `after`.
+    /// Lists up to `limit` scopes that begin with `prefix`, after `after`.
     #[must_use]
     pub fn scopes(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<str>> {
         let scopes = self.inner.index.list(Space::Unique, prefix, after, limit);
         scopes.into_iter().map(|(scope, _)| scope).collect()
     }
 
-    /// How many names and shared keys the scope may hold, on all nodes together, for this node to add
-    /// another; `None` for as many as nodes may have. What is there stays. Each node keeps to its own
-    /// quota: set it on all. Default `None`.
+    /// Limits the scope's names and shared-key entries, counted across all nodes and checked when
+    /// this node adds one. Existing entries are kept. Each node enforces only its own quota, so set
+    /// it on all nodes. With `None`, the default, only the per-node limits apply.
     pub fn set_quota(&self, max: Option<usize>) {
         self.inner.set_quota(Space::Unique, &self.scope, max);
     }
 
-    /// Gives the process of this node the name `key`, until it ends or is unregistered.
+    /// Registers a local process as `key` until it exits or is unregistered.
     ///
-    /// Options are [`Metadata`] alone or [`RegisterOptions`]. Whether the name is free is looked up
-    /// here: two nodes may succeed at the same moment, and then the later one keeps it.
+    /// `options` is either [`Metadata`] or [`RegisterOptions`]. Only local state is checked for an
+    /// existing holder, so two nodes may succeed concurrently. The later registration then wins.
     ///
     /// # Units and limits
-    /// `key` has 1 to 1,024 bytes and no zero byte; metadata and entries per node as
-    /// [`DistConfig`](crate::DistConfig) says.
+    /// `key` has 1 to 1,024 bytes and no zero byte. [`DistConfig`](crate::DistConfig) limits the
+    /// metadata and the entries per node.
     ///
     /// # Errors
     /// [`DistError`]; nothing was changed.
@@ -236,7 +233,7 @@ impl Registry {
         self.inner.add(&draft, &process.into().0)
     }
 
-    /// Takes the name `key` from the process of this node that has it.
+    /// Unregisters the name `key`, which a local process must hold.
     ///
     /// # Errors
     /// [`DistError::Absent`], or [`DistError::Elsewhere`] when another node's process has it.
@@ -244,8 +241,8 @@ impl Registry {
         self.inner.remove_name(&self.scope, key)
     }
 
-    /// Puts the process of this node under the shared key `key`, until it ends or is taken out; a
-    /// second time replaces its metadata.
+    /// Registers a local process under the shared key `key` until it exits or is unregistered.
+    /// Calling it again replaces the metadata.
     ///
     /// # Errors
     /// [`DistError`], but never [`DistError::NameTaken`]; nothing was changed.
@@ -260,17 +257,17 @@ impl Registry {
         self.inner.add(&draft, &process.into().0)
     }
 
-    /// Takes the process of this node from under the shared key `key`; whether it was there.
+    /// Removes a local process from the shared key `key`. Returns whether it was registered.
     pub fn unregister_shared<'a>(&self, key: &str, process: impl Into<ProcessOf<'a>>) -> bool {
         self.inner.remove(Space::Shared, &self.scope, key, process.into().0.id())
     }
 
-    /// Replaces the metadata of the process of this node under the shared key `key`, if its version is
-    /// still `expected`; returns it with its new version.
+    /// Replaces the metadata of a local process under the shared key `key`, if its version is still
+    /// `expected`. Returns the updated entry.
     ///
     /// # Errors
-    /// [`DistError::Overwritten`] when it is not; [`DistError::Absent`], [`DistError::Metadata`].
-    /// Nothing was changed.
+    /// [`DistError::Overwritten`] if the version differs, [`DistError::Absent`] or
+    /// [`DistError::Metadata`]. Nothing was changed.
     pub fn update_shared<'a>(
         &self,
         key: &str,
@@ -282,12 +279,12 @@ impl Registry {
         self.inner.update_shared(place, process.into().0.id(), expected, metadata)
     }
 
-    /// Replaces the metadata of the name `key` of this node, if its version is still `expected`;
-    /// returns it with its new version.
+    /// Replaces the metadata of the locally held name `key`, if its version is still `expected`.
+    /// Returns the updated entry.
     ///
     /// # Errors
-    /// [`DistError::Overwritten`] when it is not; [`DistError::Absent`],
-    /// [`DistError::Elsewhere`], [`DistError::Metadata`]. Nothing was changed.
+    /// [`DistError::Overwritten`] if the version differs, [`DistError::Absent`],
+    /// [`DistError::Elsewhere`] or [`DistError::Metadata`]. Nothing was changed.
     pub fn update(
         &self,
         key: &str,
@@ -297,8 +294,8 @@ impl Registry {
         self.inner.update_name(&self.scope, key, Some(expected), |_| metadata)
     }
 
-    /// Changes the metadata of the name `key` of this node by `change`, which nobody else's change
-    /// comes between. It runs under a lock: keep it short, and ask nothing of this registry in it.
+    /// Atomically updates the metadata of the locally held name `key`. `change` runs under a lock,
+    /// so it must be short and must not call this registry.
     ///
     /// # Errors
     /// As [`Registry::update`], but never [`DistError::Overwritten`].
@@ -310,7 +307,7 @@ impl Registry {
         self.inner.update_name(&self.scope, key, None, change)
     }
 
-    /// Who has the name `key`. Local; takes no lock.
+    /// Returns the entry of the name `key`. Local; takes no lock.
     #[must_use]
     pub fn lookup(&self, key: &str) -> Option<Arc<Entry>> {
         self.shelf()?.name(key)
@@ -322,11 +319,10 @@ impl Registry {
         self.lookup(key)?.pid()
     }
 
-    /// The process with the name `key`, to call and cast to wherever it is; `None` if nobody has
-    /// it.
+    /// Returns the address of the local or remote process named `key`, or `None` if there is none.
     ///
-    /// The answer may be a moment old: what is sent to a process that has ended meanwhile, or to
-    /// an earlier life of its node, is refused as such.
+    /// The result may be slightly stale. Messages to a process that has exited, or to an earlier
+    /// incarnation of its node, are rejected with that reason.
     ///
     /// # Errors
     /// [`AnotherKind`] when it is not an `S`.
@@ -334,8 +330,8 @@ impl Registry {
         self.lookup(key).map(|entry| self.inner.address(&entry)).transpose()
     }
 
-    /// Up to `limit` processes under the shared key `key`, in the order of their nodes, after the
-    /// place `after`.
+    /// Lists up to `limit` processes under the shared key `key`, ordered by node, after the cursor
+    /// `after`.
     #[must_use]
     pub fn lookup_shared(
         &self,
@@ -353,8 +349,8 @@ impl Registry {
         self.shelf().map_or(0, |shelf| shelf.count(key))
     }
 
-    /// Up to `limit` names that begin with `prefix`, in order, after the name `after`. Local; a
-    /// moving picture, not a snapshot.
+    /// Lists up to `limit` names that begin with `prefix`, in order, after the name `after`. Reads
+    /// local state and is not a consistent snapshot.
     #[must_use]
     pub fn scan(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<Entry>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -368,7 +364,8 @@ impl Registry {
         self.shelf().map(|shelf| shelf.names("", from, until, limit)).unwrap_or_default()
     }
 
-    /// Up to `limit` entries of shared keys that begin with `prefix`, after the place `after`.
+    /// Lists up to `limit` entries of shared keys that begin with `prefix`, after the cursor
+    /// `after`.
     #[must_use]
     pub fn scan_shared(
         &self,
@@ -380,41 +377,42 @@ impl Registry {
         self.shelf().map(|shelf| shelf.entries(prefix, after, limit)).unwrap_or_default()
     }
 
-    /// How many names each node holds, in all scopes. Counted as they change: costs as much as
-    /// there are nodes, not names.
+    /// Returns each node's number of names across all scopes. The counts are maintained
+    /// incrementally, so the cost is linear in the number of nodes.
     #[must_use]
     pub fn counts(&self) -> Vec<(NodeId, usize)> {
         self.inner.counts(Space::Unique).into_iter().collect()
     }
 
-    /// The number of the last event of names so far: what a watch from now on begins after.
+    /// Returns the revision of the latest name event. Watch from it to receive only new events.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.inner.names.last()
     }
 
-    /// Follows the changes of names and shared keys that begin with `prefix`, after the event
-    /// `after`; 0 for all that are remembered.
+    /// Watches the names and shared keys that begin with `prefix`, after revision `after`. Pass 0
+    /// for all retained events.
     ///
-    /// Events are numbered per life of a node: `after` means nothing to another node.
+    /// A revision is valid only for the node incarnation that issued it.
     #[must_use]
     pub fn watch(&self, prefix: &str, after: u64) -> Watch {
         let filter = Filter::Prefix(Arc::clone(&self.scope), prefix.into());
         Watch::new(&self.inner.names, filter, after)
     }
 
-    /// Follows the changes of the one key `key`, as [`Registry::watch`].
+    /// Watches the single key `key`, like [`Registry::watch`].
     #[must_use]
     pub fn watch_key(&self, key: &str, after: u64) -> Watch {
         let filter = Filter::Key(Arc::clone(&self.scope), key.into());
         Watch::new(&self.inner.names, filter, after)
     }
 
-    /// Waits until everything this node registered, joined and tracked so far is seen by readers
-    /// on other nodes, and returns which.
+    /// Waits until this node's registrations, joins and presences so far are visible on other
+    /// nodes. Returns the nodes that confirmed.
     ///
     /// # Errors
-    /// [`SyncError`] after `within`, with those that have confirmed. The others may have it.
+    /// [`SyncError`] if too few nodes confirm within `within`. It lists those that did. The others
+    /// may still have received the writes.
     ///
     /// # Cancel safety
     /// Safe: dropping it only stops waiting.
@@ -422,8 +420,8 @@ impl Registry {
         self.inner.sync_to(to, within).await
     }
 
-    /// What to do when a name of this scope is found held twice and this node's process loses it;
-    /// replaces what was set before. See [`Merge`].
+    /// Sets the callback that runs when a local process loses a name conflict in this scope.
+    /// Replaces any previous callback. See [`Merge`].
     pub fn on_conflict(&self, merge: impl Merge<Lost>) {
         self.inner.on_conflict(&self.scope, Arc::new(merge));
     }
@@ -452,7 +450,7 @@ impl<S: purlin_process::Server> From<&purlin_process::ProcessRef<S>> for Process
 }
 
 impl Inner {
-    /// The process of an entry, to call wherever it is.
+    /// Returns the address of an entry's process.
     pub(crate) fn address<S: RemoteServer>(
         &self,
         entry: &Entry,

@@ -1,9 +1,9 @@
-//! What travels: rows that belong to one life of one node, and why they end.
+//! Rows: the replicated entries, each owned by one node incarnation, and their encoding.
 //!
-//! A row is written only by its owner, under a key that holds the owner's identity and a number
-//! the owner never uses twice. So no two nodes ever write one key, and merging two replicas never
-//! has to choose between two owners' words: the choice between two holders of one name is made
-//! above, in [`directory`](crate::directory), where it can be explained and told.
+//! Only a row's owner writes it, under a key made of the owner's id and a number that the owner
+//! never reuses. No two nodes write the same key, so merging replicas never has to choose between
+//! owners. Name conflicts are resolved in [`directory`](crate::directory), which can report them
+//! with a reason.
 
 use std::{fmt, sync::Arc};
 
@@ -11,48 +11,48 @@ use purlin_core::{HlcTimestamp, NodeId};
 use purlin_process::{AnyProcess, Metadata, Pid, ProcessId};
 use serde::{Deserialize, Serialize};
 
-/// The most bytes a key, a group's name or a presence's key may have.
+/// Maximum length of a key, group name or presence key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
-/// The most bytes the name of a scope or of a presence topic may have.
+/// Maximum length of a scope name or presence topic, in bytes.
 pub const SCOPE_BYTES_MAX: usize = 255;
-/// The most bytes of metadata that are believed of another node, whatever its own bound.
+/// Maximum bytes of metadata accepted from another node, regardless of that node's limit.
 pub const METADATA_BYTES_LIMIT: usize = 64 << 10;
-/// The most bytes of the words in which a process's failure travels.
+/// Maximum length of a replicated failure message, in bytes.
 const FAILURE_BYTES_MAX: usize = 256;
-/// The only version of a row's bytes so far; rows of another are counted and not shown.
+/// The row format version. Rows of any other version are counted and ignored.
 const VERSION: u8 = 1;
 
-/// What kind of thing a row states.
+/// The kind of a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Space {
-    /// A process has a name that nobody else has.
+    /// A unique name of a process.
     Unique,
-    /// A process is under a key that others may be under too.
+    /// A key that several processes may share.
     Shared,
     /// A process is a member of a group.
     Group,
-    /// Somebody is present in a topic.
+    /// A presence in a topic.
     Presence,
 }
 
-/// Why its owner ended a row.
+/// The reason why a row's owner ended it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum End {
-    /// It was asked to: unregistered, left, untracked.
+    /// An explicit unregister, leave or untrack.
     Asked,
-    /// Its process ended as planned.
+    /// The row's process exited normally.
     Normal,
-    /// Its process failed, in its own words.
+    /// The row's process failed with this message.
     Crashed(Arc<str>),
     /// The name went to a process that registered later, see
     /// [`directory`](crate::directory#conflicts).
     Conflict,
-    /// Its lease was not renewed.
+    /// The row's lease was not renewed.
     Expired,
 }
 
 impl End {
-    /// A failure described by `why`, cut to what may travel.
+    /// Creates a `Crashed` reason from `why`, truncated to the length limit.
     pub(crate) fn crashed(why: &impl fmt::Display) -> Self {
         let mut text = why.to_string();
         if text.len() > FAILURE_BYTES_MAX {
@@ -62,17 +62,17 @@ impl End {
     }
 }
 
-/// Which row: its owner and its number there.
+/// Identifies a row by its owner and number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey {
-    /// The life of the node that wrote it.
+    /// The node incarnation that wrote the row.
     pub owner: NodeId,
-    /// Never used twice by that life.
+    /// The row number, unique within that incarnation.
     pub number: u64,
 }
 
 impl RowKey {
-    /// The key of the replica set it is kept under.
+    /// Encodes the row's key in the replica set.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.owner.to_string().into_bytes();
@@ -81,7 +81,7 @@ impl RowKey {
         bytes
     }
 
-    /// The row kept under `bytes`, unless it is no such key.
+    /// Decodes a replica set key. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (owner, number) = bytes.split_last_chunk::<8>()?;
@@ -99,31 +99,31 @@ impl fmt::Debug for RowKey {
 /// One row as readers see it; immutable, and replaced when it changes.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Which row.
+    /// The row's identity.
     pub at: RowKey,
-    /// What it states.
+    /// The kind of row.
     pub space: Space,
     /// The scope of a name or group; the topic of a presence.
     pub scope: Arc<str>,
-    /// The name, the shared key, the group, or who is present.
+    /// The name, shared key, group name or presence key.
     pub key: Arc<str>,
-    /// The process it is about; a presence may have none.
+    /// The registered process. A presence may have none.
     pub process: Option<ProcessId>,
     /// What kind of server the process is.
     pub kind: Arc<str>,
-    /// What was said about it.
+    /// User-supplied metadata.
     pub metadata: Metadata,
-    /// When it was first written: what decides between two holders of a name.
+    /// When the row was first written. Decides name conflicts.
     pub since: HlcTimestamp,
-    /// When it was last written.
+    /// When the row was last written.
     pub version: HlcTimestamp,
-    /// The process itself, on its own node.
+    /// The process handle, set only on the owning node.
     pub(crate) local: Option<AnyProcess>,
 }
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Self) -> bool {
-        // One owner wrote it, and writes every version once.
+        // A row has one writer, which never reuses a version.
         self.at == other.at && self.version == other.version
     }
 }
@@ -131,50 +131,50 @@ impl PartialEq for Entry {
 impl Eq for Entry {}
 
 impl Entry {
-    /// The process's identity, if it is about one.
+    /// Returns the pid of the entry's process, if it has one.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         Some(Pid { node: self.at.owner.clone(), process: self.process? })
     }
 
-    /// Whether its process still takes messages, as far as this node knows.
+    /// Whether the process still accepts messages. Always true unless the process is local.
     pub(crate) fn is_live(&self) -> bool {
         self.local.as_ref().is_none_or(AnyProcess::is_alive)
     }
 
-    /// What decides between two holders of one name: later first registrations over earlier ones.
+    /// Returns the sort key for name conflicts. The later registration wins.
     pub(crate) fn precedence(&self) -> (HlcTimestamp, &RowKey) {
         (self.since, &self.at)
     }
 }
 
-/// What the bytes of a row say.
+/// The decoded value of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Word {
-    /// It holds.
+    /// The row is active.
     Held(Arc<Entry>),
-    /// Its owner ended it.
+    /// The owner ended the row.
     Ended(End),
 }
 
-/// Why bytes are not a row. It is counted, and shown to nobody.
+/// The reason why a row cannot be decoded. Such rows are counted and ignored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RowError {
-    /// It was written by a release whose rows this one cannot read.
+    /// The row has a format version that this release cannot read.
     #[error("row of version {0}, this release reads {VERSION}")]
     Version(u8),
     /// The bytes are not a row.
     #[error("row cannot be decoded")]
     Undecodable,
-    /// A text or the metadata is longer than any node may write.
+    /// A string or the metadata exceeds the protocol's limit.
     #[error("{field} of {bytes} bytes exceeds limit {max}")]
     TooLong {
-        /// Which.
+        /// The oversized field.
         field: &'static str,
-        /// How long it is.
+        /// Its length in bytes.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
 }
@@ -193,7 +193,7 @@ enum Said {
     Ended(End),
 }
 
-/// The bytes that say that `entry` holds.
+/// Encodes an active row.
 pub(crate) fn held(entry: &Entry) -> Vec<u8> {
     let metadata = entry.metadata.iter();
     encode(&Said::Held {
@@ -207,7 +207,7 @@ pub(crate) fn held(entry: &Entry) -> Vec<u8> {
     })
 }
 
-/// The bytes that say why a row ended.
+/// Encodes the tombstone of an ended row, with its reason.
 pub(crate) fn ended(end: &End) -> Vec<u8> {
     encode(&Said::Ended(end.clone()))
 }
@@ -216,7 +216,7 @@ fn encode(said: &Said) -> Vec<u8> {
     postcard::to_extend(said, vec![VERSION]).expect("rows are plain data and grow a vector")
 }
 
-/// Reads what the owner of the row `at` said at `version`.
+/// Decodes the value of the row `at`, written at `version`.
 ///
 /// # Errors
 /// [`RowError`].
@@ -225,7 +225,7 @@ pub fn decode(at: &RowKey, version: HlcTimestamp, bytes: &[u8]) -> Result<Word, 
     if format != VERSION {
         return Err(RowError::Version(format));
     }
-    // Left over bytes are what a later release says in addition.
+    // Ignore trailing bytes, so that later releases can append fields.
     let Ok((said, _)) = postcard::take_from_bytes::<Said>(body) else {
         return Err(RowError::Undecodable);
     };

@@ -1,13 +1,13 @@
-//! Work that runs once in the cluster: on one node at a time, taken over when that one goes.
+//! Cluster singletons: work that runs on one node at a time and fails over to another.
 //!
-//! Every node offers the same work under one name; one of them runs it, with a token that only
-//! grows. *Eventual*: chosen by the supervisor, at once and without asking anybody; two sides of a
-//! cut may both run it, until the cut heals. *Fenced*: whoever runs it holds a lease, and stops
-//! before that can be another's; at most one runs at any moment, and none while the lease service
-//! cannot be reached.
+//! Every node offers the same work under one name, and one of them runs it with an increasing
+//! fencing token. An *eventual* singleton is placed by the supervisor immediately and without
+//! coordination, so both sides of a partition may run it until the heal. A *fenced* singleton holds
+//! a lease and stops before another node can acquire it. At most one copy runs at a time, and none
+//! while the lease service is unreachable.
 //!
-//! Either way the work should give its token to what it writes to: a process that was paused may
-//! wake up after its time, and only a token tells.
+//! In both modes the work should pass its token with its writes. A paused process may resume after
+//! it has been replaced, and only the token reveals that.
 
 use std::{fmt, future::Future, sync::Arc, task::Poll, time::Duration};
 
@@ -32,16 +32,17 @@ pub use crate::lease::Fencing;
 
 /// The supervisor that singletons are children of.
 pub const SINGLETONS: &str = "purlin.singletons";
-/// How long work that is stopped waits for its lease to be given back. After that it runs out.
+/// How long stopped work waits for its lease to be released. After that, the lease is left to
+/// expire.
 const RELEASE_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the work is told when it starts.
+/// Describes one run of a singleton. Passed to the work when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Turn {
-    /// What it is called.
+    /// The singleton's name.
     pub name: Arc<str>,
-    /// Greater than that of every earlier turn: of every one that its starter knew of when it is
-    /// eventual, of every one there ever was when it is fenced.
+    /// The fencing token. For a fenced singleton it exceeds every earlier token. For an eventual
+    /// singleton it exceeds every token known to the node that started it.
     pub token: u64,
 }
 
@@ -69,7 +70,7 @@ pub struct Singleton {
 }
 
 impl Singleton {
-    /// The eventual singleton `name`.
+    /// Creates a handle to the eventual singleton `name`.
     ///
     /// # Errors
     /// [`SupervisorError`] for a name of 0 or more than 255 bytes or with a zero byte.
@@ -82,25 +83,25 @@ impl Singleton {
         Ok(Self { supervisor: supervisors.get(SINGLETONS)?, name: name.into(), fencing: None })
     }
 
-    /// The same, fenced by leases.
+    /// Makes the singleton fenced, using leases from `fencing`.
     #[must_use]
     pub fn fenced(self, fencing: Fencing) -> Self {
         Self { fencing: Some(fencing.checked()), ..self }
     }
 
-    /// Offers to run `work` on this node, and has it run on one that offers it. Call it once on
-    /// each node, with the same work.
+    /// Offers to run `work` on this node, and starts it on one of the offering nodes. Call it once
+    /// on each node, with the same work.
     ///
-    /// The work is over for the whole cluster when it returns `Ok`; after an error it is started
-    /// again, a moment later, and so it is when it panics. On a node that is no longer to run it,
-    /// its future is dropped at its next await, before it runs anywhere else; tasks that it spawned
-    /// are its own to end. The node keeps the work, which so must hold no handle of its own node.
+    /// When the work returns `Ok`, the singleton is finished for the whole cluster. After an error
+    /// or a panic it restarts with backoff. When it moves off a node, its future is dropped at its
+    /// next await, before it starts elsewhere. The work must stop any tasks that it spawned. The
+    /// node owns `work`, so `work` must not capture a handle to the node.
     ///
     /// # Errors
-    /// [`RunError`]. When it is [`RunError::Start`], this node offers the work all the same.
+    /// [`RunError`]. After [`RunError::Start`], this node still offers the work.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the offer back.
+    /// Dropping the future does not withdraw the offer.
     pub async fn run<F, Fut, E>(&self, work: F) -> Result<(), RunError>
     where
         F: Fn(Turn) -> Fut + Send + Sync + 'static,
@@ -121,11 +122,11 @@ impl Singleton {
         let options = ChildOptions {
             restart: Restart::Transient,
             backoff: Backoff { first: Duration::from_millis(100), most: Duration::from_secs(10) },
-            // It is never left alone: that is what it is for.
+            // A singleton must keep running, so it is never quarantined.
             quarantine: Intensity { restarts_max: u32::MAX, within: Duration::from_secs(60) },
             ..ChildOptions::default()
         };
-        // All who offer it at once choose the same.
+        // Concurrent callers all choose the same node.
         let started = self.supervisor.start_on_oldest(&self.name, options).await;
         match started {
             Ok(()) | Err(StartChildError::Exists { .. }) => Ok(()),
@@ -133,19 +134,20 @@ impl Singleton {
         }
     }
 
-    /// How it stands and why: `running on n2`, `waiting for a lease: held by n1`. None if it is not to run.
+    /// Returns the status and its reason, such as `running on n2` or
+    /// `waiting for a lease: held by n1`. Returns `None` if the singleton is not meant to run.
     #[must_use]
     pub fn status(&self) -> Option<ChildStatus> {
         self.supervisor.status(&self.name)
     }
 
-    /// Where it runs, and its fence as an eventual singleton.
+    /// Returns the singleton's placement, and the fencing token that it has in eventual mode.
     #[must_use]
     pub fn which(&self) -> Option<ChildInfo> {
         self.supervisor.which(&self.name)
     }
 
-    /// Ends it on all nodes, until somebody runs it again.
+    /// Stops the singleton cluster-wide until it is run again.
     ///
     /// # Errors
     /// [`SupervisorError::Absent`] when it does not run.
@@ -161,10 +163,10 @@ impl Singleton {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// This node offers work under the name already, or cannot tell the others that it does.
+    /// This node already offers work under the name, or failed to publish its offer.
     #[error(transparent)]
     Offer(#[from] SupervisorError),
-    /// No node was found to have started it.
+    /// No node confirmed that it started the singleton.
     #[error(transparent)]
     Start(StartChildError),
 }
@@ -216,7 +218,7 @@ impl AnyKind for Offer {
     ) -> Boxed<'static, Result<Option<Handed>, HandOffError>> {
         Box::pin(async move {
             process.stop(ExitReason::stopped(crate::supervisor::kind::MOVED));
-            // The next turn begins when this one is over.
+            // The next run must not start until this one has exited.
             if tokio::time::timeout(within, process.exited()).await.is_err() {
                 process.kill();
                 process.exited().await;
@@ -233,10 +235,10 @@ struct Worker {
     stop: Option<oneshot::Sender<()>>,
 }
 
-/// The work is over.
+/// The result of the finished work.
 struct Over(Result<(), String>);
 
-/// Tells the worker how the work ended, also when it panicked.
+/// Sends the work's result to the worker when dropped, including after a panic.
 struct Tell {
     worker: AnyProcess,
     over: Option<Over>,
@@ -245,13 +247,13 @@ struct Tell {
 impl Drop for Tell {
     fn drop(&mut self) {
         let over = self.over.take().unwrap_or_else(|| Over(Err("it panicked".to_owned())));
-        // If it is ending already, it does not need to know.
+        // A worker that is already exiting does not need the result.
         self.worker.send_info(over).ok();
     }
 }
 
-/// The token of the last turn on this node that was fenced. Whoever has it in hand is the only one
-/// whose work runs here.
+/// The token of the last fenced run on this node. A run holds the lock, which excludes other local
+/// runs.
 type Turns = Arc<tokio::sync::Mutex<u64>>;
 
 impl Server for Worker {
@@ -267,7 +269,7 @@ impl Server for Worker {
         let (stop, stopped) = oneshot::channel::<()>();
         let running = async move {
             let mut tell = Tell { worker, over: None };
-            // After the one before, whose process may have been killed in the middle of a step.
+            // Wait for the previous run, whose process may have been killed mid-step.
             let mut last = turns.lock_owned().await;
             let over = match fencing {
                 None => run_eventual(&work, turn, stopped).await,
@@ -294,7 +296,7 @@ impl Server for Worker {
         drop(self.stop.take());
         if tokio::time::timeout(RELEASE_WITHIN, &mut self.work).await.is_err() {
             self.work.abort();
-            // Only then is it certain that it does nothing more.
+            // The task may keep running until the abort completes.
             (&mut self.work).await.ok();
         }
     }
@@ -302,17 +304,17 @@ impl Server for Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // Killed: nothing of ours runs after that either.
+        // If the process is killed, its work must stop too.
         self.work.abort();
     }
 }
 
-/// What the work says that was stopped; nobody hears it.
+/// The result of stopped work. It is never read.
 fn stopped_early() -> Result<(), String> {
     Err("it was stopped".to_owned())
 }
 
-/// Runs the work until it is over or stopped.
+/// Runs the work until it finishes or is stopped.
 async fn run_eventual(
     work: &Arc<Work>,
     turn: Turn,
@@ -346,21 +348,21 @@ async fn run_fenced(
     *last = lease.token();
     let mut running = work(Turn { token: lease.token(), ..turn });
     let over = {
-        // A timer that is due has not necessarily woken anybody: after a pause of the whole process, or
-        // of the machine, what the work waited for may be there first. So the clock is asked each time.
+        // After a process pause or system suspend, the work may be woken before the overdue lease
+        // timer fires. So check the clock on every poll.
         let while_held = std::future::poll_fn(|cx| {
             if lease.is_held() { running.as_mut().poll(cx) } else { Poll::Pending }
         });
         tokio::select! {
             biased;
-            // First: the work must not run on for one more step when the lease is over.
+            // Polled first, so that the work takes no further step after a stop or a lost lease.
             _ = &mut stopped => stopped_early(),
             why = lease.keep() => Err(why),
             over = while_held => over,
         }
     };
     drop(running);
-    // It runs out by itself if this does not arrive.
+    // If the release fails, the lease expires on its own.
     lease.release().await.ok();
     over
 }

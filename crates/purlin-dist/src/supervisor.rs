@@ -1,22 +1,23 @@
 //! Processes that survive their node.
 //!
-//! A supervisor of one node dies with it, and so do its children. Here a child is written down on
-//! every node, by an id and a *kind*, which any node can start: some node runs it, another takes
-//! over when that one dies, and its address follows. When a node is drained or joins, children
-//! move with their state.
+//! A node-local supervisor dies with its node, and so do its children. Here every node stores a
+//! record of each child, with an id and a *kind* from which any node can start it. One node runs
+//! the child, another takes over if that node fails, and the child's address stays valid. When a
+//! node is drained or joins, children move with their state.
 //!
 //! In reading order:
-//! - [`kind`]: how any node makes a process out of a name and bytes
-//! - [`record`]: what is known of children on every node
-//! - [`core`]: what one node does about them; pure
-//! - [`placement`]: which node a child goes to, and what moves when nodes come and go; pure
-//! - [`split`]: who goes on when the cluster is cut; pure
-//! - [`events`]: what happened; `shell`: replica set, members, processes
-//! - [`handle`]: [`Supervisors`], [`Supervisor`]; [`route`]: [`Child`], the address that follows
-//! - `status`: [`ChildStatus`], how a child stands and why
+//! - [`kind`]: how a node starts a process from a kind name and encoded arguments
+//! - [`record`]: the replicated records of children
+//! - [`core`]: one node's state machine (pure)
+//! - [`placement`]: node selection and rebalancing (pure)
+//! - [`split`]: which side of a partition keeps running (pure)
+//! - [`events`]: the event history; `shell`: I/O with the replica set, members and processes
+//! - [`handle`]: [`Supervisors`], [`Supervisor`]; [`route`]: [`Child`], a location-independent
+//!   address
+//! - `status`: [`ChildStatus`], a child's status and its reason
 //!
-//! Each `core` and `shell` says in its first lines where what is. Beside them, `children` finds what
-//! is known by an id, and `waiters` who waits for word of it.
+//! `core` and `shell` each begin with a list of their submodules. `children` is the map of children
+//! by id, and `waiters` tracks the tasks that wait for a child to change.
 
 mod children;
 pub mod core;

@@ -1,4 +1,5 @@
-//! Names and groups of real nodes in one process: TLS over loopback, kills, drains and cuts.
+//! Tests names and groups on real nodes in one process, with loopback TLS, kills, drains and
+//! partitions.
 #![expect(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
 
 #[path = "../../purlin-net/tests/loopback/mod.rs"]
@@ -39,10 +40,10 @@ use purlin_process::{
 use purlin_replica::ReplicaSet;
 use reached::Reached;
 
-/// A cart that knows how much it holds.
+/// A test server that holds an item count.
 struct Cart(u64);
 
-/// Adds some and tells how much there is now.
+/// Adds items and replies with the new total.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Add(u64);
 
@@ -80,7 +81,7 @@ impl RemoteServer for Cart {
     }
 }
 
-/// Another kind of server, which takes nothing.
+/// A second kind of server, which accepts no messages.
 struct Sleeper;
 
 impl Server for Sleeper {
@@ -151,7 +152,7 @@ impl Node {
         self.dist.registry().lookup(key).is_some_and(|entry| entry.at.owner == *of.id())
     }
 
-    /// As if its process had been killed: no goodbye, its address refuses.
+    /// Simulates a crash: the node sends no leave message, and its address refuses connections.
     async fn kill(self) {
         self.cluster.stop().await;
         self.transport.close();
@@ -176,7 +177,7 @@ async fn all_see(nodes: &[Node]) {
     }
 }
 
-/// The next event in short words.
+/// Returns the next event as a short string.
 async fn next(watch: &mut Watch) -> String {
     let event = tokio::time::timeout(PATIENCE, watch.next()).await.expect("an event").unwrap();
     let side = |it: &Option<Arc<Entry>>| {
@@ -205,17 +206,17 @@ async fn a_name_is_found_here_at_once_and_soon_on_every_other_node_and_leads_to_
         let address: Address<Cart> = node.dist.registry().address("cart:1").unwrap().unwrap();
         assert_eq!(address.call(Add(1)).await, Ok(items));
     }
-    // What is of another kind is not called by mistake.
+    // Requesting the wrong kind of server fails.
     let other = nodes[2].dist.registry().address::<Sleeper>("cart:1").unwrap_err();
     assert_eq!((other.found.as_str(), other.wanted), ("Cart", "Sleeper"));
-    // Taken, here and elsewhere.
+    // The name is taken on other nodes too.
     let second = nodes[1].cart(0).await;
     let refused = nodes[1].dist.registry().register("cart:1", &second, none()).unwrap_err();
     assert!(
         matches!(refused, DistError::NameTaken { ref by, .. } if by == cart.pid()),
         "{refused}"
     );
-    // It goes with its process, and everybody hears why.
+    // The name is removed when its process exits, and watchers receive the reason.
     cart.stop(ExitReason::failed("out of stock"));
     cart.exited().await;
     assert_eq!(nodes[0].dist.registry().lookup("cart:1"), None);
@@ -226,7 +227,7 @@ async fn a_name_is_found_here_at_once_and_soon_on_every_other_node_and_leads_to_
     assert_eq!(next(&mut watch).await, "cart:1 ->n2 registered");
     second.stop(ExitReason::Normal);
     assert_eq!(next(&mut watch).await, "cart:1 n2>- normal");
-    // A watcher that comes back hears what it has not heard, and nothing twice.
+    // A resumed watch receives only the events after its revision.
     let mut again = nodes[2].dist.registry().watch("cart:", 2);
     assert_eq!(next(&mut again).await, "cart:1 ->n2 registered");
     assert_eq!(again.revision(), 3);
@@ -254,7 +255,7 @@ async fn the_names_of_a_node_go_with_it_and_its_next_life_begins_without_them() 
     third.cluster.drain(PATIENCE).await;
     assert_eq!(next(&mut watch).await, "of:3 n3>- node_drained");
     third.kill().await;
-    // A later life of n4 finally ends what the first one left behind.
+    // A new incarnation of n4 causes the old incarnation's rows to be removed.
     nodes.push(Node::start("n4", 2, &[seed]).await);
     all_see(&nodes).await;
     let cart = nodes[2].cart(0).await;
@@ -267,7 +268,7 @@ async fn the_names_of_a_node_go_with_it_and_its_next_life_begins_without_them() 
     assert_eq!(nodes[0].dist.stats().malformed, 0);
 }
 
-/// Cuts the first node off from the others, and waits until each side has noticed.
+/// Partitions the first node from the others, and waits until both sides have detected it.
 async fn cut_off_first(nodes: &[Node]) {
     let (first, others) = nodes.split_first().unwrap();
     for other in others {
@@ -303,7 +304,7 @@ async fn both_sides_of_a_cut_use_a_name_and_after_the_heal_the_later_keeps_it_ev
     assert!(registry(0).lookup("shop").is_some(), "one's own is always there");
     let new = nodes[1].cart(100).await;
     registry(1).register("shop", &new, none()).unwrap();
-    // What the loser holds is brought to the winner before the loser is stopped.
+    // The loser's items are merged into the winner before the loser is stopped.
     let merged = Arc::new(AtomicUsize::new(0));
     let counting = Arc::clone(&merged);
     registry(0).on_conflict(move |lost: Lost| {
@@ -317,7 +318,7 @@ async fn both_sides_of_a_cut_use_a_name_and_after_the_heal_the_later_keeps_it_ev
         }
     });
     let mut watch = registry(0).watch("shop", registry(0).revision());
-    // From before it can end: of a process that is gone already no reason is known.
+    // Start waiting before the heal: the reason is unavailable once the process has exited.
     let end = tokio::spawn(async move { old.exited().await });
     tokio::task::yield_now().await;
     heal(&nodes).await;
@@ -333,7 +334,7 @@ async fn both_sides_of_a_cut_use_a_name_and_after_the_heal_the_later_keeps_it_ev
     assert_eq!(nodes[0].dist.stats().conflicts_lost, 1);
     assert_eq!(nodes[1].dist.stats().conflicts_lost, 0, "never both");
     assert!(nodes.iter().all(|node| node.dist.stats().restored == 0), "nothing was sent again");
-    // A node that is dropped is gone, and its hook with it.
+    // Dropping the node also drops its merge callback.
     drop(watch);
     for node in nodes {
         node.kill().await;
@@ -394,7 +395,7 @@ async fn a_writer_waits_for_as_many_nodes_as_it_wants_and_hears_who_is_missing()
         assert_eq!(node.dist.registry().scan("k:", None, 1_000).len(), 500, "at once");
         assert_eq!(node.dist.registry().counts(), [(nodes[0].id().clone(), 500)]);
     }
-    // A cut that the membership has not noticed yet.
+    // Create a partition that the membership has not detected yet.
     let (third, first) = (nodes[2].id().name.clone(), nodes[0].id().name.clone());
     nodes[0].transport.faults().add(FaultRule::cut(third)).unwrap();
     nodes[2].transport.faults().add(FaultRule::cut(first)).unwrap();
@@ -463,7 +464,7 @@ async fn keys_are_listed_in_order_in_pages_and_scopes_do_not_see_each_other() {
     let range = registry.range(Bound::Included("k:03"), Bound::Excluded("k:05"), 10);
     assert_eq!(range.iter().map(|entry| &*entry.key).collect::<Vec<_>>(), ["k:03", "k:04"]);
     assert!(registry.range(Bound::Included("z"), Bound::Excluded("a"), 10).is_empty());
-    // Shared keys: many processes each, paged by place.
+    // Shared keys have several processes each and are paged by cursor.
     for (cart, node) in carts.iter().zip(&nodes) {
         for key in ["pool", "pool2"] {
             node.dist.registry().register_shared(key, cart, none()).unwrap();
@@ -517,7 +518,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     for n in 0..2 {
         registry.register(&format!("k{n}"), &cart, none()).unwrap();
     }
-    // To look opens nothing, to register does.
+    // A lookup does not create a scope, but a registration does.
     assert_eq!(registry.scope("elsewhere").unwrap().lookup("k"), None);
     let (second, third) = (registry.scope("second").unwrap(), registry.scope("third").unwrap());
     second.register("k", &cart, none()).unwrap();
@@ -526,7 +527,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     registry.unregister("k1").unwrap();
     let refused = third.register("k", &cart, none()).unwrap_err();
     assert_eq!(refused, DistError::TooManyScopes { count: 2, max: 2 });
-    // A scope that is emptied is none, until something comes into it again.
+    // An emptied scope is removed, and is recreated by the next registration.
     assert!(second.lookup("k").is_some());
     second.unregister("k").unwrap();
     assert_eq!(registry.scopes("", None, 10), ["default".into()]);
@@ -534,7 +535,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     third.unregister("k").unwrap();
     second.register("k", &cart, none()).unwrap();
     assert!(second.lookup("k").is_some(), "who knew it before finds it again");
-    // A scope may hold less than a node: names and shared keys count, what is there stays.
+    // A scope quota counts both names and shared keys, and keeps existing entries.
     second.set_quota(Some(1));
     let full = DistError::ScopeFull { scope: "second".into(), count: 1, max: 1 };
     assert_eq!(second.register_shared("more", &cart, none()).unwrap_err(), full);
@@ -545,7 +546,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     assert_eq!(refused, "0 entries of scope \"default\" reach the limit 0");
     groups.set_quota(None);
     let joined = groups.join("g", &cart, none()).unwrap();
-    // Metadata is replaced only by who has seen the latest.
+    // A metadata update requires the latest version.
     let meta = |n: &str| Metadata::from_iter([("n", n)]);
     let changed = groups.update("g", &cart, joined.version, meta("1")).unwrap();
     let refused = groups.update("g", &cart, joined.version, meta("2")).unwrap_err();
@@ -554,16 +555,16 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     assert_eq!(groups.members("g")[0].metadata, meta("1"));
     let absent = registry.update_shared("g", &cart, joined.version, none()).unwrap_err();
     assert_eq!(absent, DistError::Absent("g".to_owned()));
-    // A watcher that comes too late hears what it missed.
+    // A late watcher receives the range of events that it missed.
     let mut watch = second.watch("", 0);
     assert_eq!(watch.next().await, Err(Missed { first: 1, last: 6 }));
     assert_eq!(watch.next().await.unwrap().revision, 8);
-    // With the process go all of its names, and there is room again.
+    // All of a process's names are removed when it exits, which frees capacity.
     cart.stop(ExitReason::Normal);
     cart.exited().await;
     assert!(registry.scan("", None, 10).is_empty());
     until("its rows are gone", || registry.counts().is_empty()).await;
-    // A process that has ended, and one of another node.
+    // Registering an exited process or a remote process fails.
     let error = registry.register("g", &cart, none()).unwrap_err();
     assert!(matches!(error, DistError::NoProcess(_)), "{error}");
     let foreign = Processes::for_tests();
@@ -579,7 +580,7 @@ async fn a_group_is_seen_called_and_told_as_one_from_every_node() {
     let mut watch = nodes[0].dist.groups().monitor("carts", 0);
     for (n, node) in nodes.iter().enumerate() {
         let cart = node.cart(10).await;
-        // n3's is never drawn by weight.
+        // n3's member has weight 0 and is never picked.
         let weight = if n == 2 { "0" } else { "5" };
         node.dist.groups().join("carts", &cart, none()).unwrap();
         let metadata = Metadata::from_iter([("weight", weight)]);
@@ -613,7 +614,7 @@ async fn a_group_is_seen_called_and_told_as_one_from_every_node() {
     let answers = groups.multi_call::<Cart, Add>("carts", &Add(1), PATIENCE).await;
     let answers: Vec<u64> = answers.into_iter().map(|(_, answer)| answer.unwrap()).collect();
     assert_eq!(answers, [101; 3]);
-    // Who goes is seen to go, with the reason.
+    // Watchers see each leave with its reason.
     assert!(nodes[1].dist.groups().leave("carts", &sleeper));
     carts[2].kill();
     until("two are left", || groups.count("carts") == 2).await;
@@ -636,7 +637,7 @@ async fn a_user_with_two_devices_is_present_until_the_last_is_gone_whichever_way
     let socket = nodes[1].cart(0).await;
     nodes[1].dist.presence().track("room", "ada", &socket, device("phone")).unwrap();
     let held = nodes[2].dist.presence().track_while_held("room", "ada", device("desk")).unwrap();
-    // Renewed at once, and for longer: it outlasts its first time.
+    // Renew immediately with a longer lease, so that the presence outlives the first lease.
     let short = Duration::from_secs(2);
     presence.lease("room", "bob", "tab", device("web"), short).unwrap();
     let begun = tokio::time::Instant::now();
@@ -650,7 +651,7 @@ async fn a_user_with_two_devices_is_present_until_the_last_is_gone_whichever_way
     let mut watch = presence.watch("room", presence.revision());
     held.update(device("sofa")).unwrap();
     assert_eq!(next(&mut watch).await, "ada n3>n3 updated");
-    // A lease that is renewed goes on, one that is not ends by itself.
+    // A renewed lease stays valid, and an unrenewed one expires.
     tokio::time::sleep_until(begun + 2 * short).await;
     assert_eq!(presence.get("room", "bob").len(), 1);
     presence.lease("room", "bob", "tab", device("web"), Duration::from_millis(100)).unwrap();
@@ -658,7 +659,7 @@ async fn a_user_with_two_devices_is_present_until_the_last_is_gone_whichever_way
     assert!(!presence.release("room", "bob", "tab"));
     drop(held);
     assert_eq!(next(&mut watch).await, "ada n3>- unregistered");
-    // The node of the last one is killed.
+    // Kill the node of the last presence.
     nodes.remove(1).kill().await;
     assert_eq!(next(&mut watch).await, "ada n2>- node_down");
     assert_eq!((presence.count("room"), presence.topics("", None, 9).len()), (0, 0));
@@ -708,7 +709,7 @@ async fn a_drain_is_no_flicker_and_a_handler_that_panics_is_called_again() {
     nodes.pop().unwrap().kill().await;
 }
 
-/// What a client makes of a feed.
+/// A client's copy of a topic, built from a feed.
 #[derive(Default)]
 struct Copy {
     rows: BTreeMap<RowKey, Arc<Entry>>,
@@ -774,7 +775,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
     let options = FeedOptions { page: 10, calm_for: Duration::ZERO };
     let (mut feed, mut copy) = (presence.feed("room", None, options), Copy::default());
     copy.take(feed.next().await);
-    // In front of the page, behind it, and on it.
+    // Change keys both within and after the page that was already sent.
     there.insert(1, come(1));
     there.insert(99, come(99));
     there.remove(&0);
@@ -787,7 +788,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
     let whole = names(&there);
     copy.until(&mut feed, |copy| copy.is_complete && copy.keys() == whole).await;
     assert!(copy.pages >= 5 && copy.rows.values().any(|it| it.metadata.get("mood").is_some()));
-    // Gone, and back where it was.
+    // Drop the feed, then resume from its cursor.
     let place = feed.place();
     drop(feed);
     there.remove(&4);
@@ -796,7 +797,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
     let (pages, whole) = (copy.pages, names(&there));
     copy.until(&mut feed, |copy| copy.keys() == whole).await;
     assert_eq!(copy.pages, pages, "nothing was sent again");
-    // What is no longer remembered is sent again from the first page.
+    // An expired cursor restarts the feed at the first page.
     let place = feed.place();
     drop(feed);
     (200..300).for_each(|n| drop(there.insert(n, come(n))));
@@ -804,7 +805,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
     let whole = names(&there);
     copy.until(&mut feed, |copy| copy.is_complete && copy.keys() == whole).await;
     assert!(copy.pages >= 15, "{}", copy.pages);
-    // A place of another life, which may be ahead, is none.
+    // A cursor beyond the current revision, as from another incarnation, also restarts the feed.
     let mut feed = presence.feed("room", Some(u64::MAX), options);
     assert!(
         matches!(feed.next().await, Fed::Page(page) if page.first && page.count == there.len())
@@ -900,7 +901,7 @@ async fn a_thousand_readers_of_a_topic_ask_the_database_once() {
     drop(held);
 }
 
-/// Time that stands still until somebody moves it on.
+/// A clock that advances only when the test sets it.
 #[derive(Debug, Default)]
 struct Hands(AtomicU64);
 
@@ -914,7 +915,7 @@ impl Clock for Hands {
     }
 }
 
-/// Says which lease it lost.
+/// A server that forwards its `LeaseLost` notifications to the test.
 struct Owner(tokio::sync::mpsc::UnboundedSender<LeaseLost>);
 
 impl Server for Owner {
@@ -933,7 +934,7 @@ impl Server for Owner {
     }
 }
 
-/// Registers, once the name is free and the service answers.
+/// Retries the registration until the name is free and the service replies.
 async fn register(
     names: &LeasedNames,
     key: &str,
@@ -984,11 +985,11 @@ async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_gre
         until("it is found", || names.lookup("ledger").as_ref() == Some(&first)).await;
         assert_eq!(names.holder("ledger").await.as_ref(), Ok(&Some(nodes[0].id().clone())));
     }
-    // Taken, for others of its node too; and beside the names that are not leased.
+    // The name is taken for local and remote processes, but not in the unleased registry.
     assert_eq!(&taken_by(&names[0], "ledger", &b).await, nodes[0].id());
     assert_eq!(&taken_by(&names[1], "ledger", &c).await, nodes[0].id());
     nodes[1].dist.registry().register("ledger", &c, none()).unwrap();
-    // What is refused leaves nothing behind.
+    // A rejected registration does not keep the lease.
     let elsewhere = names[1].register("till", &a, none()).await.unwrap_err();
     assert!(matches!(elsewhere, LeaseNameError::Refused(DistError::Elsewhere { .. })));
     let no_key = names[0].register("", &a, none()).await.unwrap_err();
@@ -999,14 +1000,14 @@ async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_gre
     let ended = names[0].register("till", &d, none()).await.unwrap_err();
     assert!(matches!(ended, LeaseNameError::Refused(DistError::NoProcess(_))), "{ended}");
     let till = register(&names[1], "till", &c, OnConflict::Stop).await;
-    // Given back, it is free at once.
+    // An unregistered name is free immediately.
     names[0].unregister("ledger").await.unwrap();
     assert_eq!(names[0].unregister("ledger").await, Err(DistError::Absent("ledger".into())));
     assert_eq!((names[0].lookup("ledger"), names[0].holder("ledger").await), (None, Ok(None)));
     assert!(a.is_alive());
     let second = names[0].register("ledger", &b, none()).await.unwrap();
     assert!(second.token > first.token);
-    // It ends with its process.
+    // The name is released when its process exits.
     b.stop(ExitReason::Normal);
     let third = register(&names[1], "ledger", &c, OnConflict::Stop).await;
     assert!(third.token > second.token);
@@ -1019,7 +1020,7 @@ async fn who_cannot_renew_the_lease_of_a_name_is_stopped_before_another_gets_it(
     let nodes = cluster_of(2).await;
     let hands = Arc::new(Hands::default());
     let leases = Arc::new(SoleLeases::new(Arc::clone(&hands) as Arc<dyn Clock>));
-    // The time of the service stands still: nobody else gets a name before this test says so.
+    // The service's clock is frozen, so no lease expires until the test advances it.
     let ttl = Duration::from_secs(2);
     let reached = Reached::new(&leases);
     let short = Fencing { leases: Arc::clone(&reached) as _, ttl };
@@ -1040,7 +1041,7 @@ async fn who_cannot_renew_the_lease_of_a_name_is_stopped_before_another_gets_it(
     tokio::time::timeout(PATIENCE, stopped.exited()).await.unwrap();
     assert!(goes_on.is_alive());
     assert_eq!((names.lookup("ledger"), names.lookup("till")), (None, None));
-    // This node may still have the lease: nobody of it gets it again with the same token.
+    // This node may still hold the lease, so no local process may reuse it with the same token.
     assert_eq!(&taken_by(&names, "ledger", &goes_on).await, nodes[0].id());
     assert_eq!(&taken_by(&others, "ledger", &next).await, nodes[0].id());
     let unknown = names.register("new", &goes_on, none()).await.unwrap_err();
@@ -1050,7 +1051,7 @@ async fn who_cannot_renew_the_lease_of_a_name_is_stopped_before_another_gets_it(
     let again = others.register("ledger", &next, none()).await.unwrap();
     assert!(again.token > ledger.token);
     reached.cut(false);
-    // What could not be given back is, and then this node can have it again.
+    // The pending release now succeeds, after which this node can register the name again.
     let mine = register(&names, "till", &goes_on, OnConflict::Stop).await;
     assert!(mine.token > till.token);
     assert_eq!(names.holder("ledger").await, Ok(Some(nodes[1].id().clone())));

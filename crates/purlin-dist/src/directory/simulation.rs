@@ -1,8 +1,8 @@
-//! Directories of many nodes over real replica cores, under loss, cuts, kills, restarts, goodbyes
-//! and views that are late or wrong, from one seed.
+//! Seeded simulation of many directories over real replica cores, with message loss, partitions,
+//! kills, restarts, graceful leaves, and delayed or wrong membership views.
 //!
-//! Faults first, while every step checks what must never happen; then the network heals, and all
-//! must show the same, with a reason for everything that ended. A failure prints its seed:
+//! Safety is checked at every step while faults are injected. Then the network heals, and all nodes
+//! must show the same rows, with a reason for every removal. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-dist simulation`.
 
 use std::collections::BTreeMap;
@@ -20,17 +20,17 @@ use purlin_replica::{
 use super::*;
 use crate::row;
 
-/// How long a reason is kept, as in the shell.
+/// How long the reason for a row's removal is kept. Same value as in the shell.
 const REASON_KEPT_FOR: Duration = Duration::from_secs(5);
-/// How long a view keeps a node that is down; short, so that nodes are forgotten in a cut.
+/// How long a view keeps a down node. Short, so that nodes are dropped during a partition.
 const FORGET_AFTER: Duration = Duration::from_secs(15);
 
-/// Whom a node takes for what, since when.
+/// One node's membership view: each member's state and when it entered that state.
 #[derive(Default)]
 pub(crate) struct View(pub(crate) BTreeMap<NodeName, (NodeId, Standing, Instant)>);
 
 impl View {
-    /// Follows what became of `node`; whether that is news.
+    /// Updates the state of `node`. Returns whether it changed.
     pub(crate) fn look_at(
         &mut self,
         node: &NodeId,
@@ -65,7 +65,7 @@ impl View {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Fate {
     Ended(End),
-    /// Its node was killed or left.
+    /// The row's node was killed or left.
     Node,
 }
 
@@ -78,7 +78,7 @@ struct Node {
     has_left: bool,
     next_row: u64,
     view: View,
-    /// What watchers were told to be there.
+    /// The visible rows, as reconstructed from watcher events.
     told: BTreeMap<String, RowKey>,
 }
 
@@ -101,7 +101,7 @@ struct World {
     tie: u64,
     cut: BTreeSet<(usize, usize)>,
     loss: f64,
-    /// Rows of the world's own bookkeeping: key, precedence, and how they ended.
+    /// The reference model: each row's space, key, precedence and how it ended.
     rows: BTreeMap<RowKey, (Space, String, HlcTimestamp, Option<Fate>)>,
     happened: Happened,
     trace: Vec<String>,
@@ -153,7 +153,7 @@ impl World {
         WallTime::from_millis(1_000_000 + millis)
     }
 
-    /// The connections of `n` come up, on both sides.
+    /// Connects `n` to every running node, in both directions.
     fn connect(&mut self, n: usize) {
         for other in 0..self.nodes.len() {
             if other != n && self.nodes[other].is_up && self.nodes[n].is_up {
@@ -180,7 +180,7 @@ impl World {
             && !self.cut.contains(&(b, a))
     }
 
-    /// Lets views follow what is, a little late and not all at once.
+    /// Updates the membership views, with random delays unless `at_once` is set.
     fn perceive(&mut self, at_once: bool) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
@@ -248,7 +248,7 @@ impl World {
         }
     }
 
-    /// As the shell does when the replica holds something else under a key.
+    /// Passes a changed replica key to the directory, as the shell does.
     fn take_in(&mut self, n: usize, key: &[u8]) {
         let at = RowKey::from_bytes(key).expect("only rows are written");
         let slot = Slot::new(Bytes::copy_from_slice(key)).unwrap();
@@ -324,7 +324,7 @@ impl World {
         }
     }
 
-    /// What watchers are told must add up.
+    /// Records a change and checks that it is consistent with the earlier ones.
     fn note(&mut self, n: usize, change: Change) {
         let of = change.entry();
         let key = match of.space {
@@ -469,7 +469,7 @@ impl World {
         }
     }
 
-    /// A node dies or says goodbye; never the last one.
+    /// Kills a random node or makes it leave. Always keeps one node running.
     fn stop(&mut self, says_goodbye: bool) {
         if self.nodes.iter().filter(|node| node.is_up).count() < 2 {
             return;
@@ -494,7 +494,7 @@ impl World {
         }
     }
 
-    /// What must hold at every moment.
+    /// Checks the safety invariants.
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
             let shown: BTreeSet<&RowKey> = node.told.values().collect();
@@ -523,7 +523,7 @@ impl World {
         }
     }
 
-    /// What must hold in the end.
+    /// Checks that all nodes have converged.
     fn settled(&self) -> Result<(), String> {
         let held: BTreeSet<RowKey> = self
             .rows
@@ -557,7 +557,7 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
         if world.rng.chance(0.15) {
             world.fault();
         }
-        // Now and then long enough for views to follow, and to forget.
+        // Sometimes pause long enough for views to catch up and drop down nodes.
         let pause = if world.rng.chance(0.05) { 20_000 } else { 300 };
         let until = world.now + world.rng.jitter(Duration::from_millis(pause));
         world.run(until);
@@ -605,7 +605,7 @@ fn every_node_ends_with_one_picture_and_everything_that_ended_has_a_reason() {
         all.left += happened.left;
         all.restarted += happened.restarted;
     }
-    // Each kind of trouble was there, or the rest proves nothing.
+    // The test is meaningful only if every kind of fault occurred.
     let Happened { lost, swept, restored, node_down, node_back, left, restarted } = all;
     let least = [lost, swept, restored, node_down, node_back, left, restarted].into_iter().min();
     assert!(seeds < 100 || least > Some(0), "{all:?}");

@@ -39,7 +39,7 @@ fn ends(owner: &NodeId, number: u64, end: End) -> Input {
     Input::Row(RowKey { owner: owner.clone(), number }, Some(Word::Ended(end)))
 }
 
-/// A directory of `n1`, and what it did in short words.
+/// The directory of `n1`, with its outputs rendered as short strings.
 struct World {
     directory: Directory,
     now: Instant,
@@ -117,7 +117,7 @@ fn the_earlier_of_two_holders_loses_and_only_its_own_node_says_so() {
         ["n1@1/1 -> n2@1/1: conflict", "n1@1/1 lost to n2@1/1"]
     );
     assert!(world.step(ends(&n1, 1, End::Conflict)).is_empty());
-    // Between two others it is not our business.
+    // A conflict between two other nodes produces no `Lost` output here.
     assert_eq!(world.step(name(&n3, 1, "a", 12)), ["n2@1/1 -> n3@1/1: conflict"]);
     assert!(world.step(ends(&n2, 1, End::Conflict)).is_empty());
     assert_eq!(world.step(ends(&n3, 1, End::Normal)), ["n3@1/1 -> -: normal"]);
@@ -153,7 +153,7 @@ fn rows_of_a_life_that_is_over_go_for_good_and_are_swept_by_one_node() {
         assert!(world.step(Input::Row(RowKey { owner: n2.clone(), number: 1 }, None)).is_empty());
         assert_eq!(world.directory.wake_at(), None);
     }
-    // n0 is before us: it sweeps.
+    // n0 sorts before this node, so n0 is the sweeper.
     let mut world = World::new();
     world.step(name(&n2, 1, "a", 10));
     let n0 = node("n0", 1);
@@ -213,7 +213,7 @@ fn an_older_word_changes_nothing_and_counts_follow_what_is_visible() {
     assert_eq!(counts(&world), [1]);
 }
 
-/// What is visible in the end, without how it came about.
+/// Renders the directory's visible state for comparison.
 fn picture(directory: &Directory) -> Vec<String> {
     let names = directory.names.iter().map(|(name, holders)| {
         format!("{} = {:?}", name.key, holders.last().expect("no empty list is kept").at)
@@ -222,8 +222,8 @@ fn picture(directory: &Directory) -> Vec<String> {
 }
 
 proptest! {
-    /// The order in which rows and members are heard does not matter, and what readers are told
-    /// adds up to what is visible.
+    /// The visible state does not depend on the order of inputs, and the emitted changes reproduce
+    /// it.
     #[test]
     fn what_is_visible_depends_on_what_was_heard_not_on_when(
         rows in prop::collection::vec((0..4_usize, 0..6_u64, 0..3_u64, 0..2_u8, 0..100_u64), 1..40),
@@ -241,7 +241,7 @@ proptest! {
             .iter()
             .map(|&(owner, number, key, space, since)| {
                 let space = if space == 0 { Space::Unique } else { Space::Shared };
-                // One row keeps its key, as owners promise.
+                // Owners never change the key of a row.
                 let key = format!("k{}", (key + number) % 3);
                 ((owner, number), row(&nodes[owner], number, space, &key, since, since + 1))
             })

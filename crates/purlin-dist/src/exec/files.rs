@@ -1,8 +1,8 @@
-//! Output on disk: a text file per name that people can read, and a few older ones.
+//! Log files: one human-readable text file per program, plus a few rotated ones.
 //!
-//! A line is its time, where it comes from and its text: `2026-11-20T12:00:00.123Z stdout hello`. A
-//! `+` behind the word says that the line goes on in the next. Nothing is flushed: these are notes
-//! for people, and a node that is killed loses the last milliseconds of them.
+//! Each line has a time, a stream and the text: `2026-11-20T12:00:00.123Z stdout hello`. A `+`
+//! after the stream means that the line is continued. The files are only diagnostics and are never
+//! fsynced. A killed node loses the last milliseconds of output.
 
 use std::{
     fmt,
@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::log::{Line, LogLimits, LogStream};
 
-/// The files of one name.
+/// The log files of one program.
 pub(super) struct Files {
     path: PathBuf,
     limits: LogLimits,
@@ -31,12 +31,12 @@ impl fmt::Debug for Files {
 }
 
 impl Files {
-    /// Of the program `name`, in `dir`.
+    /// Returns a handle to the files of the program `name` in `dir`.
     pub(super) fn of(dir: &Path, name: &str, limits: LogLimits) -> Self {
         Self { path: path(dir, name), limits, current: None }
     }
 
-    /// Appends `lines`, beginning another file where one is full.
+    /// Appends `lines`, then rotates the file if it is full.
     pub(super) async fn append(&mut self, lines: &[Line]) -> io::Result<()> {
         let mut text = String::new();
         for line in lines {
@@ -47,7 +47,7 @@ impl Files {
             None => self.open().await?,
         };
         file.write_all(text.as_bytes()).await?;
-        // Tokio writes in the background; an error of that write would be told to nobody.
+        // Tokio writes in the background. Without the flush, a write error would go unreported.
         file.flush().await?;
         let bytes = bytes + text.len() as u64;
         if bytes < self.limits.file_bytes_max {
@@ -64,7 +64,7 @@ impl Files {
         }
         let mut options = OpenOptions::new();
         options.append(true).create(true);
-        // What a program writes is for its operators alone.
+        // Program output may be sensitive, so only the file's owner can read it.
         #[cfg(unix)]
         options.mode(0o600);
         let file = options.open(&self.path).await?;
@@ -72,7 +72,7 @@ impl Files {
         Ok((file, bytes))
     }
 
-    /// `log` becomes `log.1`, that `log.2` and so on; the last one goes.
+    /// Renames `log` to `log.1`, `log.1` to `log.2` and so on, dropping the oldest file.
     async fn rotate(&self) -> io::Result<()> {
         let kept = self.limits.files_max.saturating_sub(1);
         if kept == 0 {
@@ -85,12 +85,13 @@ impl Files {
         allow_absent(fs::rename(&self.path, numbered(&self.path, 1)).await)
     }
 
-    /// The last lines of an earlier life of the node, about `bytes_max` bytes of them, oldest first.
+    /// Reads the last lines that an earlier incarnation wrote, about `bytes_max` bytes, oldest
+    /// first.
     pub(super) async fn tail(&self, bytes_max: usize) -> Vec<(WallTime, LogStream, bool, String)> {
         let mut found = Vec::new();
         let mut bytes = 0;
         for path in [numbered(&self.path, 1), self.path.clone()] {
-            // Absent or unreadable: then there is nothing to show.
+            // Treat a missing or unreadable file as empty.
             let text = fs::read(&path).await.unwrap_or_default();
             found.extend(String::from_utf8_lossy(&text).lines().filter_map(read_line));
         }
@@ -102,7 +103,7 @@ impl Files {
         found.split_off(skip)
     }
 
-    /// Removes them all.
+    /// Removes the current file and all rotated files.
     pub(super) async fn remove(&self) {
         let older = (1..self.limits.files_max).map(|age| numbered(&self.path, age));
         for path in older.chain([self.path.clone()]) {
@@ -111,7 +112,7 @@ impl Files {
     }
 }
 
-/// The names that have files in `dir`, the one that was written longest ago first.
+/// Returns the programs that have log files in `dir`, least recently written first.
 pub(super) async fn names(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     let Ok(mut entries) = fs::read_dir(dir).await else { return Vec::new() };
@@ -179,7 +180,7 @@ fn parse_utc(text: &str) -> Option<WallTime> {
     let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
     let (hour, minute, second, ms) =
         (number(11..13)?, number(14..16)?, number(17..19)?, number(20..23)?);
-    // Found by halving: the inverse of what writes it, whatever that does.
+    // Binary search inverts `date`, so no separate inverse formula is needed.
     let (mut low, mut high) = (0, 2_932_897_u64);
     while low < high {
         let middle = (low + high) / 2;
@@ -232,7 +233,7 @@ mod tests {
         let texts = |tail: Vec<(_, _, _, String)>| {
             tail.into_iter().map(|(.., text)| text).collect::<Vec<_>>()
         };
-        // Another life goes on in the same file.
+        // After a restart, lines are appended to the same file.
         let mut files = Files::of(dir.path(), "job", limits);
         let tail = files.tail(20).await;
         assert_eq!(tail[0].0, WallTime::from_millis(1_795_176_000_123));

@@ -1,28 +1,25 @@
-//! The process beside the node that ends a program when the node cannot.
+//! The guard: a helper process that kills a program when its node cannot.
 //!
-//! A node that is killed with `kill -9` runs nothing more, and its children live on: on the machine
-//! where nobody looks, beside the copy that another node has started meanwhile. What could end
-//! them?
+//! A node killed with `kill -9` runs no cleanup. Its children would keep running unnoticed,
+//! alongside the replacements that other nodes start. There are four ways to prevent this:
 //!
-//! - The kernel, by a signal at the parent's death (`PR_SET_PDEATHSIG`). But it fires when the
-//!   *thread* that started the child ends, and a runtime's threads come and go; it must be asked for
-//!   between fork and exec, which is `unsafe` in Rust; it reaches the child and not the child's
-//!   children; and other systems have nothing like it.
-//! - The next life of the node, by a list of what ran. But there may be none.
-//! - cgroups. But few nodes may make them.
-//! - A second process, which this is: the node's own program, started a second time, at the other
-//!   end of a socket. When the node is gone the kernel closes the socket, and the guard kills the
-//!   program and all it started. The guard has one thread that starts things and lives as long as it
-//!   does, so here the signal at the parent's death is sound, and it covers the guard's own death.
-//!   Orphans become the guard's children (`PR_SET_CHILD_SUBREAPER`), so what left the group by
-//!   `setsid` is ended too.
+//! - The parent-death signal (`PR_SET_PDEATHSIG`). It fires when the spawning *thread* exits, and
+//!   runtime threads can exit at any time. It must be set between fork and exec, which is `unsafe`
+//!   in Rust. It does not reach grandchildren, and it is specific to Linux.
+//! - Cleanup by the node's next incarnation, from a list of programs. The node may never restart.
+//! - cgroups. Few nodes have permission to create them.
+//! - A second process, which is the approach used here. The node starts its own executable again,
+//!   connected by a socket. When the node dies, the kernel closes the socket, and the guard kills
+//!   the program and its descendants. The guard spawns from a thread that lives as long as the
+//!   guard, so the parent-death signal reliably covers the guard's own death. The guard adopts
+//!   orphans (`PR_SET_CHILD_SUBREAPER`), so it also kills processes that left the group with
+//!   `setsid`.
 //!
-//! A third start of the same program stands between: it takes the directory, user and limits, asks
-//! for the signal, and becomes the program by `exec`. All of it is safe code.
+//! The guard launches the program through a third instance of the executable. That instance sets
+//! the directory, user, limits and parent-death signal, then calls `exec`. No `unsafe` is needed.
 //!
-//! What remains: if node and guard are killed in the same moment, the program goes with the guard, but
-//! processes it had started itself stay, unless they are in a cgroup (`exec.cgroup`), which the
-//! next start of the name clears.
+//! Limitation: if node and guard are killed simultaneously, the program dies but its descendants
+//! survive. If they are in a cgroup (`exec.cgroup`), the next start of the same program kills them.
 
 use std::{
     env,
@@ -56,22 +53,22 @@ use super::{
     wire::{self, Ask, End, Order, Told},
 };
 
-/// A node that has been silent for this long no longer has its singletons: the guard cannot tell a
-/// paused node from one that others have replaced. Well above the half second between two beats, well
-/// below a pause that others would not notice.
+/// Heartbeat timeout after which the guard kills a singleton that has no lease. The guard cannot
+/// know whether other nodes have replaced a paused node. The value is well above the 500 ms
+/// heartbeat interval, and is meant to expire before other nodes react to the pause.
 pub const SILENT_MAX: Duration = Duration::from_secs(5);
 
 const GUARD: &str = "__exec-guard";
 const START: &str = "__exec-start";
-/// Longest sentence about why a program did not start.
+/// Maximum length of a start error message.
 const REFUSAL_BYTES_MAX: u64 = 4 << 10;
 
-/// Whether `main` has passed through [`guarded`].
+/// Whether `main` has called [`guarded`].
 static PASSED: AtomicBool = AtomicBool::new(false);
 
-/// Does a guard's work if this process was started as one, and returns what to exit with.
+/// Runs the guard if this process was started as one, and returns its exit code.
 ///
-/// The first line of `main` in a program whose nodes run programs as children:
+/// Call it first in the `main` of any executable whose nodes run programs:
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
@@ -83,8 +80,8 @@ static PASSED: AtomicBool = AtomicBool::new(false);
 /// }
 /// ```
 ///
-/// It must come before a runtime is made and before arguments are read: a guard is this very
-/// program with arguments of its own. In every other process it returns `None` at once.
+/// Call it before creating a runtime or parsing arguments, because a guard is the same executable
+/// with special arguments. In any other process it returns `None` immediately.
 #[must_use]
 pub fn guarded() -> Option<ExitCode> {
     let mut args = env::args_os().skip(1);
@@ -99,7 +96,7 @@ pub fn guarded() -> Option<ExitCode> {
     }
 }
 
-/// How to start a guard.
+/// The command that starts a guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuardCommand {
     program: PathBuf,
@@ -107,11 +104,11 @@ pub struct GuardCommand {
 }
 
 impl GuardCommand {
-    /// This program itself.
+    /// Uses the current executable as the guard.
     ///
     /// # Errors
-    /// [`HostError::NotGuarded`] when its `main` has not passed through [`guarded`]: started again, it
-    /// would do whatever it usually does.
+    /// [`HostError::NotGuarded`] if `main` has not called [`guarded`]. Such an executable would run
+    /// its normal `main` instead of the guard.
     pub fn this_program() -> Result<Self, HostError> {
         if !PASSED.load(Ordering::Relaxed) {
             return Err(HostError::NotGuarded);
@@ -119,7 +116,7 @@ impl GuardCommand {
         Ok(Self { program: own_program(), name: own_name() })
     }
 
-    /// Another program whose `main` passes through [`guarded`], such as `purlin`.
+    /// Uses another executable whose `main` calls [`guarded`], such as `purlin`.
     #[must_use]
     pub fn program(path: impl Into<PathBuf>) -> Self {
         let program = path.into();
@@ -133,7 +130,8 @@ impl GuardCommand {
     }
 }
 
-/// Whatever the file at our path is by now, this is what runs: an upgrade in place replaces the file.
+/// Returns the path of the running executable. Prefers `/proc/self/exe`, which stays correct after
+/// an in-place upgrade replaces the file.
 fn own_program() -> PathBuf {
     let own = Path::new("/proc/self/exe");
     if own.exists() { own.to_owned() } else { env::current_exe().unwrap_or_default() }
@@ -154,12 +152,13 @@ fn settle(done: io::Result<()>) -> ExitCode {
     }
 }
 
-/// The program's number while it is one's own; taken by whoever may signal it.
+/// The program's pid, cleared before the pid can be reused. Hold the lock while signalling it.
 type Running = Arc<Mutex<Option<Pid>>>;
 
 fn guard() -> io::Result<()> {
-    // A signal to all processes of a service or of a terminal reaches the guard too. If it died of that,
-    // the program would be killed without its grace. The end of the node, not a signal, ends a guard.
+    // Signals sent to a whole service or terminal also reach the guard. If the guard died, the
+    // program would be killed without its grace period. So the guard ignores them and reacts to the
+    // node's exit instead.
     catch_stop_signals()?;
     let mut node = own_stdin()?;
     let order = match wire::read(&mut node)? {
@@ -168,12 +167,12 @@ fn guard() -> io::Result<()> {
     };
     os::adopt_orphans();
     let told = run(&order, &node).unwrap_or_else(Told::Refused);
-    // The node may be gone; then nobody wants to know.
+    // The node may have exited, in which case the result is not needed.
     wire::write(&mut node, &told).ok();
     Ok(())
 }
 
-/// Runs the program to its end, and the end of all it started.
+/// Runs the program until it and all its descendants have exited.
 fn run(order: &Order, node: &UnixStream) -> Result<Told, String> {
     let limits = &order.limits;
     let base = limits.cgroup.as_deref().map(Path::new);
@@ -198,7 +197,7 @@ fn start_and_wait(
     let pid = Pid::from_raw(i32::try_from(child.id()).expect("process numbers are positive i32"));
     let running = Arc::new(Mutex::new(Some(pid)));
     let silent_max = order.silent_max_ms.map(Duration::from_millis);
-    // Before anything is waited for: a start can hang, and the node can go away meanwhile.
+    // Listen before any blocking wait: the start can hang, and the node can die meanwhile.
     let listening = Arc::clone(&running);
     thread::spawn(move || listen(listener, silent_max, &listening));
     let refusal = refusal(&mut report);
@@ -212,7 +211,8 @@ fn start_and_wait(
             status: status.code(),
             signal: status.signal(),
             dumped: status.core_dumped(),
-            // Whoever is killed has not left anything behind: all of it was killed together.
+            // After a death by signal, the descendants were killed with the program and do not
+            // count as left behind.
             left: status.code().map_or(0, |_| left),
         }),
     })
@@ -239,19 +239,19 @@ fn spawn(order: &Order, cgroup: Option<&os::Cgroup>, report: UnixStream) -> io::
     Ok(child)
 }
 
-/// Waits for the program, and ends what it leaves behind.
+/// Waits for the program to exit, then kills its remaining descendants.
 fn end(mut child: Child, pid: Pid, running: &Running) -> io::Result<(ExitStatus, u32)> {
     os::wait_until_ended(pid);
     #[cfg(not(target_os = "linux"))]
     let early = child.wait()?;
-    // From here on its number may become another's as soon as it is waited for.
+    // Clear the pid first: it can be reused as soon as the process is reaped.
     *running.lock() = None;
     os::signal_group(pid, Signal::SIGKILL);
     let status = child.wait()?;
     Ok((status, os::kill_orphans()))
 }
 
-/// Does what the node asks, until it is gone.
+/// Handles the node's requests until the node disconnects or times out.
 fn listen(node: UnixStream, silent_max: Option<Duration>, running: &Running) {
     let signal = |signal| {
         if let Some(group) = *running.lock() {
@@ -270,12 +270,12 @@ fn listen(node: UnixStream, silent_max: Option<Duration>, running: &Running) {
             Ask::Run(_) => {}
         }
     }
-    // Gone, or silent for too long. There is nobody to wait for: another node may be starting it.
+    // The node died or timed out. Skip the grace period: another node may be starting the program.
     signal(Signal::SIGKILL);
 }
 
-/// Reads from the node up to a moment, however often a signal interrupts it. Time in which the machine was
-/// suspended counts: others may have replaced the node meanwhile.
+/// Reads from the node with a deadline that interrupted reads do not extend. Time spent suspended
+/// counts, because other nodes may have replaced this one meanwhile.
 struct Until {
     node: UnixStream,
     clock: SystemClock,
@@ -289,7 +289,7 @@ impl Until {
         Self { node, clock, until }
     }
 
-    /// Reads for at most `silence` from now on.
+    /// Sets the deadline to `silence` from now.
     fn wait_for(&mut self, silence: Duration) {
         self.until = Some(self.clock.continuous() + silence);
     }
@@ -298,16 +298,16 @@ impl Until {
 impl io::Read for Until {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = self.until.map(|until| until - self.clock.continuous());
-        // A wait of no time is refused: it is over.
+        // A zero timeout is an error, which ends the read once the deadline has passed.
         self.node.set_read_timeout(left)?;
         self.node.read(buffer)
     }
 }
 
-/// Why the program did not start; `None` once it has.
+/// Waits for the program to start. Returns the error message if it failed to.
 fn refusal(report: &mut UnixStream) -> Option<String> {
     let mut text = Vec::new();
-    // The kernel closes the other end when the program takes the place of our own.
+    // The kernel closes the other end when `exec` succeeds.
     drop(report.take(REFUSAL_BYTES_MAX).read_to_end(&mut text));
     (!text.is_empty()).then(|| String::from_utf8_lossy(&text).into_owned())
 }
@@ -316,7 +316,7 @@ fn own_stdin() -> io::Result<UnixStream> {
     Ok(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 
-/// What the process that becomes the program has to do first.
+/// Settings that the launcher process applies before `exec`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Settings {
     cwd: String,
@@ -339,7 +339,7 @@ impl Settings {
     }
 }
 
-/// Becomes the program, or says on standard input why not.
+/// Executes the program, or writes the error to the socket passed as standard input.
 fn start(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut report = own_stdin()?;
     let settings = args.next().and_then(|text| Settings::decode(text.to_str()?));
@@ -359,8 +359,8 @@ fn become_program(
     if let Err(error) = prepare(settings, &mut program) {
         return error;
     }
-    // What is caught is reset by `exec`, what is ignored is not: a node that was started in the background of
-    // a script ignores `SIGINT`, and a shell below it could not even trap that.
+    // `exec` resets caught signals but not ignored ones. A node started in the background of a
+    // script ignores `SIGINT`, and a shell that inherited this could not even trap the signal.
     if let Err(error) = catch_stop_signals() {
         return format!("cannot reset its signals: {error}");
     }
@@ -368,9 +368,9 @@ fn become_program(
     format!("cannot run {}: {error}", command.display())
 }
 
-/// Has this process catch, and do nothing about, every signal that a program may be stopped with.
+/// Installs no-op handlers for all catchable stop signals.
 ///
-/// The handlers stay when the runtime that set them is gone.
+/// The handlers remain after the temporary runtime is dropped.
 fn catch_stop_signals() -> io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
@@ -405,7 +405,7 @@ fn prepare(settings: &Settings, program: &mut Command) -> Result<(), String> {
     env::set_current_dir(&settings.cwd)
         .map_err(|error| format!("cannot start in {:?}: {error}", settings.cwd))?;
     os::die_with(settings.guard)?;
-    // Last, as it holds for us as well.
+    // Set this limit last, because it also applies to the launcher.
     settings.address_space_max.map_or(Ok(()), os::limit_address_space)
 }
 
@@ -430,7 +430,7 @@ mod tests {
 
     #[test]
     fn a_program_that_never_passed_through_it_is_not_started_again() {
-        // The harness of this test has a main of its own.
+        // The test harness's `main` does not call `guarded`.
         assert!(matches!(GuardCommand::this_program(), Err(HostError::NotGuarded)));
     }
 }

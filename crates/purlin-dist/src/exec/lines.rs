@@ -1,17 +1,17 @@
-//! Bytes of a program's output, cut into lines whatever they are.
+//! Splits arbitrary program output into lines.
 //!
-//! A line without an end, or one of a gigabyte, leaves in pieces; bytes that are not UTF-8 become
-//! replacement characters. Never holds more than one line's bound.
+//! Unterminated and overlong lines are emitted in pieces. Invalid UTF-8 becomes replacement
+//! characters. The buffer never exceeds the line limit.
 
 /// A line, or a piece of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cut {
     pub(super) text: String,
-    /// Whether the line goes on in the next piece.
+    /// Whether the line continues in the next piece.
     pub(super) is_part: bool,
 }
 
-/// See the module.
+/// An incremental line splitter with a bounded buffer.
 #[derive(Debug)]
 pub(super) struct Lines {
     held: Vec<u8>,
@@ -19,12 +19,12 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    /// Cuts lines of at most `bytes_max` bytes.
+    /// Creates a splitter for lines of at most `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { held: Vec::new(), bytes_max: bytes_max.max(8) }
     }
 
-    /// Takes what arrived and gives every line that is complete, or too long to be held.
+    /// Consumes `bytes` and calls `give` for each complete line and each piece of an overlong line.
     pub(super) fn push(&mut self, mut bytes: &[u8], mut give: impl FnMut(Cut)) {
         while !bytes.is_empty() {
             let room = self.bytes_max - self.held.len();
@@ -47,12 +47,12 @@ impl Lines {
         }
     }
 
-    /// Gives the line that has not ended, because nothing more comes, or not soon.
+    /// Takes the unterminated line, at the end of the stream (`is_over`) or after a timeout.
     pub(super) fn rest(&mut self, is_over: bool) -> Option<Cut> {
         (!self.held.is_empty()).then(|| self.take(self.held.len(), !is_over))
     }
 
-    /// Whether a line has begun and not ended.
+    /// Whether an unterminated line is buffered.
     pub(super) fn is_waiting(&self) -> bool {
         !self.held.is_empty()
     }
@@ -64,7 +64,7 @@ impl Lines {
     }
 }
 
-/// How many bytes of `bytes` do not cut a character in two. At least all but three.
+/// Returns the length of `bytes` without a trailing incomplete character (at most three bytes).
 fn whole_chars(bytes: &[u8]) -> usize {
     let len = bytes.len();
     let Some(back) = (1..=3.min(len)).find(|back| bytes[len - back] & 0b1100_0000 != 0b1000_0000)
@@ -156,13 +156,14 @@ mod tests {
                 note(cut, &mut text);
             }
             let expected = String::from_utf8(plain.concat()).unwrap();
-            // A last line without an end has one now, unless its pieces came out even.
+            // An unterminated last line gains a newline, unless it ended exactly on a piece
+            // boundary.
             if expected.ends_with('\n') {
                 prop_assert_eq!(text, expected);
             } else {
                 prop_assert_eq!(text.trim_end_matches('\n'), expected.trim_end_matches('\n'));
             }
-            // Any bytes at all do not make it panic.
+            // Arbitrary bytes must not cause a panic.
             let mut hostile = Lines::new(bytes_max);
             for chunk in &chunks {
                 hostile.push(chunk, drop);

@@ -1,7 +1,7 @@
 //! The last lines a program wrote, bounded in bytes.
 //!
-//! Whoever reads falls behind or comes back later; what is gone by then is counted, not hidden. A
-//! position is the number of a line in one life of a node; it means nothing to another.
+//! A reader that falls behind or resumes later receives a count of the lines it missed. A cursor is
+//! a line number and is valid only for one incarnation of one node.
 
 use std::collections::VecDeque;
 
@@ -10,24 +10,25 @@ use purlin_core::WallTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-/// What a line costs beside its text: time, number, stream, the place it takes.
+/// Bytes charged per line in addition to its text: time, number, stream and storage overhead.
 const LINE_COST: usize = 64;
 
-/// Bounds on what is kept of the output of one name, and how fast it is taken.
+/// Limits on the size and rate of each program's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogLimits {
-    /// Bytes in memory; the oldest lines go first. At least four lines. Default 1 MiB (guess).
+    /// Bytes kept in memory. The oldest lines are dropped first. Raised to fit at least four lines.
+    /// Default 1 MiB (guess).
     pub memory_bytes_max: usize,
     /// Longest line in bytes; longer ones are cut into pieces. Default 16 KiB (guess).
     pub line_bytes_max: usize,
-    /// Bytes of one file; then the next is begun. Default 4 MiB (guess).
+    /// File size in bytes at which the file is rotated. Default 4 MiB (guess).
     pub file_bytes_max: u64,
     /// Files per name, the current one included. Default 4.
     pub files_max: usize,
-    /// Names whose output is kept on this node; beyond it that which ended longest ago goes, files
-    /// included. Default 256.
+    /// Number of programs whose output this node keeps. Above it, the log and files of the program
+    /// that exited longest ago are deleted. Default 256.
     pub names_max: usize,
-    /// Bytes per second taken from each of a program's two streams; what writes faster waits.
+    /// Bytes per second read from each of stdout and stderr. A program that writes faster blocks.
     /// Default 8 MiB, so that a flood costs the node a few per cent of a core (measured).
     pub bytes_per_second: usize,
 }
@@ -50,9 +51,9 @@ impl Default for LogLimits {
 pub enum LogStream {
     /// The program's standard output.
     Out,
-    /// Its standard error.
+    /// The program's standard error.
     Err,
-    /// The node: that it started and how it ended.
+    /// Messages from the node about the program's start and exit.
     Note,
 }
 
@@ -75,16 +76,16 @@ impl LogStream {
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
-    /// Its number; each line of a name in a node's life has the next.
+    /// The line number, consecutive per program and node incarnation.
     pub seq: u64,
-    /// When its end, or its last piece, was read, by the wall clock of the node.
+    /// When the line or piece was read, by the node's wall clock.
     pub at: WallTime,
-    /// Where it comes from.
+    /// The source stream.
     pub stream: LogStream,
-    /// Whether it goes on in the next line of the same stream: it was too long, or had not ended
-    /// for a while.
+    /// Whether the text continues in the next line of the same stream, because it was too long or
+    /// stayed unterminated for too long.
     pub is_part: bool,
-    /// The text without the newline; what was not UTF-8 is replaced.
+    /// The text without the newline. Invalid UTF-8 is replaced.
     pub text: String,
 }
 
@@ -94,25 +95,25 @@ impl Line {
     }
 }
 
-/// Some lines in order.
+/// A page of consecutive log lines.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// The lines.
     pub lines: Vec<Line>,
-    /// How many before them are gone that the reader has not seen.
+    /// The number of unread lines that were dropped before this page.
     pub missed: u64,
-    /// What to read after next.
+    /// The cursor for the next read.
     pub next: u64,
 }
 
-/// The lines there are.
+/// A ring buffer of the retained lines.
 #[derive(Debug, Default)]
 struct Ring {
     lines: VecDeque<Line>,
     bytes: usize,
-    /// The number of the last line there was; numbers begin at 1.
+    /// The number of the newest line. Numbers start at 1.
     last: u64,
-    /// That of the last line before the latest start.
+    /// The number of the last line before the program's latest start.
     run_after: u64,
 }
 
@@ -132,7 +133,7 @@ impl Ring {
 
     /// Lines after number `after`, at least one if there is one, up to `bytes_max`.
     fn after(&self, after: u64, bytes_max: usize) -> Page {
-        // A number never given is one of another life: the reader is shown all there is.
+        // A number beyond the last line comes from another incarnation, so read from the start.
         let after = if after > self.last { 0 } else { after };
         let first = self.last + 1 - self.lines.len() as u64;
         let skipped = usize::try_from((after + 1).saturating_sub(first)).unwrap_or(usize::MAX);
@@ -149,13 +150,13 @@ impl Ring {
         Page { lines, missed, next }
     }
 
-    /// The number after which the last `count` lines follow.
+    /// Returns the cursor that precedes the last `count` lines.
     fn before_last(&self, count: usize) -> u64 {
         self.last - (count.min(self.lines.len()) as u64)
     }
 }
 
-/// The output of one name on this node.
+/// The output of one program on this node.
 #[derive(Debug)]
 pub struct Log {
     limits: LogLimits,
@@ -180,20 +181,20 @@ impl Log {
         self.changed.notify_waiters();
     }
 
-    /// Lines after number `after`, up to `bytes_max` bytes of text and cost, at least one if there
-    /// is one. 0 is before the first.
+    /// Returns the lines after number `after`, up to `bytes_max` bytes including per-line overhead,
+    /// but at least one line if any exists. Pass 0 to read from the start.
     #[must_use]
     pub fn after(&self, after: u64, bytes_max: usize) -> Page {
         self.ring.lock().after(after, bytes_max)
     }
 
-    /// The number after which the last `count` lines follow.
+    /// Returns the cursor that precedes the last `count` lines.
     #[must_use]
     pub fn before_last(&self, count: usize) -> u64 {
         self.ring.lock().before_last(count)
     }
 
-    /// The number of the last line there was; 0 before the first.
+    /// Returns the number of the newest line, or 0 if none was written.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.ring.lock().last
@@ -204,7 +205,7 @@ impl Log {
         ring.run_after = ring.last;
     }
 
-    /// The number after which the lines of the latest start follow.
+    /// Returns the cursor that precedes the output of the program's latest start.
     #[must_use]
     pub fn run_began_after(&self) -> u64 {
         self.ring.lock().run_after
@@ -213,11 +214,11 @@ impl Log {
     /// Waits until there is a line after number `after`.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn wait(&self, after: u64) {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // Before looking, so that a line in between is not missed.
+            // Register before checking, so that a concurrent line is not missed.
             changed.as_mut().enable();
             if self.ring.lock().last > after {
                 return;

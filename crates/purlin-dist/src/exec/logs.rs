@@ -1,4 +1,4 @@
-//! The output of all programs of a node: of those that run, and of those that ended not long ago.
+//! The logs of a node's running and recently exited programs.
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,18 +16,18 @@ use super::{
 
 /// Bytes of lines per write to a file.
 const WRITE_BYTES: usize = 256 << 10;
-/// How long a disk that refuses is left alone.
+/// Pause after a failed disk write.
 const DISK_PAUSE: Duration = Duration::from_secs(1);
-/// Most bytes of lines in one answer to another node.
+/// Maximum bytes of lines in one reply to another node.
 const REPLY_BYTES_MAX: u32 = 256 << 10;
-/// Longest wait of another node for a line.
+/// Maximum time that a read waits for a new line.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 pub(super) const READ: Method<ReadLog, LogRead> = Method::new("purlin.exec.log");
-/// Whether a start of the program of this name has not ended on the node that is asked.
+/// Asks whether the named program is still running on the called node.
 pub(super) const RUNS: Method<String, bool> = Method::new("purlin.exec.runs");
 
-/// See the module. Cheap to clone.
+/// The logs of all programs on one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Logs {
     inner: Arc<Inner>,
@@ -43,27 +43,27 @@ struct Inner {
 #[derive(Default)]
 struct Names {
     kept: BTreeMap<String, Kept>,
-    /// Counts openings and ends, to tell which end was longest ago.
+    /// A counter incremented at each start and exit, which orders logs for eviction.
     turn: u64,
-    /// Whether nothing is changed on disk any more.
+    /// Whether disk writes have been stopped.
     is_closed: bool,
 }
 
 struct Kept {
     log: Arc<Log>,
-    /// How many starts of it run. Two can, for the moment in which one ends.
+    /// The number of running instances. Briefly two while an old instance exits.
     running: usize,
     turn: u64,
-    /// Writes its files, if there is a directory.
+    /// The task that writes the log files, if a directory is configured.
     writer: Option<FileWriter>,
 }
 
 /// The task that copies a log to disk.
 struct FileWriter {
     task: AbortHandle,
-    /// Ends it when it has written what it is writing.
+    /// Stops the task after its current write.
     stop: Arc<Notify>,
-    /// The number of the last line it has done with.
+    /// The number of the last line that was written or failed to be written.
     done: watch::Receiver<u64>,
 }
 
@@ -80,14 +80,14 @@ impl fmt::Debug for Logs {
     }
 }
 
-/// What to read of a log.
+/// A request to read a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLog {
-    /// Whose.
+    /// The program's name.
     pub name: String,
-    /// From where on.
+    /// Where to start reading.
     pub from: ReadFrom,
-    /// Bytes of lines wanted, at most 256 KiB; at least one line comes if there is one.
+    /// Maximum bytes to return, capped at 256 KiB. At least one line is returned if any exists.
     pub bytes_max: u32,
     /// How long to wait for the first line, in milliseconds, at most 20 s.
     pub wait_ms: u32,
@@ -96,27 +96,29 @@ pub struct ReadLog {
 /// Where to begin reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadFrom {
-    /// The last so many lines.
+    /// The given number of lines before the end.
     Last(u32),
-    /// At the latest start of it there.
+    /// At the program's latest start on that node.
     Run,
-    /// After this line of this life of the node; in another life at the first there is.
+    /// After the given line, or at the oldest retained line if the node has restarted since.
     After {
         /// The incarnation of the node that numbered the line.
         life: u64,
-        /// Its number.
+        /// The line number.
         seq: u64,
     },
 }
 
-/// Lines, and whose.
+/// The result of reading a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogRead {
-    /// The node that kept them. Its incarnation belongs to every number in `page`.
+    /// The node that stores the log. The line numbers in `page` are valid for this incarnation
+    /// only.
     pub node: NodeId,
     /// Whether the node has a log of that name at all.
     pub is_known: bool,
-    /// Whether the reader came from another life of the node: what is between is not known here.
+    /// Whether the cursor was from another incarnation. If so, the number of missed lines is
+    /// unknown.
     pub is_other_life: bool,
     /// The lines.
     pub page: Page,
@@ -130,7 +132,7 @@ impl Logs {
         Self { inner: Arc::new(Inner { limits, dir, clock, names }) }
     }
 
-    /// Takes up `name` for one start of it.
+    /// Opens the log of `name` for one run of the program.
     pub(super) async fn open(&self, name: &str) -> Writer {
         self.load(name, true).await;
         let log = {
@@ -143,7 +145,7 @@ impl Logs {
             let writes = kept.writer.is_none() && !is_closed;
             if let Some(dir) = self.inner.dir.as_ref().filter(|_| writes) {
                 let files = Files::of(dir, name, self.inner.limits);
-                // What is in it so far was read from there.
+                // The lines already in the log were loaded from these files.
                 let after = kept.log.last();
                 let (tell, done) = watch::channel(after);
                 let stop = Arc::new(Notify::new());
@@ -157,17 +159,17 @@ impl Logs {
         Writer { logs: self.clone(), name: name.to_owned(), log }
     }
 
-    /// The log of `name`, if this node has one, from memory or from an earlier life's files.
+    /// Returns this node's log of `name`, from memory or from an earlier incarnation's files.
     pub async fn get(&self, name: &str) -> Option<Arc<Log>> {
         self.load(name, false).await;
         self.inner.names.lock().kept.get(name).map(|kept| Arc::clone(&kept.log))
     }
 
-    /// Waits until every line there is now has been given to the disk, or was refused by it: what a
-    /// node does before it exits. Nothing to do without a directory.
+    /// Waits until the disk write of every current line has completed or failed. A node calls this
+    /// before it exits. Returns immediately if there is no log directory.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn flushed(&self) {
         let waits: Vec<_> = {
             let names = self.inner.names.lock();
@@ -180,15 +182,15 @@ impl Logs {
         for (last, mut done) in waits {
             while *done.borrow_and_update() < last {
                 if done.changed().await.is_err() {
-                    // Its log was let go: then nobody wants its lines.
+                    // The writer has stopped, for example because its log was evicted.
                     break;
                 }
             }
         }
     }
 
-    /// Changes nothing on disk from now on, and waits until the last change is over. What programs write
-    /// later is kept in memory only; call [`Logs::flushed`] first.
+    /// Stops all disk writes and waits for those in progress. Later output is kept in memory only.
+    /// Call [`Logs::flushed`] first.
     ///
     /// # Cancel safety
     /// Dropping the future stops the waiting only.
@@ -201,7 +203,7 @@ impl Logs {
         };
         for (stop, mut done) in writers {
             stop.notify_one();
-            // The sender goes with the task.
+            // The sender is dropped when the task exits.
             while done.changed().await.is_ok() {}
         }
     }
@@ -211,7 +213,7 @@ impl Logs {
         Kept { log, running: 0, turn: 0, writer: None }
     }
 
-    /// Brings in what an earlier life of the node left on disk.
+    /// Loads the log that an earlier incarnation left on disk.
     async fn load(&self, name: &str, even_if_empty: bool) {
         let Some(dir) = &self.inner.dir else { return };
         if super::check_name(name).is_err() || self.inner.names.lock().kept.contains_key(name) {
@@ -226,11 +228,11 @@ impl Logs {
         for (at, stream, is_part, text) in tail {
             kept.log.push(at, stream, is_part, text);
         }
-        // Somebody else may have been as quick.
+        // Another task may have loaded the log concurrently.
         self.inner.names.lock().kept.entry(name.to_owned()).or_insert(kept);
     }
 
-    /// Lets go what ended longest ago, until there are no more names than there may be.
+    /// Evicts the logs of exited programs, oldest first, down to `names_max` logs.
     async fn tidy(&self) {
         let gone = {
             let mut names = self.inner.names.lock();
@@ -259,7 +261,7 @@ impl Logs {
         }
     }
 
-    /// Whether a start of `name` has not ended here, or has output that was not read yet.
+    /// Whether `name` is running on this node, or its output is still being collected.
     #[must_use]
     pub fn runs(&self, name: &str) -> bool {
         self.inner.names.lock().kept.get(name).is_some_and(|kept| kept.running > 0)
@@ -281,7 +283,7 @@ impl Logs {
         };
         let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
         if !wait.is_zero() {
-            // Nothing came: then that is the answer.
+            // A timeout results in an empty page.
             drop(tokio::time::timeout(wait, log.wait(after)).await);
         }
         let bytes_max = request.bytes_max.min(REPLY_BYTES_MAX);
@@ -289,10 +291,10 @@ impl Logs {
         LogRead { node: me.clone(), is_known: true, is_other_life, page }
     }
 
-    /// Answers other nodes that read the logs of this one, `me`.
+    /// Serves log reads from other nodes. `me` is this node.
     ///
     /// # Errors
-    /// [`ServeError`] when this was done before on the same `rpc`.
+    /// [`ServeError`] if this service is already registered on `rpc`.
     pub fn serve(&self, rpc: &MembersRpc, me: NodeId) -> Result<(), ServeError> {
         let logs = self.clone();
         rpc.serve(RUNS, move |_, name: String| {
@@ -307,13 +309,13 @@ impl Logs {
     }
 }
 
-/// Reads the log of `request.name` on the member `node`, another one than this.
+/// Reads the log of `request.name` from the remote member `node`.
 ///
 /// # Errors
-/// [`MemberCallError`]; reading changes nothing, so asking again is always right.
+/// [`MemberCallError`]. Always safe to retry.
 ///
 /// # Cancel safety
-/// Safe: it only looks.
+/// Safe: it changes nothing.
 pub async fn read_there(
     rpc: &MembersRpc,
     node: &NodeName,
@@ -335,7 +337,7 @@ impl Names {
     }
 }
 
-/// Writes to the log of one name; as long as there is one, the name counts as running.
+/// Writes to one program's log. The program counts as running while a writer exists.
 #[derive(Debug)]
 pub(super) struct Writer {
     logs: Logs,
@@ -369,9 +371,8 @@ impl Drop for Writer {
     }
 }
 
-/// Copies lines to disk as they come, beginning after the number that `done` holds, and keeps the
-/// number there of the last one done with. A disk that refuses costs the lines their copy, never the
-/// program its progress.
+/// Copies new lines to disk, starting after the line number in `done` and advancing it. If a write
+/// fails, those lines are missing from the file, but the program is never blocked.
 async fn write_files(log: Arc<Log>, mut files: Files, done: watch::Sender<u64>, stop: Arc<Notify>) {
     loop {
         let after = *done.borrow();
@@ -433,14 +434,14 @@ mod tests {
         before.flushed().await;
         let path = dir.path().join("exec/job.log");
         assert!(std::fs::read_to_string(&path).unwrap().contains("ended"));
-        // The next life numbers anew and says so.
+        // The next incarnation renumbers the lines and reports the cursor as stale.
         let after = logs(Some(dir.path().join("exec")), 8);
         let read = after.read_here(&me(2), &request(ReadFrom::After { life: 1, seq: 1 })).await;
         assert!(read.is_known && read.is_other_life);
         assert_eq!(texts(&read), ["hello", "ended: exit status 0"]);
         let read = after.read_here(&me(2), &request(ReadFrom::After { life: 2, seq: 1 })).await;
         assert_eq!(texts(&read), ["ended: exit status 0"]);
-        // And goes on in the same file, without repeating what is in it.
+        // It appends to the same file without duplicating the loaded lines.
         let writer = after.open("job").await;
         writer.note("started");
         after.flushed().await;

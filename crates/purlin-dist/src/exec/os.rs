@@ -1,7 +1,7 @@
-//! What is asked of the kernel, in the guard's two processes.
+//! System calls for the guard and its launcher process.
 //!
-//! Everything here blocks, and none of it runs in a node: a name service that hangs, a directory on
-//! a dead file server, costs one guard.
+//! The blocking calls here never run in the node, so a hung name service or file server stalls only
+//! one guard.
 
 use std::{
     ffi::CString,
@@ -23,25 +23,25 @@ use nix::{
 
 use super::wire::Limits;
 
-/// Processes left behind are looked for this often, this long apart: a fork bomb must not hold up
-/// the end for ever.
+/// Maximum rounds of killing leftover processes, `ROUND` apart. Bounded so that a fork bomb cannot
+/// delay the exit forever.
 const ROUNDS: u32 = 500;
 const ROUND: Duration = Duration::from_millis(10);
 
-/// Takes the place of init for whatever the program leaves behind, so that it can be ended.
+/// Makes this process the subreaper of the program's orphans, so that it can kill them.
 pub(super) fn adopt_orphans() {
     #[cfg(target_os = "linux")]
-    // An old kernel: then only the program's own group is ended.
+    // Fails on old kernels. Then only the program's process group is killed.
     nix::sys::prctl::set_child_subreaper(true).ok();
 }
 
-/// Asks the kernel to kill this process when `parent` is gone. Changing user undoes it, so it comes
-/// after that.
+/// Asks the kernel to kill this process when `parent` exits. Call it after changing user, which
+/// clears the setting.
 pub(super) fn die_with(parent: i32) -> Result<(), String> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
         .map_err(|error| format!("cannot tie it to its guard: {error}"))?;
-    // It may have gone before we asked.
+    // The parent may have exited before the signal was set.
     if nix::unistd::getppid() == Pid::from_raw(parent) {
         Ok(())
     } else {
@@ -49,8 +49,8 @@ pub(super) fn die_with(parent: i32) -> Result<(), String> {
     }
 }
 
-/// Waits until `program` has ended and leaves it to be waited for, so that its number stays its own.
-/// Reaps whatever else of ours ends meanwhile.
+/// Waits for `program` to exit without reaping it, so that its pid cannot be reused. Reaps any
+/// other child that exits meanwhile.
 pub(super) fn wait_until_ended(program: Pid) {
     #[cfg(target_os = "linux")]
     loop {
@@ -68,17 +68,17 @@ pub(super) fn wait_until_ended(program: Pid) {
     let _ = program;
 }
 
-/// Sends `signal` to `group`. One that stopped is woken, so that it hears.
+/// Sends `signal` to `group`, and resumes stopped processes so that they can handle it.
 pub(super) fn signal_group(group: Pid, signal: Signal) {
-    // Nobody left to hear it is as good.
+    // The group may already be empty.
     killpg(group, signal).ok();
     if signal != Signal::SIGKILL {
         killpg(group, Signal::SIGCONT).ok();
     }
 }
 
-/// Kills everything that is still a child of this process, and what becomes one by that. How many
-/// had to be killed.
+/// Kills all children of this process, including orphans adopted as a result. Returns the number
+/// killed.
 pub(super) fn kill_orphans() -> u32 {
     let mut killed = 0;
     for _ in 0..ROUNDS {
@@ -98,7 +98,7 @@ pub(super) fn kill_orphans() -> u32 {
     killed
 }
 
-/// Empty where the kernel keeps no such list.
+/// Lists this process's children. Empty if the kernel does not provide the list in `/proc`.
 fn own_children() -> Vec<Pid> {
     let mut found = Vec::new();
     for task in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
@@ -108,7 +108,7 @@ fn own_children() -> Vec<Pid> {
     found.into_iter().map(Pid::from_raw).collect()
 }
 
-/// Somebody to run as.
+/// The user and group to run as.
 #[derive(Debug)]
 pub(super) struct Account {
     uid: Uid,
@@ -142,7 +142,7 @@ impl Account {
         Ok(Self { uid, gid, entry })
     }
 
-    /// Becomes it.
+    /// Switches this process to the account.
     pub(super) fn become_it(&self) -> Result<(), String> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
         if (uid, gid) == (self.uid, self.gid) {
@@ -166,7 +166,7 @@ impl Account {
             None => setgroups(&[self.gid])?,
         }
         setgid(self.gid)?;
-        // Last: after it nothing of the above is allowed.
+        // Drop root last: the calls above require it.
         setuid(self.uid)
     }
 
@@ -185,7 +185,7 @@ fn find_group(text: &str) -> Result<Gid, String> {
     found.map(|group| group.gid).ok_or_else(|| format!("there is no group {text:?} here"))
 }
 
-/// Bounds the address space of this process and each it starts.
+/// Limits the address space of this process and of each of its descendants.
 pub(super) fn limit_address_space(bytes: u64) -> Result<(), String> {
     use nix::sys::resource::{Resource, setrlimit};
     setrlimit(Resource::RLIMIT_AS, bytes, bytes)
@@ -197,7 +197,8 @@ pub(super) fn limit_address_space(bytes: u64) -> Result<(), String> {
 pub(super) struct Cgroup(PathBuf);
 
 impl Cgroup {
-    /// Makes it and sets `limits`. Ends what an earlier guard of `name`, killed itself, left there.
+    /// Creates the cgroup and sets `limits`. First removes any cgroup that a killed guard of `name`
+    /// left behind, with its processes.
     pub(super) fn make(base: &Path, name: &str, limits: &Limits) -> Result<Self, String> {
         sweep(base, name);
         let dir = base.join(format!("{name}@{}", std::process::id()));
@@ -207,7 +208,7 @@ impl Cgroup {
         fs::create_dir(&dir).map_err(|error| refused("make it", error))?;
         let group = Self(dir.clone());
         let set = |file: &str, value: String| {
-            // Opened, not made: a file the kernel did not put there is a controller that is off.
+            // Never create the file: if it is missing, the controller is disabled.
             let opened = fs::OpenOptions::new().write(true).open(dir.join(file));
             opened
                 .and_then(|mut file| file.write_all(value.as_bytes()))
@@ -232,7 +233,7 @@ impl Cgroup {
         &self.0
     }
 
-    /// Kills what is in it and removes it.
+    /// Kills the cgroup's processes and removes it.
     pub(super) fn remove(&self) {
         end_cgroup(&self.0);
     }
@@ -258,7 +259,7 @@ fn sweep(base: &Path, name: &str) {
 
 fn end_cgroup(dir: &Path) {
     for _ in 0..ROUNDS {
-        // Older kernels lack the file; then the guard's own ways have to do.
+        // Older kernels lack `cgroup.kill`. There the guard relies on its own signals.
         let kill = fs::OpenOptions::new().write(true).open(dir.join("cgroup.kill"));
         drop(kill.and_then(|mut kill| kill.write_all(b"1")));
         match fs::remove_dir(dir) {

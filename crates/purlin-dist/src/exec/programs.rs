@@ -22,24 +22,24 @@ use crate::supervisor::{
 /// The supervisor that programs are children of, and the name of their kind.
 pub const PROGRAMS: &str = "exec";
 
-/// How long other nodes have to say whether they know a name that nobody runs.
+/// Timeout for asking other nodes whether they have a program's log or still run it.
 const FIND_WITHIN: Duration = Duration::from_secs(2);
-/// How long the node of a singleton has to say what its fence is.
+/// Timeout for asking a singleton's node for its fencing token.
 const FENCE_WITHIN: Duration = Duration::from_secs(1);
 
-/// A spec as it is kept. Another version is another variant, which an older release refuses.
+/// The stored form of a spec. Each version is a variant, and older releases reject unknown ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoredSpec {
-    /// As of 0.1.
+    /// The format introduced in release 0.1.
     V1(ExecSpec),
 }
 
-/// The kind `exec`: programs on one node.
+/// The child kind `exec`, which runs programs on one node.
 #[derive(Debug, Clone)]
 pub struct ExecKind(Arc<ExecHost>);
 
 impl ExecKind {
-    /// Programs that run on `host`.
+    /// Creates the kind for programs that run on `host`.
     #[must_use]
     pub fn new(host: Arc<ExecHost>) -> Self {
         Self(host)
@@ -51,7 +51,7 @@ impl Kind for ExecKind {
     type Server = Exec;
     type Args = StoredSpec;
     type State = ();
-    // `--restart never`: nobody knows what half of a migration and then all of it do.
+    // For `--restart never`: rerunning a half-finished program, such as a migration, is unsafe.
     const RUNS_ONCE: bool = true;
 
     fn args(&self, stored: StoredSpec, birth: Birth<()>) -> Result<ExecArgs, KindError> {
@@ -63,13 +63,13 @@ impl Kind for ExecKind {
             fence: birth.fence.0,
             restarts: birth.restarts,
         };
-        // What another node may be able to do is refused before anything is begun.
+        // Refuse before starting anything, so that another node can try.
         args.check().map_err(KindError::refused)?;
         Ok(args)
     }
 
     fn options(&self) -> SpawnOptions {
-        // Its own grace decides; these are only for what hangs in spite of it.
+        // The program's grace period normally applies. These timeouts only catch a hung shutdown.
         let within = GRACE_MAX + 2 * KILL_WITHIN;
         SpawnOptions { terminate_within: within, drain_within: within, ..SpawnOptions::default() }
     }
@@ -78,15 +78,16 @@ impl Kind for ExecKind {
 /// The programs of a cluster, as one node sees them. Cheap to clone.
 ///
 /// # Guarantees
-/// Those of [`Supervisor`]: a program runs on one node; when that dies it is started on another, once
-/// the membership says so. Without a split policy both sides of a cut run it, and after the heal the
-/// one that was placed later stays; with one, the side that loses stops its programs, and the other
-/// starts them after it has waited. Every start has a greater `PURLIN_FENCE`. A singleton runs only on
-/// a node that holds its lease, where there are [`Turns`](super::Turns): at most one runs at any moment,
-/// and none on a side that reaches nobody who gives leases. A node that comes
-/// moves nothing: a program has no state to take along, so moving it for the sake of load would only
-/// end it. A drain moves all but those that run once ([`ExecRestart::Never`]), which may finish until its
-/// deadline. What had to end before is listed as interrupted, and starts again only if it is asked for.
+/// The guarantees of [`Supervisor`] apply. A program runs on one node and is restarted on another
+/// once the membership declares that node down. Without a split policy, both sides of a partition
+/// run it, and the copy placed later survives the heal. With a policy, the losing side stops its
+/// programs and the winning side starts them after a delay. Every start has a greater
+/// `PURLIN_FENCE`. If [`Turns`](super::Turns) are configured, a singleton runs only on the node
+/// that holds its lease: at most one copy runs at a time, and none on a side that cannot reach the
+/// lease service. Programs are not rebalanced when a node joins, because they have no state to hand
+/// off and a move would only interrupt them. A drain moves all programs except run-once programs
+/// ([`ExecRestart::Never`]), which have until the drain deadline to finish. A run-once program that
+/// was stopped early is listed as interrupted and restarts only on request.
 #[derive(Clone)]
 pub struct Programs {
     supervisor: Supervisor,
@@ -108,9 +109,9 @@ impl fmt::Debug for Programs {
 /// A program, as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Program {
-    /// Where it is and how it stands.
+    /// The program's placement and state.
     pub child: ChildInfo,
-    /// What it is; none when a later release wrote it.
+    /// The program's spec, or `None` if a newer release wrote it in an unknown format.
     pub spec: Option<ExecSpec>,
 }
 
@@ -122,14 +123,14 @@ impl From<ChildInfo> for Program {
     }
 }
 
-/// Whether a program was started by this very request.
+/// The result of a request to run a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ran {
-    /// It was.
+    /// This request started the program.
     Started,
-    /// It was in quarantine, or interrupted, and is started again.
+    /// The program was quarantined or interrupted, and is being restarted.
     Released,
-    /// It is there already, exactly so.
+    /// An identical program already exists.
     Already,
 }
 
@@ -137,23 +138,23 @@ pub enum Ran {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The name or what to run is out of bounds.
+    /// The name or the spec is invalid.
     #[error(transparent)]
     Spec(#[from] SpecError),
     /// No node that is up runs programs.
     #[error("no node runs programs: set exec.enabled in the purlin.toml of those that may")]
     NoHost,
-    /// It was not started.
+    /// The supervisor failed to start the program.
     #[error(transparent)]
     Start(#[from] StartChildError),
 }
 
 impl RunError {
-    /// Whether it may run.
+    /// Returns whether the program may have been started.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
-            // What did not get as far as running is ended by its guard.
+            // The guard cleans up a program that failed during startup.
             Self::Start(StartChildError::Kind(_)) | Self::Spec(_) | Self::NoHost => {
                 Outcome::NotDone
             }
@@ -161,7 +162,7 @@ impl RunError {
         }
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -175,17 +176,18 @@ impl RunError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// No node that answered has one of that name.
+    /// No responding node has a log of that name.
     #[error("no node has output of {0:?}")]
     Absent(String),
-    /// The node that has it did not answer.
+    /// The call to the node that has the log failed.
     #[error(transparent)]
     Call(#[from] MemberCallError),
 }
 
 impl Programs {
-    /// Takes part: always as one who starts, finds and reads, and as a host of programs if there is
-    /// one. `split` says which side of a cut runs them; the same on all nodes. Once per node.
+    /// Starts the programs service. Call it once per node. Every node can start and find programs
+    /// and read their logs. Only a node with a `host` runs them. `split` decides which side of a
+    /// partition runs programs, and must be the same on all nodes.
     ///
     /// # Errors
     /// [`TakePartError`].
@@ -221,26 +223,26 @@ impl Programs {
         self.is_host
     }
 
-    /// The output this node keeps of what runs and ran here.
+    /// Returns the logs of the programs that run or ran on this node.
     #[must_use]
     pub fn logs(&self) -> &Logs {
         &self.logs
     }
 
-    /// The supervisor they are children of: its events, plan and pauses.
+    /// Returns the programs' supervisor, for its events, plan and pauses.
     #[must_use]
     pub fn supervisor(&self) -> &Supervisor {
         &self.supervisor
     }
 
-    /// Has `spec` run under `name` on some node that is what `wish` asks for, and waits until it does.
-    /// What runs already exactly so goes on; what was in quarantine or interrupted is started again.
+    /// Starts `spec` as `name` on a node that satisfies `wish`, and waits until it runs. An
+    /// identical program keeps running, or is restarted if it was quarantined or interrupted.
     ///
     /// # Errors
-    /// [`RunError`]; [`StartChildError::Exists`] when something else has the name.
+    /// [`RunError`], with [`StartChildError::Exists`] if a different program has the name.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the program to be started.
+    /// Dropping the future does not cancel the start.
     pub async fn run(&self, name: &str, spec: ExecSpec, wish: Wish) -> Result<Ran, RunError> {
         check_name(name)?;
         spec.check()?;
@@ -260,26 +262,26 @@ impl Programs {
         }
     }
 
-    /// Stops the program `name` and forgets it. Waits for its end, which may take its grace.
+    /// Stops and removes the program `name`. Waits for it to exit, which may take its grace period.
     ///
     /// # Errors
-    /// [`SupervisorError::Absent`] when there is none.
+    /// [`SupervisorError::Absent`] if no such program exists.
     ///
     /// # Cancel safety
-    /// Dropping the future does not bring it back.
+    /// Dropping the future does not cancel the stop.
     pub async fn stop(&self, name: &str) -> Result<Stopped, SupervisorError> {
         let grace = self.which(name).and_then(|program| program.spec).map(|spec| spec.grace);
         let within = grace.unwrap_or_default() + 2 * KILL_WITHIN;
         self.supervisor.stop_child_within(name, within).await
     }
 
-    /// What is known of the program `name`. Local.
+    /// Looks up the program `name` in local state.
     #[must_use]
     pub fn which(&self, name: &str) -> Option<Program> {
         self.supervisor.which(name).map(Program::from)
     }
 
-    /// The longest grace of a program of this node; nothing while none runs here.
+    /// Returns the longest grace period among this node's programs, or zero if there are none.
     #[must_use]
     pub fn grace_here(&self) -> Duration {
         let here = self.list("", None, usize::MAX).into_iter();
@@ -287,16 +289,16 @@ impl Programs {
         here.filter_map(|program| Some(program.spec?.grace)).max().unwrap_or_default()
     }
 
-    /// Asks all programs of this node to end, all at once: each has its whole grace then, however long the
-    /// others take. For a node that ends its processes, which must have begun: before, they would be
-    /// started again.
+    /// Asks all programs on this node to stop concurrently, so that each gets its full grace
+    /// period. Call it only after the node has begun to shut down its processes. Otherwise the
+    /// programs are restarted.
     pub fn end_here(&self) {
         for process in self.supervisor.processes_here() {
             process.stop(ExitReason::Shutdown);
         }
     }
 
-    /// How the program `name` stands and why, as far as this node knows. Local.
+    /// Returns the status of the program `name` and its reason, from local state.
     #[must_use]
     pub fn status(&self, name: &str) -> Option<ChildStatus> {
         self.supervisor.status(name)
@@ -314,11 +316,12 @@ impl Programs {
         listed.map(|listed| (Program::from(listed.child), listed.status)).collect()
     }
 
-    /// What `program` finds in `PURLIN_FENCE`: the token of a singleton's lease only its process knows.
-    /// None when it does not run, or its node does not answer within a second.
+    /// Returns the `PURLIN_FENCE` value of `program`. A singleton's process is asked, because only
+    /// it knows the lease token. Returns `None` if the singleton is not running or its node does
+    /// not reply within a second.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn fence(&self, program: &Program) -> Option<u64> {
         if !program.spec.as_ref().is_some_and(|spec| spec.singleton) {
             return Some(program.child.fence().0);
@@ -329,8 +332,8 @@ impl Programs {
         status.ok().map(|status| status.fence)
     }
 
-    /// Up to `limit` programs whose names begin with `prefix`, in order, after the name `after`.
-    /// Local; a moving picture, not a snapshot.
+    /// Lists up to `limit` programs whose names begin with `prefix`, in order, after the name
+    /// `after`. Reads local state and is not a consistent snapshot.
     #[must_use]
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Program> {
         self.supervisor.children(prefix, after, limit).into_iter().map(Program::from).collect()
@@ -342,8 +345,8 @@ impl Programs {
         self.supervisor.hosts(PROGRAMS)
     }
 
-    /// The node that has the latest output of `name`: where it is or, when nobody runs it any more,
-    /// of all that answer the one that wrote last.
+    /// Finds the node with the latest output of `name`: the node it is placed on, or else the
+    /// responding node with the newest log line.
     ///
     /// # Errors
     /// [`LogError::Absent`].
@@ -364,14 +367,14 @@ impl Programs {
         latest.map(|read| read.node.name).ok_or_else(|| LogError::Absent(name.to_owned()))
     }
 
-    /// Whether a start of `name` has not ended on `node`, or has output that was not read yet. That is
-    /// so for a while after it was stopped.
+    /// Whether `name` is running on `node`, or its output is still being collected. Remains true
+    /// for a while after the program is stopped.
     ///
     /// # Errors
-    /// [`MemberCallError`], also of a node of a release that cannot tell.
+    /// [`MemberCallError`], including when the node's release does not support this call.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn runs_at(&self, node: &NodeName, name: &str) -> Result<bool, MemberCallError> {
         match *node == self.me.name {
             true => Ok(self.logs.runs(name)),
@@ -382,10 +385,10 @@ impl Programs {
     /// Reads the log of `request.name` that `node` has.
     ///
     /// # Errors
-    /// [`LogError`]; reading changes nothing, so asking again is always right.
+    /// [`LogError`]. Always safe to retry.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: it changes nothing.
     pub async fn read_log(&self, node: &NodeName, request: &ReadLog) -> Result<LogRead, LogError> {
         let read = match *node == self.me.name {
             true => self.logs.read_here(&self.me, request).await,
@@ -395,14 +398,14 @@ impl Programs {
     }
 }
 
-/// Why a node cannot take part.
+/// The reason why the programs service failed to start on a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TakePartError {
-    /// The supervisor cannot be had.
+    /// The supervisor could not be created or configured.
     #[error(transparent)]
     Supervisor(#[from] SupervisorError),
-    /// Somebody answers its calls already.
+    /// The service's RPC methods are already registered.
     #[error(transparent)]
     Calls(#[from] ServeError),
 }
@@ -415,8 +418,8 @@ fn options(spec: &ExecSpec, wish: Wish) -> ChildOptions {
             ExecRestart::OnFailure => Restart::Transient,
             ExecRestart::Never => Restart::Temporary,
         },
-        // One that fails at once is given up after about six seconds; one that lives for five
-        // seconds each time never is.
+        // A program that fails immediately is quarantined after about six seconds. A program that
+        // runs for five seconds each time never is.
         backoff: Backoff { first: Duration::from_millis(200), most: Duration::from_secs(30) },
         quarantine: Intensity { restarts_max: 5, within: Duration::from_secs(30) },
         stays: true,

@@ -1,4 +1,4 @@
-//! The node's end of the line to one guard, and of the program's output.
+//! The node's side of the connection to a guard, and the readers of the program's output.
 
 use std::{
     future::pending,
@@ -34,26 +34,26 @@ use super::{
 };
 use crate::lease::HeldLease;
 
-/// Often enough that a few lost to a busy moment are no silence.
+/// Heartbeat interval. Short enough that a few missed heartbeats do not cause a timeout.
 const BEAT_EVERY: Duration = Duration::from_millis(500);
-/// A guard takes a message at once; one that does not has been stopped by somebody.
+/// Write timeout. A guard reads immediately unless its process has been suspended.
 const WRITE_WITHIN: Duration = Duration::from_secs(1);
-/// How long the last output and the guard's own end may take after the program's. Something that
-/// escaped may hold its output open for ever.
+/// How long to wait for remaining output, and for the guard to exit, after the program exits. An
+/// escaped descendant could keep the pipes open forever.
 const LAST_WORDS_WITHIN: Duration = Duration::from_secs(2);
-/// A line that has not ended after this long is shown as far as it is: a prompt, for instance.
+/// Delay after which an unterminated line, such as a prompt, is logged.
 const LINE_WITHIN: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 32 << 10;
-/// In how many slices of a second the rate of output is kept.
+/// Rate-limit windows per second.
 const SLICES: usize = 10;
 
 /// Why a program did not start.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StartError {
-    /// The guard cannot be started or went away: the machine is out of something.
+    /// The guard failed to start or exited, typically because system resources are exhausted.
     #[error("no guard: {0}")]
     Guard(#[from] io::Error),
-    /// It said why the program cannot run as asked.
+    /// The guard reported that the program cannot run as specified.
     #[error("{0}")]
     Refused(String),
 }
@@ -61,14 +61,14 @@ pub(super) enum StartError {
 /// How a program's run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// By itself or by a signal.
+    /// The program exited or was killed by a signal.
     Ended(End),
-    /// The guard went away; the program was killed with it.
+    /// The guard died, and the program was killed with it.
     GuardLost,
 }
 
 impl Outcome {
-    /// As a process says it.
+    /// Converts the outcome to a process exit reason.
     pub(super) fn reason(&self) -> ExitReason {
         match self {
             Self::Ended(End { status: Some(0), .. }) => ExitReason::Normal,
@@ -99,7 +99,7 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// A program that runs. Dropped, the program is killed.
+/// A running program. Dropping this handle kills it.
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) pid: i32,
@@ -110,23 +110,23 @@ pub(super) struct Running {
 impl Running {
     /// Sends `signal` to the program and its group.
     pub(super) async fn signal(&self, signal: Signal) {
-        // It has ended: then it needs no signal.
+        // Fails only if the program has already exited.
         self.signals.send(signal).await.ok();
     }
 
-    /// For whoever is to end it with `stop_signal` if need be.
+    /// Returns a weak handle that can stop the program with `stop_signal`.
     pub(super) fn watched(&self, stop_signal: Signal) -> Watched {
         Watched { signals: self.signals.downgrade(), stop_signal, ended: self.ended.clone() }
     }
 
-    /// Waits for its end, `within` at most.
+    /// Waits up to `within` for the program to exit.
     pub(super) async fn ended(&mut self, within: Duration) -> Option<Outcome> {
         let ended = timeout(within, self.ended.wait_for(Option::is_some)).await;
         ended.ok()?.ok().and_then(|outcome| *outcome)
     }
 }
 
-/// Somebody else's view of a program that runs; does not keep it running.
+/// A weak handle to a running program. It does not keep the program alive.
 #[derive(Debug)]
 pub(super) struct Watched {
     signals: mpsc::WeakSender<Signal>,
@@ -135,13 +135,13 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// Waits for its end.
+    /// Waits for the program to exit.
     pub(super) async fn ended(&mut self) {
-        // An error means that whoever attended it has gone, and the program with him.
+        // An error means that the monitoring task was dropped, which kills the program.
         self.ended.wait_for(Option::is_some).await.ok();
     }
 
-    /// Asks it to end, kills it after `grace`, and waits for its end.
+    /// Sends the stop signal, kills the program after `grace`, and waits for it to exit.
     pub(super) async fn end_within(&mut self, grace: Duration) {
         for signal in [self.stop_signal, Signal::SIGKILL] {
             if let Some(signals) = self.signals.upgrade() {
@@ -155,19 +155,19 @@ impl Watched {
     }
 }
 
-/// Until when a program may run without another word of its node.
+/// How long a program may run without a heartbeat from its node.
 #[derive(Debug, Clone)]
 pub(super) enum Holds {
-    /// For ever: the end of the node is seen.
+    /// Indefinitely. The guard still detects the node's exit.
     Always,
-    /// For as long as the node is silent for less than this.
+    /// For this long after each heartbeat.
     Beating(Duration),
-    /// For as long as the lease lasts, and until it must have ended then.
+    /// Until the lease is no longer usable, plus the time allowed for stopping.
     Leased(Arc<HeldLease>),
 }
 
 impl Holds {
-    /// For how long after now, in milliseconds.
+    /// Returns the time allowed from now, in milliseconds.
     pub(super) fn silent_max_ms(&self) -> Option<u64> {
         let left = match self {
             Self::Always => return None,
@@ -178,8 +178,8 @@ impl Holds {
     }
 }
 
-/// Starts `order` beside a guard started by `guard`, and returns once the program runs, for as long as
-/// it `holds`. `at_end` is called when it has ended, its output has been read and its end noted.
+/// Spawns `guard`, sends it `order`, and returns once the program runs. `holds` sets the heartbeat
+/// timeout. `at_end` is called after the program has exited and its output and exit are logged.
 ///
 /// # Cancel safety
 /// Dropping the future kills what was started.
@@ -217,15 +217,15 @@ pub(super) async fn start(
 }
 
 fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
-    // The command holds the guard's end of the socket as long as it lives, so it must not outlive
-    // this function: the end of the socket is how each side learns of the other's.
+    // The command owns the guard's end of the socket, so it must not outlive this function. Each
+    // side detects the other's exit by the socket closing.
     Command::from(guard)
         .env_clear()
         .current_dir("/")
         .stdin(Stdio::from(OwnedFd::from(theirs)))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // A terminal's Ctrl-C is for the node, which then decides.
+        // A separate process group, so that a terminal's Ctrl-C reaches only the node.
         .process_group(0)
         .spawn()
 }
@@ -233,7 +233,7 @@ fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
 struct Attending {
     pid: i32,
     reader: OwnedReadHalf,
-    /// None once nobody holds the program any more; the guard sees its end of the socket close.
+    /// `None` once the program's handle is dropped. The guard then reads end-of-file.
     writer: Option<OwnedWriteHalf>,
     to_send: mpsc::Receiver<Signal>,
     holds: Holds,
@@ -245,7 +245,7 @@ impl Attending {
     async fn until_end(mut self) -> Outcome {
         let outcome = self.until_told().await;
         if outcome == Outcome::GuardLost {
-            // The kernel has killed the program with its guard, not what it had started itself.
+            // The kernel killed the program with its guard, but not the program's descendants.
             os::signal_group(Pid::from_raw(self.pid), Signal::SIGKILL);
         }
         for mut reader in self.readers.into_iter().flatten() {
@@ -253,7 +253,8 @@ impl Attending {
                 reader.abort();
             }
         }
-        // Left alone it would be reaped when it ends; waited for it is gone when we say so.
+        // Tokio would reap the guard eventually. Wait, so that it has exited when the outcome is
+        // reported.
         drop(timeout(LAST_WORDS_WITHIN, self.guard.wait()).await);
         outcome
     }
@@ -282,7 +283,7 @@ impl Attending {
                 }
             };
             if let (Some(writer), Ok(bytes)) = (&mut self.writer, wire::encode(&ask)) {
-                // A guard that is gone says so at the other end; one that is stopped hears later.
+                // The read side detects a dead guard. A suspended guard reads the message later.
                 drop(timeout(WRITE_WITHIN, writer.write_all(&bytes)).await);
             }
         }
@@ -297,7 +298,7 @@ async fn read_told(reader: &mut OwnedReadHalf) -> io::Result<Told> {
     wire::decode(&body)
 }
 
-/// Reads one stream to its end, whatever comes, no faster than its rate.
+/// Copies one output stream to the log until end-of-file, subject to the rate limit.
 async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: Arc<Writer>) {
     let limits = *log.log().limits();
     let mut lines = Lines::new(limits.line_bytes_max);
@@ -332,7 +333,7 @@ async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: A
     }
 }
 
-/// So many bytes in each slice of a second; who took more waits for the next.
+/// A fixed-window rate limiter. A reader that uses up a window's bytes waits for the next window.
 struct Rate {
     per_slice: usize,
     taken: usize,
@@ -394,7 +395,7 @@ mod tests {
         }
         drop(program);
         reading.await.unwrap();
-        // 32 MiB at 8 MiB a second, less the slice it may be ahead.
+        // 32 MiB at 8 MiB per second, minus an allowance for the window size.
         assert!(began.elapsed() >= Duration::from_millis(3_700), "{:?}", began.elapsed());
         let page = log.log().after(0, usize::MAX);
         assert!(page.missed > 0);

@@ -1,4 +1,4 @@
-//! A program as a process of the cluster.
+//! The process that wraps one operating-system program.
 
 use std::{
     ffi::OsString,
@@ -26,34 +26,34 @@ use super::{
     wire::{Limits, Order},
 };
 
-/// How long the end may take after `SIGKILL`: a process in the middle of a write to a dead file
-/// server does not end before that does.
+/// How long to wait for an exit after `SIGKILL`. A process blocked in a write to an unresponsive
+/// file server cannot exit until the write returns.
 pub(super) const KILL_WITHIN: Duration = Duration::from_secs(10);
 
-/// Variables of the node that a program gets too. All others stay with the node: they hold its
-/// configuration, and who knows what else.
+/// Environment variables that programs inherit from the node. Others are withheld because they may
+/// contain the node's configuration or secrets.
 const INHERITED: [&str; 8] = ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR"];
-/// Those that belong to a user.
+/// User-specific variables, which are not inherited if the spec sets a user.
 const OF_A_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "SHELL"];
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What programs of a node run on.
+/// The resources and settings with which a node runs programs.
 pub struct ExecHost {
     /// The node.
     pub node: NodeId,
-    /// Its time.
+    /// The node's clock.
     pub clock: Arc<dyn Clock>,
     /// How to start guards.
     pub guard: GuardCommand,
     /// Where output is kept.
     pub logs: Logs,
-    /// A directory of a cgroup v2 below which the node may make others, with the controllers it needs
-    /// enabled for them. Without one, `memory_max` bounds the address space of each process, and
-    /// `cpu_millis` is refused.
+    /// A cgroup v2 directory in which the node may create child cgroups, with the required
+    /// controllers enabled. Without it, `memory_max` limits the address space of each process and
+    /// `cpu_millis` is rejected.
     pub cgroup: Option<PathBuf>,
     /// The node's HTTP API, which programs find in `PURLIN_NODE`.
     pub url: Option<String>,
-    /// With these a singleton runs only while this node holds its lease.
+    /// Singleton leases. If set, a singleton runs only while this node holds its lease.
     pub turns: Option<Turns>,
 }
 
@@ -72,64 +72,65 @@ impl fmt::Debug for ExecHost {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostError {
-    /// The main function of this program is not prepared to be started as a guard.
+    /// The executable's `main` does not call `guarded`, so it cannot act as a guard.
     #[error("this program cannot guard others: its main must begin with exec::guarded()")]
     NotGuarded,
 }
 
-/// What an [`Exec`] is started from.
+/// The start arguments of an [`Exec`].
 #[derive(Debug, Clone)]
 pub struct ExecArgs {
-    /// What it runs on.
+    /// The node's resources and settings.
     pub host: Arc<ExecHost>,
-    /// Its name.
+    /// The program's name.
     pub name: Arc<str>,
-    /// What to run.
+    /// The program's spec.
     pub spec: ExecSpec,
-    /// The number of this start of the name: greater than of every earlier one.
+    /// The fencing token, greater than that of every earlier start of this name.
     pub fence: u64,
-    /// How often it was started again before.
+    /// The number of restarts so far.
     pub restarts: u32,
 }
 
-/// How a program stands.
+/// The status of a running program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramStatus {
-    /// Its name.
+    /// The program's name.
     pub name: String,
-    /// Where it runs.
+    /// The node that runs the program.
     pub node: NodeId,
-    /// Its number there, which is its group's too.
+    /// The OS process id, which is also the process group id.
     pub pid: i32,
-    /// What it found in `PURLIN_FENCE`.
+    /// The value of `PURLIN_FENCE`.
     pub fence: u64,
-    /// How often it was started again before.
+    /// The number of restarts so far.
     pub restarts: u32,
-    /// When it was started.
+    /// The start time.
     pub started_at: WallTime,
-    /// What it is, as one would type it.
+    /// The command line, quoted for a shell.
     pub command: String,
 }
 
-/// One program that runs, as a process.
+/// The process that wraps one running program.
 ///
-/// It ends when the program does: with [`ExitReason::Normal`] for status 0, else with
-/// [`ExitReason::Failed`] that names the status or the signal, and with [`ExitReason::Killed`] when one that
-/// runs once had to end with its lease or its guard. Asked to stop, it sends the stop
-/// signal to the program's group, waits for the grace and kills the group. Killed itself, or with its
-/// node, it takes the program along: see [`guard`](mod@super::guard). When the program has ended,
-/// what it left behind is killed.
+/// The process exits when the program does: with [`ExitReason::Normal`] for status 0, otherwise
+/// with [`ExitReason::Failed`] and the status or signal. A run-once program that lost its lease or
+/// its guard gives [`ExitReason::Killed`]. When asked to stop, the process sends the stop signal to
+/// the program's group, waits for the grace period, then kills the group. If the process or its
+/// node is killed, so is the program: see [`guard`](mod@super::guard). Descendants that outlive the
+/// program are killed.
 ///
-/// The program's standard input is empty. Of the node's environment it gets `PATH`, `HOME`,
-/// `USER`, `LOGNAME`, `SHELL`, `LANG`, `TZ`, `TMPDIR` and `LC_*`; then its own; then:
+/// The program's standard input is empty. It inherits `PATH`, `HOME`, `USER`, `LOGNAME`, `SHELL`,
+/// `LANG`, `TZ`, `TMPDIR` and `LC_*` from the node. The spec's variables are applied next, and then
+/// these:
 ///
-/// | variable | what |
+/// | variable | value |
 /// |---|---|
-/// | `PURLIN_CHILD` | its name |
-/// | `PURLIN_FENCE` | the number of this start; whoever it writes to can refuse a smaller one. That of a singleton is the token of its lease if there are [`ExecHost::turns`]: greater than that of every start before, whatever was cut |
-/// | `PURLIN_RESTARTS` | how often it was started again before |
+/// | `PURLIN_CHILD` | the program's name |
+/// | `PURLIN_FENCE` | the fencing token of this start, so that external systems can reject smaller ones. With [`ExecHost::turns`], a singleton gets its lease's token, which increases even across partitions |
+/// | `PURLIN_RESTARTS` | the number of restarts so far |
 /// | `PURLIN_NODE_NAME` | the node it runs on |
-/// | `PURLIN_NODE` | that node's HTTP API, if it has one: the node that `purlin` asks |
+/// | `PURLIN_NODE` | that node's HTTP API, if it has one; the `purlin` command connects to it |
 #[derive(Debug)]
 pub struct Exec {
     args: ExecArgs,
@@ -167,10 +168,10 @@ impl Exec {
         let lost_lease = Arc::new(AtomicBool::new(false));
         let (was_lost, is_once) =
             (Arc::clone(&lost_lease), args.spec.restart == ExecRestart::Never);
-        // A signal, not a message: it arrives however full the mailbox is.
+        // Use a stop signal: unlike a message, it is delivered even if the mailbox is full.
         let at_end = move |outcome: run::Outcome| {
             let was_ended = was_lost.load(Ordering::Relaxed) || outcome == run::Outcome::GuardLost;
-            // One that runs once and did not get to finish is not over.
+            // An interrupted run-once program must not count as finished.
             let is_killed = is_once && was_ended;
             me.stop(if is_killed { ExitReason::Killed } else { outcome.reason() });
         };
@@ -192,7 +193,7 @@ impl Exec {
                     turn.give_back().await;
                 }
                 return Err(match noted(&log, why) {
-                    // Another node may have what this one lacks.
+                    // Another node may be able to run the program.
                     why @ StartError::Refused(_) => ExitReason::stopped(why),
                     why @ StartError::Guard(_) => ExitReason::failed(why),
                 });
@@ -204,7 +205,7 @@ impl Exec {
         Ok(Self { args, running, log, started_at })
     }
 
-    /// How it stands.
+    /// Returns the program's status.
     #[call]
     #[must_use]
     pub fn status(&self) -> ProgramStatus {
@@ -261,7 +262,7 @@ fn signal(stop: StopSignal) -> Signal {
 }
 
 impl ExecArgs {
-    /// Whether this node can run it, as far as that can be told without trying.
+    /// Checks that this node can run the program, as far as possible without starting it.
     pub(super) fn check(&self) -> Result<(), String> {
         let Self { host, spec, .. } = self;
         check_name(&self.name).map_err(|error| error.to_string())?;
@@ -297,7 +298,7 @@ impl ExecArgs {
         }
     }
 
-    /// The program's variables, given the node's.
+    /// Builds the program's environment from the node's.
     fn environment(
         &self,
         nodes: impl Iterator<Item = (OsString, OsString)>,
@@ -376,7 +377,7 @@ mod tests {
         ];
         let expected = ["HOME=/root", "LC_ALL=C", &path].into_iter().chain(own);
         assert_eq!(text(&args(spec.clone())), expected.collect::<Vec<_>>());
-        // Another user has another home.
+        // A program that runs as another user does not inherit `HOME`.
         spec.user = Some("nobody".into());
         let expected = ["LC_ALL=C", &path].into_iter().chain(own);
         assert_eq!(text(&args(spec)), expected.collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! What to run and how, checked before anything is started.
+//! The specification of a program, validated before anything is started.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
@@ -6,60 +6,60 @@ use serde::{Deserialize, Serialize};
 
 /// Longest name of a program, in bytes: it becomes a file name.
 pub const NAME_BYTES_MAX: usize = 128;
-/// Most arguments and variables.
+/// Maximum number of arguments, and separately of environment variables.
 pub const ITEMS_MAX: usize = 1_024;
-/// Most bytes of command, arguments, environment, directory and user together, so that they fit, with
-/// their lengths, what a supervisor keeps of a child. Linux takes 128 KiB in one piece.
+/// Maximum total bytes of command, arguments, environment, directory and user. With their length
+/// prefixes they must fit in a supervisor's child record. Linux allows 128 KiB per string.
 pub const SPEC_BYTES_MAX: usize = 56 << 10;
-/// Longest grace between the stop signal and the end.
+/// Maximum grace period between the stop signal and `SIGKILL`.
 pub const GRACE_MAX: Duration = Duration::from_secs(3_600);
-/// Least memory a program may be limited to. Below it most cannot even start.
+/// Minimum memory limit in bytes. Most programs cannot start with less.
 pub const MEMORY_MIN: u64 = 1 << 20;
-/// Least and most processor time, in thousandths of a core.
+/// Allowed range of the CPU limit, in thousandths of a core.
 pub const CPU_MILLIS: std::ops::RangeInclusive<u32> = 10..=1_024_000;
 
 /// A program to run: the arguments of kind `exec`.
 ///
-/// Texts are UTF-8. What a node adds to the environment is in [`Exec`](super::Exec).
+/// All strings are UTF-8. See [`Exec`](super::Exec) for the variables that the node adds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecSpec {
     /// The program: a path, absolute or relative to `cwd`, or a name to be looked for in `PATH`.
     pub command: String,
-    /// Its arguments.
+    /// The command's arguments.
     pub args: Vec<String>,
-    /// Variables beside those a node gives. Names that begin with `PURLIN_` are the node's own.
+    /// Additional environment variables. Names that begin with `PURLIN_` are reserved.
     pub env: BTreeMap<String, String>,
-    /// The absolute directory it starts in, which must exist on the node it runs on. Default `/`.
+    /// The working directory: an absolute path that exists on the program's node. Default `/`.
     pub cwd: Option<String>,
     /// The user it runs as, by name or number. Default: the node's own. Only a node that runs as
     /// root can change it.
     pub user: Option<String>,
-    /// What asks it to stop.
+    /// The signal sent to stop the program.
     pub stop_signal: StopSignal,
-    /// How long it has from the stop signal until it is killed. At most an hour, default 10 s.
+    /// Time between the stop signal and `SIGKILL`. At most an hour, default 10 s.
     pub grace: Duration,
-    /// When to start it again after it ended by itself.
+    /// When to restart the program after it exits.
     pub restart: ExecRestart,
-    /// Most memory in bytes, at least 1 MiB: of all its processes together where the node has a
-    /// cgroup for it (`exec.cgroup`), else address space, for each of its processes.
+    /// Memory limit in bytes, at least 1 MiB. With a cgroup (`exec.cgroup`) it applies to all of
+    /// the program's processes together. Otherwise it limits each process's address space.
     pub memory_max: Option<u64>,
-    /// Most processor time in thousandths of a core, 10 to 1,024,000. Needs a cgroup.
+    /// CPU limit in thousandths of a core, 10 to 1,024,000. Requires a cgroup.
     pub cpu_millis: Option<u32>,
-    /// Whether two copies at once do harm. Then it runs only on a node that holds its lease
-    /// ([`Turns`](super::Turns)); where nobody gives leases, a node that has been silent for
-    /// [`SILENT_MAX`](super::guard::SILENT_MAX), paused for instance, no longer has its copy.
+    /// Whether two copies must not run at once. A singleton runs only on the node that holds its
+    /// lease ([`Turns`](super::Turns)). Without a lease service, it is killed if its node sends no
+    /// heartbeat for [`SILENT_MAX`](super::guard::SILENT_MAX), for example while paused.
     pub singleton: bool,
 }
 
-/// When a program that ended by itself is started again.
+/// The restart policy for a program that exits without being stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ExecRestart {
-    /// Always: it is a service.
+    /// Always restart, as for a service.
     #[default]
     Always,
-    /// When its status is not 0, or a signal ended it.
+    /// Restart after a non-zero exit status or a fatal signal.
     OnFailure,
-    /// Never: it is begun once, whatever becomes of its node.
+    /// Never restart, even if the program's node fails.
     Never,
 }
 
@@ -107,7 +107,7 @@ pub enum StopSignal {
     Usr1,
     /// `SIGUSR2`.
     Usr2,
-    /// `SIGKILL`: no grace.
+    /// `SIGKILL`, which allows no grace period.
     Kill,
 }
 
@@ -133,7 +133,7 @@ impl StopSignal {
 impl FromStr for StopSignal {
     type Err = SpecError;
 
-    /// With or without `SIG`, in either case.
+    /// Parses a signal name, ignoring case. The `SIG` prefix is optional.
     fn from_str(text: &str) -> Result<Self, SpecError> {
         let upper = text.to_ascii_uppercase();
         let short = upper.strip_prefix("SIG").unwrap_or(&upper);
@@ -150,7 +150,7 @@ impl FromStr for StopSignal {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpecError {
-    /// The name cannot be one.
+    /// The program name is invalid.
     #[error(
         "name {0:?} is not 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, '.', '_' and '-', the first a letter or digit"
     )]
@@ -158,54 +158,54 @@ pub enum SpecError {
     /// There is no command.
     #[error("command is empty")]
     NoCommand,
-    /// A text holds a zero byte, which no program can be given.
+    /// A string contains a zero byte, which cannot be passed to a program.
     #[error("{field} holds a zero byte")]
     ZeroByte {
-        /// Which.
+        /// The invalid field.
         field: &'static str,
     },
-    /// A variable has a name that cannot be one.
+    /// An environment variable's name is empty or contains `=`.
     #[error("env name {0:?} is empty or holds '='")]
     Variable(String),
-    /// A variable has a name that the node gives itself.
+    /// An environment variable's name has the reserved prefix `PURLIN_`.
     #[error("env name {0:?} begins with PURLIN_, which the node sets itself")]
     OwnVariable(String),
-    /// The directory is not absolute, and nobody knows what it would be relative to.
+    /// The working directory is relative, and there is no base to resolve it against.
     #[error("cwd {0:?} is not an absolute path")]
     Relative(String),
     /// The user is empty.
     #[error("user is empty")]
     NoUser,
-    /// There is too much of something.
+    /// A count, size or duration exceeds its limit.
     #[error("{field} of {value} exceeds limit {max}")]
     TooMuch {
-        /// What.
+        /// The invalid field.
         field: &'static str,
-        /// How much.
+        /// The given value.
         value: u128,
-        /// The bound.
+        /// The limit.
         max: u128,
     },
-    /// A limit is too low or too high to mean anything.
+    /// A resource limit is outside its allowed range.
     #[error("{field} of {value} is outside {min} to {max}")]
     Range {
-        /// Which.
+        /// The invalid field.
         field: &'static str,
-        /// Its value.
+        /// The given value.
         value: u64,
-        /// The least.
+        /// The minimum.
         min: u64,
-        /// The most.
+        /// The maximum.
         max: u64,
     },
-    /// A word is none of those that are known.
+    /// A value is not one of the allowed keywords.
     #[error("{field} {value:?} is not {bound}")]
     Word {
-        /// Which.
+        /// The invalid field.
         field: &'static str,
-        /// The word.
+        /// The given value.
         value: String,
-        /// What is known.
+        /// The allowed values.
         bound: &'static str,
     },
 }
@@ -228,7 +228,7 @@ impl SpecError {
     }
 }
 
-/// Whether `name` can name a program: it becomes part of paths, of files and of requests.
+/// Validates a program name, which must be safe in file paths and request paths.
 ///
 /// # Errors
 /// [`SpecError::Name`].
@@ -243,7 +243,7 @@ pub fn check_name(name: &str) -> Result<(), SpecError> {
 }
 
 impl ExecSpec {
-    /// `command` with everything else as by default.
+    /// Creates a spec for `command` with default settings.
     #[must_use]
     pub fn new(command: impl Into<String>) -> Self {
         Self {
@@ -261,15 +261,15 @@ impl ExecSpec {
         }
     }
 
-    /// The same with these arguments.
+    /// Sets the arguments.
     #[must_use]
     pub fn args<T: Into<String>>(mut self, args: impl IntoIterator<Item = T>) -> Self {
         self.args = args.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Whether it is within all bounds. What only the node it runs on knows (whether the command,
-    /// the directory and the user exist) it says when it starts.
+    /// Validates the spec against all limits. Whether the command, directory and user exist is
+    /// checked later, by the node that starts the program.
     ///
     /// # Errors
     /// [`SpecError`], naming the field and the bound.
@@ -348,7 +348,7 @@ impl ExecSpec {
 }
 
 impl fmt::Display for ExecSpec {
-    /// The command line as one would type it, without the environment, which may hold secrets.
+    /// Formats the shell-quoted command line. Omits the environment, which may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.command)?;
         for arg in &self.args {

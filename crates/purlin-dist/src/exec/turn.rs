@@ -1,7 +1,7 @@
-//! The right of a singleton to run: a lease, held for as long as its program runs.
+//! Leases for singleton programs. A turn is one run of a program under its lease.
 //!
-//! The node renews it and ends the program when that fails. A node that is paused does neither, so the
-//! guard is told how long the lease holds, and ends the program by its own clock.
+//! The node renews the lease and stops the program if renewal fails. A paused node can do neither,
+//! so the guard also receives the lease's remaining time and enforces it with its own clock.
 
 use std::{
     collections::BTreeMap,
@@ -19,31 +19,31 @@ use crate::{
     supervisor::Needs,
 };
 
-/// How long a start waits for the lease: for as long as that of a node that has just died may last,
-/// and less than a start may take.
+/// How long a start waits for the lease. Long enough for a crashed node's lease to expire, and
+/// shorter than the start timeout.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
-/// How long the service may take to take a lease back.
+/// Timeout for releasing a lease.
 const GIVE_BACK_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the names of the leases begin with.
+/// Prefix of the lease names.
 const LEASED_AS: &str = "program/";
 
-/// The turns of the singletons of one node.
+/// Manages the leases of one node's singleton programs.
 ///
-/// Each start of a singleton has a lease of its own, whose token is greater than that of every start
-/// before, on whichever node that was. Nothing runs without one.
+/// Each start of a singleton requires a new lease, whose fencing token is greater than that of
+/// every earlier start on any node.
 #[derive(Debug)]
 pub struct Turns {
     fencing: Fencing,
-    /// Per name the token of the last lease here, 0 once that was given back. Locked for as long as a
-    /// program of that name has not ended.
+    /// The token of each program's last lease on this node, or 0 once it is released. The inner
+    /// lock is held until the program exits.
     last: Mutex<BTreeMap<Arc<str>, Arc<tokio::sync::Mutex<u64>>>>,
-    /// Where it is said why a program waits for its lease.
+    /// Publishes why a program is waiting for its lease.
     needs: Arc<OnceLock<Needs>>,
 }
 
-/// One turn of one program.
+/// The lease for one run of a program.
 #[derive(Debug)]
 pub(super) struct Turn {
     lease: Arc<HeldLease>,
@@ -51,7 +51,7 @@ pub(super) struct Turn {
 }
 
 impl Turns {
-    /// Turns by leases of `fencing`.
+    /// Creates a manager that acquires leases from `fencing`.
     #[must_use]
     pub fn new(fencing: Fencing) -> Self {
         let needs: Arc<OnceLock<Needs>> = Arc::default();
@@ -64,7 +64,8 @@ impl Turns {
         Self { fencing, last: Mutex::default(), needs }
     }
 
-    /// Says to all nodes through `needs` why a program waits for its lease.
+    /// Sets `needs` as the channel that reports to all nodes why a program is waiting for its
+    /// lease.
     pub(super) fn explain(&self, needs: Needs) {
         // Once per node.
         self.needs.set(needs).ok();
@@ -72,17 +73,17 @@ impl Turns {
 
     fn last_of(&self, name: &Arc<str>) -> Arc<tokio::sync::Mutex<u64>> {
         let mut all = self.last.lock();
-        // Nothing need be known of a name that nobody runs and whose last lease was given back.
+        // Drop the entries of programs that are not running and whose last lease was released.
         all.retain(|_, last| {
             Arc::strong_count(last) > 1 || last.try_lock().is_ok_and(|token| *token > 0)
         });
         Arc::clone(all.entry(Arc::clone(name)).or_default())
     }
 
-    /// Waits for the turn of `name` on the node `holder`.
+    /// Waits until the node `holder` has acquired the lease of `name`.
     ///
     /// # Errors
-    /// Why there is none after [`WAIT_MAX`].
+    /// The reason why the lease was not acquired within [`WAIT_MAX`].
     pub(super) async fn take(
         &self,
         name: &Arc<str>,
@@ -92,7 +93,7 @@ impl Turns {
         let leased = format!("{LEASED_AS}{name}");
         let mut refused = None;
         let waiting = async {
-            // After the one before, which may have been killed just now.
+            // Wait for the previous run, which may just have been killed.
             let mut last = self.last_of(name).lock_owned().await;
             let fencing = &self.fencing;
             let asked = HeldLease::acquire(fencing, clock, &leased, holder, *last, &mut refused);
@@ -111,18 +112,18 @@ impl Turns {
 }
 
 impl Turn {
-    /// What the program finds in `PURLIN_FENCE`.
+    /// Returns the fencing token, which is passed in `PURLIN_FENCE`.
     pub(super) fn token(&self) -> u64 {
         self.lease.token()
     }
 
-    /// Until when the program may run: moves while the lease is renewed.
+    /// Returns the program's deadline, which each renewal extends.
     pub(super) fn holds(&self) -> Holds {
         Holds::Leased(Arc::clone(&self.lease))
     }
 
-    /// Keeps the lease until the program has ended, which it does when the lease is lost, and gives it
-    /// back then.
+    /// Renews the lease until the program exits, then releases it. Stops the program if the lease
+    /// is lost.
     pub(super) async fn last(self, mut program: Watched, lost: impl FnOnce(&str)) {
         let why = tokio::select! {
             biased;
@@ -136,10 +137,11 @@ impl Turn {
         self.give_back().await;
     }
 
-    /// Gives the lease back: nothing runs under it.
+    /// Releases the lease. The program must not be running.
     pub(super) async fn give_back(mut self) {
-        // It runs out by itself if this does not arrive; the next turn here knows its token then. That turn
-        // waits for this one, and without a majority an answer takes long.
+        // If the release fails, the lease expires, and `last` keeps its token for the next run. Use
+        // a timeout because the next run waits for this one, and a service without quorum replies
+        // slowly.
         let released = self.lease.release();
         if matches!(tokio::time::timeout(GIVE_BACK_WITHIN, released).await, Ok(Ok(()))) {
             *self.last = 0;

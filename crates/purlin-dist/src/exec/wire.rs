@@ -1,4 +1,4 @@
-//! What a node and a guard say to each other, over one socket.
+//! The protocol between a node and a guard, over one socket.
 //!
 //! Both ends are the same program in the same version, so there is nothing to negotiate.
 
@@ -6,50 +6,52 @@ use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Longest message: an order with its environment, with room to spare.
+/// Maximum message size. Comfortably fits an `Order` with its environment.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// To the guard.
+/// A message from the node to the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Ask {
-    /// Run this. The first message, and only the first.
+    /// Start this program. Sent exactly once, as the first message.
     Run(Box<Order>),
-    /// Send this signal to the program and all in its group.
+    /// Send this signal to the program's process group.
     Signal(i32),
-    /// The node is there. If it says nothing more for so many milliseconds, the program is killed.
+    /// A heartbeat. The guard kills the program unless another arrives within this many
+    /// milliseconds.
     Beat(u64),
 }
 
-/// From the guard.
+/// A message from the guard to the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Told {
-    /// It runs, with this process number, which is its group's too.
+    /// The program started with this pid, which is also its process group id.
     Started(i32),
-    /// It cannot run, and why.
+    /// The program failed to start, for this reason.
     Refused(String),
-    /// It has ended, and nothing it started is left.
+    /// The program and all its descendants have exited.
     Ended(End),
 }
 
-/// What to run: a spec as this node runs it.
+/// A program spec resolved for this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Order {
     pub(super) name: String,
     pub(super) command: String,
     pub(super) args: Vec<String>,
-    /// The whole environment, as bytes: what a node inherits need not be UTF-8.
+    /// The complete environment, as bytes because inherited values need not be UTF-8.
     pub(super) env: Vec<(Vec<u8>, Vec<u8>)>,
     pub(super) cwd: String,
     pub(super) user: Option<String>,
     pub(super) limits: Limits,
-    /// After this much silence of the node, until it says another, the program is killed.
+    /// The initial heartbeat timeout, after which the program is killed. Each heartbeat replaces
+    /// it.
     pub(super) silent_max_ms: Option<u64>,
 }
 
-/// Limits as the kernel is asked for them.
+/// Resource limits for the kernel to enforce.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limits {
-    /// Below which directory of a cgroup v2 the program gets one of its own.
+    /// The cgroup v2 directory in which the program's cgroup is created.
     pub(super) cgroup: Option<String>,
     pub(super) memory_max: Option<u64>,
     pub(super) cpu_millis: Option<u32>,
@@ -64,11 +66,11 @@ pub(super) struct End {
     pub(super) signal: Option<i32>,
     /// Whether it left a core dump.
     pub(super) dumped: bool,
-    /// How many processes it had left behind when it exited, which were killed.
+    /// The number of descendants that outlived the program and were killed.
     pub(super) left: u32,
 }
 
-/// One message with its length in front.
+/// Encodes a message with a length prefix.
 pub(super) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     let body = postcard::to_stdvec(message).map_err(io::Error::other)?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MESSAGE_BYTES_MAX);
@@ -81,7 +83,7 @@ pub(super) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     Ok(framed)
 }
 
-/// The length that `head` announces, within its bound.
+/// Decodes a length prefix and checks it against the limit.
 pub(super) fn length(head: [u8; 4]) -> io::Result<usize> {
     let length = usize::try_from(u32::from_le_bytes(head)).unwrap_or(usize::MAX);
     if length > MESSAGE_BYTES_MAX {

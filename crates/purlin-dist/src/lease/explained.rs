@@ -1,4 +1,4 @@
-//! Leases that say why one cannot be had, while somebody waits for it.
+//! A lease service wrapper that reports why a lease could not be acquired.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use purlin_core::NodeId;
 
 use super::{Fencing, Lease, LeaseError, Leased, Leases};
 
-/// Is given the name of a lease and what is missing, or `None` once it is there.
+/// A callback that receives a lease's name and the reason for waiting, or `None` once acquired.
 type Say = dyn Fn(&str, Option<&str>) + Send + Sync;
 
 struct Explained {
@@ -21,8 +21,8 @@ impl fmt::Debug for Explained {
 }
 
 impl Fencing {
-    /// The same, and after each attempt to acquire a lease `say` is given its name and what is missing: `a
-    /// lease: held by n1`, or `None` once it is there.
+    /// Wraps the service so that each acquire attempt calls `say` with the lease's name and the
+    /// reason for waiting, such as `a lease: held by n1`, or with `None` on success.
     pub(crate) fn explained(
         self,
         say: impl Fn(&str, Option<&str>) + Send + Sync + 'static,

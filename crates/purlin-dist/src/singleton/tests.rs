@@ -43,7 +43,7 @@ async fn holder(leases: &Reached) -> Option<NodeId> {
     leases.holder("singleton/job").await.unwrap()
 }
 
-/// Work that takes a step whenever it is told to, and at once.
+/// Test work that takes one step at the start and one per notification.
 #[derive(Default)]
 struct Steps {
     go: Notify,
@@ -79,14 +79,14 @@ fn turn() -> Turn {
     Turn { name: "job".into(), token: 0 }
 }
 
-/// Lets everything run that can.
+/// Yields so that all ready tasks run.
 async fn settle() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
     }
 }
 
-/// A turn of `steps` in a task, and what stops it.
+/// Spawns a fenced run of `steps`. Returns the task and its stop handle.
 fn run(
     steps: &Arc<Steps>,
     leases: &Arc<Reached>,
@@ -116,7 +116,8 @@ async fn work_that_wakes_up_after_its_lease_takes_no_step_whatever_wakes_it() {
     steps.go.notify_one();
     settle().await;
     assert_eq!(steps.taken(), 2);
-    // The process stands still for longer than the lease lasts, and its news come before its timers.
+    // The process pauses beyond the usable lease time, and the work is woken before the timers
+    // fire.
     steps.go.notify_one();
     tokio::time::advance(Duration::from_secs(7)).await;
     let over = turn.await.unwrap();
@@ -131,7 +132,7 @@ async fn work_on_a_machine_that_was_suspended_for_longer_than_its_lease_takes_no
     let (turn, _stop) = run_by(clock.clone(), &steps, &leases, 0);
     settle().await;
     assert_eq!(steps.taken(), 1);
-    // No timer fires when it goes on.
+    // No timer fires when the system resumes.
     clock.1.store(3_600, Ordering::Relaxed);
     steps.go.notify_one();
     settle().await;
@@ -156,7 +157,7 @@ async fn a_lease_that_is_renewed_is_used_on_and_one_missed_answer_ends_nothing()
     steps.go.notify_one();
     settle().await;
     assert_eq!(steps.taken(), 32);
-    // Stopped, it gives the lease back: who comes next need not wait until it is over.
+    // Stopping releases the lease, so the next holder need not wait for it to expire.
     drop(stop);
     turn.await.unwrap().unwrap_err();
     assert_eq!(holder(&leases).await, None);

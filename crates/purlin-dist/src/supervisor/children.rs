@@ -1,9 +1,8 @@
-//! Children by id: found by a hash, listed in order.
+//! A map of children by id, with hashed lookup and ordered iteration.
 //!
-//! One word about a child is followed by a dozen looks at what is known of it. In a tree each of them
-//! compares its way down through ids that lie all over the memory; and a tree's nodes have room
-//! for twice what is in them. So children lie behind a hash, and only their ids in a tree, which is
-//! touched when one comes or goes. With so many looks the hash counts, so it is a fast one.
+//! Each update of a child causes about a dozen lookups. In a B-tree, each lookup compares ids
+//! scattered across memory, and the nodes are half empty. So the children are stored in a hash map
+//! with a fast hasher. Only their ids are in a tree, which changes only on insertion and removal.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,10 +12,10 @@ use std::{
 
 use foldhash::fast::RandomState;
 
-/// What is known of each child. Its order is that of the ids: nothing depends on the hashes.
+/// The state of each child. Iterates in id order, so behaviour never depends on hash values.
 #[derive(Debug)]
 pub(crate) struct Children<C> {
-    /// Hashed otherwise in each run: whoever calls actors may choose their ids.
+    /// Randomly seeded against hash flooding, because callers of actors can choose the ids.
     by_id: HashMap<Arc<str>, Box<C>, RandomState>,
     in_order: BTreeSet<Arc<str>>,
 }
@@ -28,17 +27,14 @@ impl<C> Default for Children<C> {
 }
 
 impl<C> Children<C> {
-    /// The child, if anything is known of it.
     pub(crate) fn get(&self, id: &str) -> Option<&C> {
         self.by_id.get(id).map(|child| &**child)
     }
 
-    /// The child, if anything is known of it.
     pub(crate) fn get_mut(&mut self, id: &str) -> Option<&mut C> {
         self.by_id.get_mut(id).map(|child| &mut **child)
     }
 
-    /// Forgets the child.
     pub(crate) fn remove(&mut self, id: &str) {
         if self.by_id.remove(id).is_some() {
             self.in_order.remove(id);
@@ -70,9 +66,9 @@ impl<C> Children<C> {
 }
 
 impl<C: Default> Children<C> {
-    /// The child, known from now on if nothing was.
+    /// Returns the child, inserting a default value if it is absent.
     pub(crate) fn of(&mut self, id: &Arc<str>) -> &mut C {
-        // Two looks: an entry would clone the id each time.
+        // Two lookups, because the entry API would clone the id on every call.
         if !self.by_id.contains_key(id) {
             self.in_order.insert(Arc::clone(id));
             self.by_id.insert(Arc::clone(id), Box::default());

@@ -1,39 +1,38 @@
-//! What one node does about the children of one supervisor: a pure state machine over records,
-//! members and its own processes.
+//! The pure state machine of one supervisor on one node. Its inputs are replicated records,
+//! membership changes and local process events.
 //!
-//! The easy supervisor asks its peers what they run and starts what is missing. Two that ask at
-//! the same moment start it twice, one that asks while a message is on its way loses it for good,
-//! and after a cut each stops the other's. Here a child's [`Place`] is written down, on every
-//! node, and there is one rule: *a node runs what a place says it runs, and nothing else*. Who
-//! writes places:
+//! A naive supervisor asks other nodes what they run and starts whatever is missing. Concurrent
+//! queries then start a child twice, a query that races with a message loses a child, and after a
+//! partition each side stops the other's copy. Here each child's placement ([`Place`]) is
+//! replicated to every node, with one rule: *a node runs exactly the children that are placed on
+//! it*. Placements are written by:
 //!
-//! - the node that runs a child, about that child;
-//! - the *planner*, the present host that has been one for longest, about children whose node is
-//!   lost and children that have no place. A node plans for nobody before it has the records of all
-//!   members ([`Core::records_complete`]): it would miss what is merely on its way.
+//! - the node that runs the child;
+//! - the *planner*, for children that are unplaced or whose node is lost. The planner is the
+//!   longest-serving live *host* (a node that has registered a kind). It waits for the records of
+//!   all members ([`Core::records_complete`]), because a record in transit would look missing.
 //!
 //! # Conflicts
-//! On two sides of a cut a child can come to have two places. Of the two the one written later
-//! holds, on all nodes, once the replicas are equal. Only the node that is not named by it acts: it
-//! lets the user merge the two copies and stops its own ([`Output::Lose`]), so never do both end.
-//! If the copy that ends had the greater fence, the other is started again with a greater one, for
-//! whoever has seen the fence of the ended copy would refuse it otherwise. Only one that does not
-//! give what it knows goes on as it is.
+//! During a partition, each side may place the same child. Once the replicas converge, the later
+//! placement wins on all nodes. Only the losing node acts: it runs the user's merge callback and
+//! stops its copy ([`Output::Lose`]), so one copy always survives. If the loser had the greater
+//! fencing token, external systems that saw it would reject the winner, so the winner is restarted
+//! with a still greater token. A winner that fails to hand off its state keeps running unchanged.
 //!
 //! # Where things are
-//! What the core is told, what it says and what it remembers is here. What it does, in reading
-//! order:
-//! - `records`: specs and places, heard and written; `members`: who is here, and who is lost
-//! - `reconcile`: what runs against what is written; `timers`: what is due by itself
-//! - `lifecycle`: starts, ends, restarts, quarantine and sleep; `memory`: sooner, when that is short
-//! - `failover`: places for children whose node is lost; `choice`: which node takes a child
-//! - `hand_off`: a child moves with its state; `drain` and `balance`: because of what
-//! - `once`: children that a second start would harm; `conflict`: two copies after a cut
-//! - `questions`: what is known, for whoever asks; `status`: how a child stands, in a sentence
+//! This file defines the core's inputs, outputs and state. The behaviour is in these submodules:
+//! - `records`: reading and writing specs and placements; `members`: live and lost nodes
+//! - `reconcile`: matching local processes to the records; `timers`: deadlines
+//! - `lifecycle`: starts, exits, restarts, quarantine and sleep; `memory`: earlier sleep under
+//!   memory pressure
+//! - `failover`: placing the children of lost nodes; `choice`: node selection
+//! - `hand_off`: moving a child with its state; `drain` and `balance`: the two reasons for a move
+//! - `once`: run-once children; `conflict`: duplicate copies after a partition
+//! - `questions`: read-only queries; `status`: a child's user-facing status
 //!
 //! # Source
-//! Assignment by one planner: Helix and Kafka's group leader; the rest is Erlang/OTP's
-//! `supervisor` for children that have a place.
+//! Assignment by one planner: Helix and Kafka's group leader. Supervision of placed children:
+//! Erlang/OTP's `supervisor`.
 
 mod balance;
 mod choice;
@@ -75,50 +74,50 @@ use super::{
 };
 use crate::directory::Standing;
 
-/// How long a removed child's version is remembered, so that a record that is late does not start
-/// it again.
+/// How long a removed child's version is kept, so that a delayed record does not restart it.
 const REMOVED_FOR: Duration = Duration::from_secs(60);
-/// How long a spec that came with a call may be missing in the replica before it counts as removed.
+/// How long a spec or placement received by RPC may be absent from the replica before it is
+/// rechecked.
 const PROVISIONAL_FOR: Duration = Duration::from_secs(15);
-/// How long a place without a spec is kept: its spec may be on its way.
+/// How long a placement without a spec is kept, in case the spec is still in transit.
 const SPECLESS_FOR: Duration = Duration::from_secs(30);
 /// How long the first quarantine of a child lasts; each further one in a row lasts twice as long.
 const QUARANTINE_FIRST: Duration = Duration::from_secs(30);
 /// How long a quarantine lasts at most.
 const QUARANTINE_MOST: Duration = Duration::from_secs(3_600);
-/// After how long a start is made known before it is done.
+/// Delay after which a start in progress is published to other nodes.
 pub(crate) const SLOW_START: Duration = Duration::from_millis(500);
-/// How often a drain tries to hand one child over before it leaves it to failover, and how often one
-/// that is to have a greater fence is asked for its state before it goes on without.
+/// Maximum handoff attempts per child. After that, a drain leaves the child to failover, and a
+/// process that needs a greater fencing token keeps running without a restart.
 const HAND_OFFS_MAX: u32 = 3;
 /// How many moves a plan may hold.
 const MOVES_MAX: usize = 100_000;
 
-/// How one supervisor behaves; equal on all nodes.
+/// Placement, failover and rebalancing settings of a supervisor. Must be the same on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreConfig {
-    /// How nodes are chosen. Default the ring with 25 %.
+    /// The node selection strategy. Default: the ring with a 25 % load bound.
     pub strategy: Strategy,
-    /// How long a node must be down before its children are started elsewhere. Default at once:
-    /// the failure detector has made sure already.
+    /// How long a node must be down before its children are started elsewhere. Default 0, because
+    /// the failure detector has already confirmed the failure.
     pub failover_after: Duration,
-    /// How long a child may have no place before the planner gives it one. Default 3 s: the node
-    /// that starts it says so after 500 ms at the latest.
+    /// How long a child may be unplaced before the planner places it. Default 3 s: a starting node
+    /// publishes the placement within 500 ms.
     pub orphan_after: Duration,
-    /// How long a node that this one has not been introduced to may have children. Default 20 s.
+    /// How long a node that is not in this node's member list keeps its children. Default 20 s.
     pub unknown_for: Duration,
-    /// Whether load is levelled when a host comes. Default true.
+    /// Whether to rebalance when a host joins. Default true.
     pub rebalance_on_join: bool,
-    /// How long the hosts must have been the same before load is levelled. Default 3 s.
+    /// Delay between the latest host joining and rebalancing. Default 3 s.
     pub rebalance_after: Duration,
-    /// By how many percent loads may differ before they are levelled. Default 10.
+    /// The load difference, in percent, that is tolerated without rebalancing. Default 10.
     pub slack_percent: u32,
-    /// How many children are moved in a second to level the load. Default 200.
+    /// Maximum rebalancing moves per second. Default 200.
     pub moves_per_second: u32,
-    /// How many such moves are under way at once. Default 16.
+    /// Maximum concurrent rebalancing moves. Default 16.
     pub moves_at_once: usize,
-    /// What becomes of a child that gives no state in time when it is to move. Default
-    /// [`OnHandOffFailure::Keep`]; a drain starts it fresh in any case.
+    /// What to do if a moving child fails to hand off its state in time. Default
+    /// [`OnHandOffFailure::Keep`]. A drain always moves such a child without its state.
     pub on_hand_off_failure: OnHandOffFailure,
 }
 
@@ -139,50 +138,50 @@ impl Default for CoreConfig {
     }
 }
 
-/// What becomes of a child whose state could not be handed over.
+/// What to do with a child whose state handoff failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnHandOffFailure {
-    /// It stays where it is.
+    /// Keep the child on its current node.
     Keep,
-    /// It moves without its state.
+    /// Move the child without its state.
     Fresh,
 }
 
-/// Whether this side of a cut may run children.
+/// Whether this side of a partition may run children.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Gate {
-    /// It may.
+    /// Children may run and start.
     Open,
-    /// It goes on with what runs, and starts nothing until that is decided.
+    /// The split policy has not decided yet. Running children continue, but none start.
     Waiting,
-    /// It stops all children and starts none.
+    /// All children are stopped and none start, for the given reason.
     Shut(Arc<str>),
 }
 
-/// A member as the core needs it.
+/// The core's view of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Who.
+    /// The member's id.
     pub node: NodeId,
-    /// How it stands.
+    /// The member's state.
     pub standing: Standing,
-    /// What it offers, if it may be given children now.
+    /// The member's placement attributes, if it currently accepts children.
     pub candidate: Option<Candidate>,
 }
 
-/// What a process is to do after it gave its state.
+/// The next step after a process has handed off its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Then {
-    /// Its successor starts there.
+    /// Start the successor on another node.
     Move {
-        /// Where.
+        /// The destination node.
         to: NodeId,
-        /// Why.
+        /// The reason for the move.
         cause: Cause,
     },
-    /// Its successor starts here, with a greater fence.
+    /// Start the successor on this node with a greater fencing token.
     Again,
-    /// It sleeps.
+    /// Store the state and put the child to sleep.
     Sleep,
 }
 
@@ -191,110 +190,110 @@ pub enum Then {
 pub enum StopWhy {
     /// The child was removed.
     Removed,
-    /// The child was started anew from other arguments.
+    /// The child's spec was replaced by a different one.
     Replaced,
-    /// This side of a cut may run no children.
+    /// The split policy forbids children on this side of a partition.
     Split(Arc<str>),
-    /// It is no longer to run here.
+    /// The child is no longer placed on this node.
     Elsewhere,
-    /// It gave no state, and moves without.
+    /// The handoff failed, and the child moves without its state.
     Fresh,
 }
 
-/// Something to do. In order.
+/// An effect for the shell to perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Start a process; then [`Core::started`] or [`Core::start_failed`].
+    /// Start a process, then call [`Core::started`] or [`Core::start_failed`].
     Start {
-        /// Which child.
+        /// The child's id.
         id: Arc<str>,
-        /// From what.
+        /// The child's spec.
         spec: Arc<Spec>,
-        /// The number of the start.
+        /// The fencing token of this start.
         fence: Fence,
-        /// How often it was started again.
+        /// The number of restarts so far.
         restarts: u32,
-        /// What its predecessor gave.
+        /// The state handed off by the previous process.
         state: Option<Handed>,
     },
-    /// Stop a process; then [`Core::ended`].
+    /// Stop a process, then call [`Core::ended`].
     Stop(Arc<str>, ProcessId, StopWhy),
-    /// Let the user merge this copy into the one that stays, then stop it; then [`Core::ended`].
+    /// Run the user's merge callback for this losing copy, stop it, then call [`Core::ended`].
     Lose {
-        /// Which child.
+        /// The child's id.
         id: Arc<str>,
-        /// The copy here.
+        /// The local copy.
         process: ProcessId,
-        /// Where the other is.
+        /// The placement of the winning copy.
         winner: Place,
     },
-    /// Take the state out of a process, which ends; then [`Core::handed`].
+    /// Take a process's state, which stops the process, then call [`Core::handed`].
     HandOff {
-        /// Which child.
+        /// The child's id.
         id: Arc<str>,
-        /// Which process.
+        /// The process that holds the state.
         process: ProcessId,
-        /// The number of its start.
+        /// The process's fencing token.
         fence: Fence,
-        /// What for.
+        /// The step that follows the handoff.
         then: Then,
     },
-    /// Have the node start the successor; then [`Core::delivered`].
+    /// Ask a node to start the successor, then call [`Core::delivered`].
     Deliver {
-        /// Which child.
+        /// The child's id.
         id: Arc<str>,
-        /// Where.
+        /// The destination node.
         to: NodeId,
-        /// With what.
+        /// The start request, including the state.
         ask: StartHere,
     },
-    /// Write the place; then [`Core::place_written`].
+    /// Write the placement, then call [`Core::place_written`].
     Write(Arc<str>, Place),
-    /// Remove the place.
+    /// Remove the placement.
     Erase(Arc<str>),
-    /// Remove the spec of this version: the child is over.
+    /// Remove this version of the spec, because the child has finished or was removed.
     Remove(Arc<str>, HlcTimestamp),
-    /// Look what the replica holds for the place; then [`Core::place_changed`].
+    /// Reread the placement from the replica, then call [`Core::place_changed`].
     Look(Arc<str>),
-    /// Look how many messages the process has handled; then [`Core::probed`].
+    /// Read the process's message counters, then call [`Core::probed`].
     Probe(Arc<str>, ProcessId),
-    /// Ask the node whether the child of this version is still to run; then [`Core::knows`].
+    /// Ask a node whether this version of the child should still run, then call [`Core::knows`].
     AskAbout {
-        /// Which child.
+        /// The child's id.
         id: Arc<str>,
         /// The version of its spec.
         version: HlcTimestamp,
-        /// Who wrote that.
+        /// The node that wrote the spec.
         asker: NodeId,
     },
-    /// Write the spec, unless there is one of this version or a later one: whoever wrote it is gone,
-    /// and maybe told nobody. Then [`Core::spec_changed`].
+    /// Write the spec unless this version or a later one exists, then call [`Core::spec_changed`].
+    /// The spec's writer has departed and may not have replicated it.
     Adopt(Arc<str>, HlcTimestamp, Arc<Spec>),
-    /// Ask the node to move a child; then [`Core::move_done`].
+    /// Ask a node to move a child, then call [`Core::move_done`].
     RequestMove(placement::Move),
-    /// Remove what a node that is gone said of itself.
+    /// Remove the host record of a departed node.
     Forget(NodeId),
-    /// Tell watchers.
+    /// Publish an event to watchers.
     Event(Event),
 }
 
-/// What happened to a child.
+/// A lifecycle event of a child.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Which child.
+    /// The child's id.
     pub id: Arc<str>,
-    /// What.
+    /// The kind of event.
     pub what: What,
-    /// On which node.
+    /// The node that the event concerns.
     pub node: Option<NodeId>,
-    /// The number of its latest start.
+    /// The fencing token of the child's latest start.
     pub fence: Fence,
-    /// What brought it about, as far as that is known and `what` does not say it.
+    /// The cause, if it is known and not already contained in `what`.
     pub cause: Option<Cause>,
 }
 
 impl Event {
-    /// Why, in words, as far as that is known.
+    /// Returns the reason as text, if it is known.
     #[must_use]
     pub fn why(&self) -> Option<String> {
         match &self.what {
@@ -304,38 +303,38 @@ impl Event {
     }
 }
 
-/// What happened to a child, in a word.
+/// The kind of a child's lifecycle event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum What {
-    /// It runs for the first time.
+    /// The child started for the first time.
     Started,
-    /// It runs again on the node it was on.
+    /// The child restarted on the same node.
     Restarted,
-    /// It was taken to another node, or runs there.
+    /// The child was assigned to another node or started there.
     Moved,
-    /// It is left alone until it is released.
+    /// The child was quarantined, and does not run until the quarantine expires or is released.
     Quarantined,
-    /// Its only process ended before it had finished, with its node.
+    /// A run-once child was stopped before it finished, for example by a node failure.
     Interrupted,
-    /// It sleeps until it is called.
+    /// The child went to sleep until its next call.
     Slept,
-    /// A node could not start it.
+    /// A node could not start the child.
     Refused,
-    /// It was stopped for good.
+    /// The child was permanently removed.
     Removed,
-    /// It was started anew from other arguments.
+    /// The child's spec was replaced by a different one.
     Replaced,
-    /// The copy here ends, since another holds.
+    /// The local copy lost a conflict and is being stopped.
     Lost,
-    /// It could not be handed over, and why.
+    /// The state handoff failed, for the given reason.
     HandOffFailed(Arc<str>),
-    /// It was stopped here because of a cut, and by which rule.
+    /// The split policy stopped the child on this node, for the given reason.
     SplitStopped(Arc<str>),
 }
 
 impl What {
-    /// The word used in HTTP bodies, logs and metrics.
+    /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -355,51 +354,51 @@ impl What {
     }
 }
 
-/// A start asked for by another node, or by the user on this one.
+/// A request to start a child on this node, from another node or a local caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartHere {
     /// The version of the spec.
     pub version: HlcTimestamp,
-    /// What to start.
+    /// The child's spec.
     pub spec: Arc<Spec>,
-    /// A fence above all that the asker knows.
+    /// A fencing token greater than any that the requester knows.
     pub fence: Fence,
-    /// How often it was started again.
+    /// The number of restarts so far.
     pub restarts: u32,
-    /// What its predecessor gave.
+    /// The state handed off by the previous process.
     pub state: Option<Handed>,
-    /// Why.
+    /// The reason for the start.
     pub cause: Cause,
 }
 
-/// What becomes of a [`StartHere`].
+/// The response to a [`StartHere`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartAnswer {
-    /// It is being started; somebody else may have asked before.
+    /// The child is starting, possibly because of an earlier request.
     Starting,
-    /// It has a place already.
+    /// The child already has this placement.
     At(Place),
-    /// This node starts nothing now; and why.
+    /// This node refused the start.
     Refused(Refusal),
 }
 
-/// Why a node starts nothing.
+/// The reason why a node refuses to start a child.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// It is being drained.
+    /// The node is draining.
     #[error("the node is being drained")]
     Draining,
-    /// Its side of a cut may run no children.
+    /// The split policy forbids starts on the node's side of a partition.
     #[error("this side of a cut starts no children: {0}")]
     Split(String),
-    /// The child is just ending there.
+    /// An earlier process of the child is still stopping on the node.
     #[error("an earlier process of the child is just ending")]
     Busy,
     /// The child was removed meanwhile.
     #[error("the child was removed")]
     Removed,
-    /// It can write nothing down for now, so nobody would know; and why.
+    /// The node cannot write records, for the given reason, so it could not publish the start.
     #[error("the node can write nothing down: {0}")]
     Unwritable(String),
 }
@@ -408,31 +407,32 @@ pub enum Refusal {
 struct Child {
     spec: Option<(HlcTimestamp, Arc<Spec>)>,
     place: Option<(HlcTimestamp, Place)>,
-    /// What follows the place in its record.
+    /// Extra fields stored after the placement in its record.
     outlook: Option<Box<Outlook>>,
-    /// Until when the place, which came as an answer, may be missing in the replica.
+    /// Until when a placement received in an RPC reply is trusted over the replica.
     answered: Option<Instant>,
     local: Option<Box<Local>>,
-    /// Of a spec that came with a call, and is not in the replica here yet.
+    /// Set if the spec arrived by RPC and is not in the local replica yet.
     provisional: Option<Box<Provisional>>,
-    /// Whether the place is not in the replica yet.
+    /// Whether a locally decided placement has yet to be written to the replica.
     unwritten: bool,
-    /// Since when it lacks the other record, or its node is lost.
+    /// Since when the child has needed the planner: a record is missing, its node is lost, or it
+    /// was refused or quarantined.
     lacking: Option<Instant>,
     due: Option<Instant>,
-    /// What is counted in the placers.
+    /// The spec and node under which the placers count this child.
     counted: Option<(Arc<Spec>, NodeId)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Provisional {
-    /// Who wrote it down.
+    /// The node that wrote the spec.
     asker: NodeId,
-    /// Until when it may be missing without a reason.
+    /// When to recheck the spec if it still has not reached the replica.
     until: Instant,
 }
 
-/// A child's process here, or its absence for the moment.
+/// The state of a child on this node, including the gaps between its processes.
 #[derive(Debug)]
 struct Local {
     spec: HlcTimestamp,
@@ -440,22 +440,23 @@ struct Local {
     restarts: u32,
     stage: Stage,
     cause: Cause,
-    /// Whether somebody waits for the outcome, and settles a failure himself.
+    /// Whether a requester awaits this start and handles its failure.
     asked: bool,
-    /// Whether it is started only to bring its state to the copy that stays.
+    /// Whether the process is started only to merge its state into the winning copy.
     is_leftover: bool,
     since: Instant,
     in_a_row: u32,
     failures: VecDeque<Instant>,
     handled: u64,
     hand_offs: u32,
-    /// How often in a row it gave no state to be started again from.
+    /// Consecutive failed handoffs for a restart with a greater fencing token.
     kept_state: u32,
-    /// How often in a row it was quarantined before this start. If not 0, one failure is too many.
+    /// Consecutive quarantines before this start. If non-zero, a single failure quarantines it
+    /// again.
     quarantines: u32,
-    /// What its process lacks to do its work, in its own words.
+    /// What the process reports that it is waiting for.
     needs: Option<Arc<str>>,
-    /// What a start that is not over was given.
+    /// The state passed to the start in progress.
     given: Option<Handed>,
 }
 
@@ -463,17 +464,17 @@ struct Local {
 enum Stage {
     Starting,
     Running(ProcessId),
-    /// For its time to be started again.
+    /// Waiting for the restart backoff to elapse.
     Waiting,
-    /// For its end; without a number while its start is not over.
+    /// Waiting for the process to exit. `None` while its start is still in progress.
     Stopping(Option<ProcessId>),
-    /// For its end, after it was merged into the copy that stays.
+    /// Waiting for a losing copy to be merged and to exit.
     Losing(ProcessId),
-    /// For its state.
+    /// Waiting for the process to hand off its state.
     Handing(ProcessId, Then),
-    /// For the end of a process that gives no state and moves without.
+    /// Waiting for the process to exit after a failed handoff. The child then moves without state.
     Leaving(ProcessId, NodeId, Cause),
-    /// For the node that starts its successor.
+    /// Waiting for the destination node to start the successor.
     Delivering(NodeId, Option<Handed>),
 }
 
@@ -494,26 +495,28 @@ pub struct Core {
     removed: BTreeMap<Arc<str>, (HlcTimestamp, Instant)>,
     specs: usize,
     gate: Gate,
-    /// Whether this side had to stop, and has not heard yet where others started its children.
+    /// Whether this side was stopped by the split policy and still lacks the other side's
+    /// placements.
     behind: bool,
-    /// Whether the records of all others are here: before that, what seems to be missing is not.
+    /// Whether the records of all members have arrived. Until then, a missing record may be in
+    /// transit.
     complete: bool,
     draining: bool,
     paused: bool,
-    /// Kinds whose temporary children have one process ever.
+    /// Kinds whose temporary children are run-once.
     once: BTreeSet<Arc<str>>,
     forget_at: Instant,
-    /// When the load is looked at, since the hosts have changed.
+    /// When to rebalance after a host joined.
     level_at: Option<Instant>,
     moves: VecDeque<placement::Move>,
     moving: usize,
     next_move_at: Instant,
-    /// While this node is short of memory.
+    /// The scan for idle children. Set only under memory pressure.
     search: Option<memory::Search>,
 }
 
 impl Core {
-    /// What `me` knows when it starts: nothing.
+    /// Creates an empty core for the node `me`.
     #[must_use]
     pub fn new(me: NodeId, config: CoreConfig) -> Self {
         Self {
@@ -545,7 +548,7 @@ impl Core {
         }
     }
 
-    /// Behaves so from now on. What was decided stays decided.
+    /// Replaces the configuration. Earlier decisions are not revisited.
     pub fn configure(&mut self, now: Instant, config: CoreConfig) {
         if self.config.strategy != config.strategy {
             self.placers.clear();
@@ -584,7 +587,7 @@ impl Local {
         }
     }
 
-    /// Has the process of the child `id` give its state.
+    /// Begins a state handoff of the process of the child `id`.
     fn hand_off(&mut self, id: &Arc<str>, process: ProcessId, then: Then) -> Output {
         self.stage = Stage::Handing(process, then.clone());
         Output::HandOff { id: Arc::clone(id), process, fence: self.fence, then }

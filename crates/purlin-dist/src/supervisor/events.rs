@@ -1,22 +1,22 @@
-//! What happened to the children of a supervisor, as one node saw it.
+//! One node's history of a supervisor's child events.
 
 use purlin_core::{WallTime, story::Reader};
 
 use super::core::Event;
 
-/// One event, with its number on this node.
+/// An event and its revision on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Happened {
-    /// Its number: from 1, without gaps, on this node and in this life of it.
+    /// The sequence number: consecutive from 1 within this incarnation of this node.
     pub revision: u64,
-    /// When this node saw it, by its wall clock; for people.
+    /// When this node saw the event, by its wall clock. For display only.
     pub at: WallTime,
-    /// What happened.
+    /// The event.
     pub event: Event,
 }
 
-/// Follows what happens to the children of a supervisor, from any event that is still remembered.
+/// A stream of a supervisor's child events, starting at any retained event.
 ///
-/// Starts, moves and ends are seen on every node, as its records change; what only one node knows
-/// (a copy that lost, a state that could not be handed over) is seen on that node.
+/// Starts, moves and removals appear on every node as the records replicate. Lost conflicts and
+/// failed handoffs appear only on the node where they occur.
 pub type Events = Reader<Happened>;

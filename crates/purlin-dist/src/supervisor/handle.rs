@@ -1,4 +1,4 @@
-//! What users hold: [`Supervisors`] of a node, and one [`Supervisor`].
+//! The public handles: a node's [`Supervisors`], and a single [`Supervisor`].
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -34,13 +34,13 @@ use crate::{
 
 /// How long a start waits for an earlier process of the child to end.
 const BUSY_FOR: Duration = Duration::from_secs(15);
-/// How often it looks.
+/// Retry interval while an earlier process of the child is still stopping.
 const BUSY_EVERY: Duration = Duration::from_millis(10);
-/// How long it may take until all members know of a child that was started on one of them.
+/// The time within which a new child's spec is assumed to reach all members.
 const HEARD_WITHIN_MS: u64 = 10_000;
 /// How long another node may take to stop a child's process before that counts as unknown.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
-/// How long an actor that was not called is kept awake, unless its options say otherwise.
+/// The default idle time after which an actor sleeps.
 pub const ACTOR_IDLE_FOR: Duration = Duration::from_secs(300);
 
 /// The supervisors of a cluster, as this node sees them. Cheap to clone.
@@ -56,24 +56,24 @@ impl fmt::Debug for Supervisors {
 }
 
 impl Supervisors {
-    /// Starts them. Once per node, inside its runtime.
+    /// Starts the supervisor service. Call it once per node, inside the node's runtime.
     ///
     /// # Errors
-    /// [`ServeError`] when this was done before on the same `rpc`.
+    /// [`ServeError`] if this service is already registered on `rpc`.
     pub fn start(footing: Footing) -> Result<Self, ServeError> {
         Ok(Self { hub: Hub::start(footing)? })
     }
 
-    /// What the replica set must be like that [`Supervisors::start`] is given.
+    /// Returns the configuration required for the replica set passed to [`Supervisors::start`].
     #[must_use]
     pub fn replica() -> ReplicaConfig {
         Hub::replica()
     }
 
-    /// The supervisor `name`, here and on every node.
+    /// Returns a handle to the cluster-wide supervisor `name`.
     ///
-    /// It exists as soon as somebody starts a child in it, and runs children on the nodes that
-    /// registered their kinds.
+    /// A supervisor needs no explicit creation: starting a child is enough. It runs children on the
+    /// nodes that have registered their kinds.
     ///
     /// # Errors
     /// [`SupervisorError`] for a name of 0 or more than 255 bytes or with a zero byte, and when
@@ -89,41 +89,40 @@ impl Supervisors {
         self.hub.rooms.read().keys().cloned().collect()
     }
 
-    /// While `used` says that this node uses more than `high` bytes of memory, its children that may
-    /// sleep do so after a sixteenth of their time without a message: actors that nobody calls make room
-    /// for those that are called. Asked once a second, until the node stops. Call it once: two limits would
-    /// take turns.
+    /// Sets a soft memory limit. While `used` reports more than `high` bytes, local children sleep
+    /// after a sixteenth of their idle timeout, which frees memory for active actors. `used` is
+    /// polled once per second until the node stops. Call this only once, because two limits would
+    /// override each other.
     ///
-    /// `used` may read anything: this process, its control group, what an allocator counts. `None` is as
-    /// good as little.
+    /// `used` may measure the process, its cgroup or the allocator. `None` counts as below the
+    /// limit.
     pub fn limit_memory(&self, high: u64, used: impl Fn() -> Option<u64> + Send + 'static) {
         self.hub.limit_memory(high, used);
     }
 
-    /// The replica set the records travel in, for its status.
+    /// Returns the replica set that holds the records, for inspecting its status.
     #[must_use]
     pub fn records(&self) -> &ReplicaSet {
         &self.hub.records
     }
 
-    /// Records of other nodes that could not be read, so far.
+    /// Returns the number of records from other nodes that could not be read.
     #[must_use]
     pub fn malformed(&self) -> u64 {
         self.hub.malformed.load(std::sync::atomic::Ordering::Relaxed)
     }
 }
 
-/// One supervisor: children that run once in the cluster, on whichever node. Cheap to clone.
+/// A cluster-wide supervisor that runs each of its children on one node. Cheap to clone.
 ///
 /// # Guarantees
-/// Healthy: a child that was started runs on one node, and is found from all. A node dies: its
-/// children are started again on others once the membership says so, without their state.
-/// Partitioned: by default both sides go on, each with all children; after the heal one copy of
-/// each stays, the one that was placed later. With a [split policy](super::split) one side stops
-/// its children first. Node restarted: it is a new host. All nodes restarted: children whose
-/// records were kept on disk are started again.
-/// At most one at any moment is not promised: that takes a fence, which every child is given
-/// ([`Birth::fence`](super::Birth)).
+/// Healthy: a started child runs on one node and is reachable from all. Node failed: once the
+/// membership declares it down, its children restart on other nodes without their state.
+/// Partitioned: by default each side runs all children, and the copy placed later survives the
+/// heal. With a [split policy](super::split), one side stops its children before the other takes
+/// over. Node restarted: it counts as a new host. All nodes restarted: children whose records were
+/// stored on disk are restarted. Two copies may run at once, so protect external writes with the
+/// child's fencing token ([`Birth::fence`](super::Birth)).
 ///
 /// ```no_run
 /// # use purlin_dist::supervisor::{ChildOptions, Kind, Supervisor, Supervisors};
@@ -147,14 +146,14 @@ impl fmt::Debug for Supervisor {
     }
 }
 
-/// Why something was refused before anything was done.
+/// The reason why a supervisor operation was rejected. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SupervisorError {
     /// A name is empty, too long or holds a zero byte.
     #[error(transparent)]
     Name(#[from] DistError),
-    /// There are as many supervisors as a node knows.
+    /// The node has reached its limit on supervisors.
     #[error(transparent)]
     TooMany(#[from] TooManySupervisors),
     /// Another kind of the same name is registered here.
@@ -163,16 +162,16 @@ pub enum SupervisorError {
     /// The kind's name is empty or too long.
     #[error("name of kind of {bytes} bytes is outside 1 to {KIND_BYTES_MAX}")]
     KindName {
-        /// How long it is.
+        /// The name's length in bytes.
         bytes: usize,
     },
     /// There is no such child.
     #[error("there is no child {0:?}")]
     Absent(String),
-    /// The child is not in quarantine, or no node can take it.
+    /// The child is neither quarantined nor interrupted, or no node can take it.
     #[error("child {0:?} cannot be released")]
     NotReleased(String),
-    /// The split policy cannot keep its promise.
+    /// The split configuration is invalid.
     #[error(transparent)]
     Split(#[from] SplitError),
     /// The records cannot be written.
@@ -187,55 +186,55 @@ pub enum StartChildError {
     /// The id is empty, too long or holds a zero byte. Nothing was started.
     #[error(transparent)]
     Id(DistError),
-    /// A wish is out of bounds. Nothing was started.
+    /// The placement constraints exceed a limit. Nothing was started.
     #[error(transparent)]
     Wish(#[from] WishError),
-    /// There is a child of this id. Nothing was started.
+    /// A child with this id exists. Nothing was started.
     #[error("child {id:?} exists{}", if *.same { "" } else { ", with other arguments or options" })]
     Exists {
-        /// Its id.
+        /// The child's id.
         id: String,
-        /// Whether it was started from the same arguments and options.
+        /// Whether the existing child has the same arguments and options.
         same: bool,
     },
     /// The encoded arguments are too large. Nothing was started.
     #[error("arguments of {bytes} bytes exceed limit {ARGS_BYTES_MAX}")]
     ArgsTooLarge {
-        /// Their size.
+        /// The encoded size in bytes.
         bytes: usize,
     },
-    /// There are as many children as there may be. Nothing was started.
+    /// The limit on children has been reached. Nothing was started.
     #[error("{count} children reach the limit {max}")]
     TooMany {
-        /// How many there are.
+        /// The current number of children.
         count: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// No node can take it now. Nothing was started.
+    /// No node is currently eligible. Nothing was started.
     #[error(transparent)]
     Unplaceable(#[from] Unplaceable),
-    /// The nodes that could take it refused. Nothing was started.
+    /// All eligible nodes refused the child. Nothing was started.
     #[error("no node started it: {0}")]
     Refused(String),
-    /// Its kind could not start it, on any node if it was refused. The child is not kept.
+    /// The kind failed to start the child, or refused it on every node. The child is removed.
     #[error(transparent)]
     Kind(#[from] KindError),
     /// The records cannot be written. Nothing was started.
     #[error(transparent)]
     State(#[from] StateError),
-    /// A node did not answer. The child is kept: it runs there, or will be started.
+    /// A node did not reply. The child is kept: it runs on that node or will be started.
     #[error("node {node} gave no answer: {error}")]
     Unknown {
-        /// Which node.
+        /// The node that did not reply.
         node: NodeId,
-        /// Why.
+        /// The call error.
         error: String,
     },
 }
 
 impl StartChildError {
-    /// Whether a child may run.
+    /// Returns whether the child may have been started.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -252,11 +251,11 @@ impl StartChildError {
         }
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
-            // The same id again is told whether it exists.
+            // A retry with the same id reports whether the child exists.
             Self::Unknown { .. } => Advice::SameRequestIdOnly,
             Self::Unplaceable(_) | Self::Refused(_) => Advice::Retry,
             Self::Kind(error) => error.advice(),
@@ -273,24 +272,25 @@ impl StartChildError {
 /// How a child was stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
-    /// Its process has ended, or there was none.
+    /// The child's process has exited, or it had none.
     Ended,
-    /// It is removed, and its node, which did not answer, ends its process when it hears of that.
+    /// The child was removed, but a node did not reply. That node stops the process when it
+    /// receives the removal.
     Removed,
 }
 
 /// A child, as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChildInfo {
-    /// What it is called.
+    /// The child's id.
     pub id: Arc<str>,
-    /// Its kind.
+    /// The name of the child's kind.
     pub kind: Arc<str>,
-    /// Its arguments, as the kind encoded them.
+    /// The encoded arguments.
     pub args: Bytes,
-    /// How it is kept running.
+    /// The supervision options.
     pub options: Arc<ChildOptions>,
-    /// Where it is; none while nobody has decided.
+    /// The placement, or `None` if no node has been chosen yet.
     pub place: Option<Place>,
 }
 
@@ -305,13 +305,13 @@ impl ChildInfo {
         }
     }
 
-    /// The node it is on, or is to be started on.
+    /// Returns the node that runs the child or is assigned to start it.
     #[must_use]
     pub fn node(&self) -> Option<&NodeId> {
         self.place.as_ref().map(|place| &place.node)
     }
 
-    /// Its process, if it runs.
+    /// Returns the child's pid, if it is running.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         let place = self.place.as_ref()?;
@@ -319,26 +319,27 @@ impl ChildInfo {
         Some(Pid { node: place.node.clone(), process })
     }
 
-    /// How its node wrote last that it stands: `starting`, `running`, `asleep`, `quarantined`,
-    /// `refused`. What became of the node since is in [`Supervisor::status`].
+    /// Returns the last recorded state: `starting`, `running`, `asleep`, `quarantined`,
+    /// `interrupted` or `refused`. [`Supervisor::status`] also accounts for the current state of
+    /// the child's node.
     #[must_use]
     pub fn state(&self) -> &'static str {
         self.place.as_ref().map_or("starting", |place| place.state.as_str())
     }
 
-    /// The number of its latest start; 0 before the first.
+    /// Returns the fencing token of the latest start, or 0 before the first start.
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.place.as_ref().map_or(Fence(0), |place| place.fence)
     }
 
-    /// How often it was started again because it or its node failed.
+    /// Returns the number of restarts caused by failures of the child or its node.
     #[must_use]
     pub fn restarts(&self) -> u32 {
         self.place.as_ref().map_or(0, |place| place.restarts)
     }
 
-    /// Why it is where it is, or as it is.
+    /// Returns the reason for the current placement or state.
     #[must_use]
     pub fn cause(&self) -> Option<&Cause> {
         self.place.as_ref().map(|place| &place.cause)
@@ -354,13 +355,13 @@ impl Supervisor {
         (&self.hub, &self.room)
     }
 
-    /// What it is called.
+    /// Returns the supervisor's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.room.name
     }
 
-    /// Behaves so from now on, on this node: give all nodes the same.
+    /// Replaces the configuration on this node. Use the same configuration on all nodes.
     ///
     /// # Errors
     /// [`SupervisorError::Split`]; nothing was changed.
@@ -373,20 +374,20 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Asks `leases` who goes on under [`Policy::Lease`](super::split::Policy::Lease). Without it
-    /// that policy stops all sides.
+    /// Sets the lease service for [`Policy::Lease`](super::split::Policy::Lease). Without one, that
+    /// policy stops every side of a partition.
     pub fn ask_leases(&self, leases: Arc<dyn Leases>) {
         self.room.judge.lock().leases = Some(leases);
     }
 
-    /// No longer counts `node`, which is never to come back, in the split policy; see
+    /// Excludes a permanently removed `node` from the split policy. See
     /// [`Split::forget`](super::split::Split::forget).
     pub fn forget(&self, node: &NodeName) {
         self.room.judge.lock().forget(node);
         self.room.judge(&self.hub);
     }
 
-    /// Lets this node run children of the kind `K`, and tells the others so.
+    /// Lets this node run children of the kind `K`, and announces that to the other nodes.
     ///
     /// # Errors
     /// [`SupervisorError::KindTaken`], [`SupervisorError::KindName`], [`SupervisorError::State`].
@@ -421,20 +422,20 @@ impl Supervisor {
         Ok(announced?)
     }
 
-    /// Says what the children on this node cost together, in whatever the user measures: processor
-    /// time, players, bytes.
+    /// Reports the total cost of this node's children, in any unit, such as CPU time, players or
+    /// bytes.
     ///
-    /// All nodes go by it under [`LeastLoaded`](super::placement::Strategy::LeastLoaded), once all
-    /// that take children have said it; before, children are counted.
+    /// [`LeastLoaded`](super::placement::Strategy::LeastLoaded) uses the costs once every eligible
+    /// node has reported one. Until then it counts children.
     ///
-    /// Every change is written to all nodes: say it every few seconds, not with every call.
+    /// Every change is replicated to all nodes, so report every few seconds, not on every request.
     ///
     /// # Errors
-    /// [`SupervisorError::State`]; the others go by what was said before.
+    /// [`SupervisorError::State`]. The previous cost stays in effect.
     pub fn set_cost(&self, cost: u64) -> Result<(), SupervisorError> {
         let mut state = self.room.state.lock();
         let before = state.cost.replace(cost);
-        // Who takes no children yet says it when it does.
+        // A node that is not a host yet publishes the cost when it registers a kind.
         if before == Some(cost) || state.host.is_none() {
             return Ok(());
         }
@@ -445,22 +446,22 @@ impl Supervisor {
         Ok(announced?)
     }
 
-    /// Starts the child `id` on the node that suits it, and waits for its `init`.
+    /// Starts the child `id` on an eligible node and waits for its `init`.
     ///
     /// # Units and limits
-    /// `id` has 1 to 1,024 bytes and no zero byte; encoded arguments at most 64 KiB; how many
-    /// children there may be and how long it may take as
-    /// [`SupervisorConfig`] says.
+    /// `id` has 1 to 1,024 bytes and no zero byte. Encoded arguments have at most 64 KiB.
+    /// [`SupervisorConfig`] sets the limit on children and the start timeout.
     ///
     /// # Errors
-    /// [`StartChildError`]; [`StartChildError::outcome`] says whether it may run.
+    /// [`StartChildError`]. [`StartChildError::outcome`] reports whether the child may have
+    /// started.
     ///
     /// # Guarantees
-    /// When it returns the child runs, and this node finds it. Two nodes that start one id at the
-    /// same moment may both succeed; then one child stays, from the later arguments.
+    /// On success the child is running and visible on this node. Two nodes that start the same id
+    /// concurrently may both succeed. Only the child with the later spec then remains.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the child to be started.
+    /// Dropping the future does not cancel the start.
     pub async fn start_child<K: Kind>(
         &self,
         id: &str,
@@ -474,11 +475,12 @@ impl Supervisor {
         Ok(self.child_of(id, None))
     }
 
-    /// As [`Supervisor::start_child`], but a child that exists with the same arguments and options
-    /// is as good as started.
+    /// Like [`Supervisor::start_child`], but succeeds if a child with the same arguments and
+    /// options exists.
     ///
     /// # Errors
-    /// As [`Supervisor::start_child`]; [`StartChildError::Exists`] only when it differs.
+    /// As [`Supervisor::start_child`]. [`StartChildError::Exists`] only if the existing child
+    /// differs.
     ///
     /// # Cancel safety
     /// As [`Supervisor::start_child`].
@@ -525,15 +527,15 @@ impl Supervisor {
         self.room.start_child(&self.hub, id, Arc::new(spec), By::Age).await.map(drop)
     }
 
-    /// The address of the child `id`, which need not run yet. Whether it is an `S` shows when it
-    /// is called.
+    /// Returns the address of the child `id`, which need not be running. A mismatch with `S` is
+    /// detected only when the child is called.
     #[must_use]
     pub fn child<S: RemoteServer>(&self, id: &str) -> Child<S> {
         self.child_of(id.into(), None)
     }
 
-    /// The address of the actor `key` of the kind `K`: it is started by the first call, and sleeps
-    /// when it was not called for five minutes, with the state it gives then.
+    /// Returns the address of the actor `key` of kind `K`. The first call starts the actor. After
+    /// five idle minutes it hands off its state and sleeps.
     ///
     /// # Guarantees
     /// As for every child; all nodes that see the same hosts start an actor on the same one.
@@ -543,7 +545,7 @@ impl Supervisor {
         self.actor_with::<K>(key, ChildOptions { idle_for, ..ChildOptions::default() })
     }
 
-    /// As [`Supervisor::actor`], with options of its own; used if it is started by this address.
+    /// Like [`Supervisor::actor`], with `options` that apply if this address creates the actor.
     #[must_use]
     pub fn actor_with<K: Kind<Args = ()>>(
         &self,
@@ -558,18 +560,18 @@ impl Supervisor {
         Child::new(Arc::clone(&self.hub), Arc::clone(&self.room), id, actor)
     }
 
-    /// Removes the child `id` and waits for the end of its process, which handles what waits and
-    /// terminates.
+    /// Removes the child `id` and waits for its process to handle its queued messages and exit.
     ///
     /// # Errors
     /// [`SupervisorError::Absent`], [`SupervisorError::State`].
     ///
     /// # Guarantees
-    /// It is started nowhere again, also when several nodes have started it a moment ago and this one has
-    /// not been told of all of them. Partitioned: the other side stops it when the partition heals.
+    /// The child is not restarted on any node, even if several nodes just started it and their
+    /// records have not arrived here. Partitioned: the other side stops it when the partition
+    /// heals.
     ///
     /// # Cancel safety
-    /// Dropping the future does not keep the child.
+    /// Dropping the future does not cancel the removal.
     pub async fn stop_child(&self, id: &str) -> Result<Stopped, SupervisorError> {
         self.stop_child_within(id, STOP_WITHIN).await
     }
@@ -584,7 +586,7 @@ impl Supervisor {
         GoesOn::new(async move { room.stop_everywhere(&hub, &id, within).await }).await
     }
 
-    /// What is known of the child `id`. Local.
+    /// Looks up the child `id` in local state.
     #[must_use]
     pub fn which(&self, id: &str) -> Option<ChildInfo> {
         let state = self.room.state.lock();
@@ -592,8 +594,8 @@ impl Supervisor {
         Some(ChildInfo::of(&id.into(), spec, place))
     }
 
-    /// How the child `id` stands and why, as far as this node knows; `None` if there is no such child.
-    /// Local.
+    /// Returns the status of the child `id` and its reason, from local state. `None` if there is no
+    /// such child.
     #[must_use]
     pub fn status(&self, id: &str) -> Option<ChildStatus> {
         let (now, wall) = (self.hub.clock.now(), self.hub.clock.wall());
@@ -613,8 +615,8 @@ impl Supervisor {
         listed.collect()
     }
 
-    /// Up to `limit` children whose ids begin with `prefix`, in order, after the id `after`. Local;
-    /// a moving picture, not a snapshot.
+    /// Lists up to `limit` children whose ids begin with `prefix`, in order, after the id `after`.
+    /// Reads local state, which may change between pages.
     #[must_use]
     pub fn children(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ChildInfo> {
         let state = self.room.state.lock();
@@ -640,13 +642,13 @@ impl Supervisor {
         self.room.state.lock().core.count()
     }
 
-    /// How many children each node has, or is to start.
+    /// Returns the number of running or assigned children on each node.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<NodeId, usize> {
         self.room.state.lock().core.counts().clone()
     }
 
-    /// The nodes that take children of the kind `kind`, whether they are up or not.
+    /// Returns the nodes that have registered `kind`, including nodes that are down.
     #[must_use]
     pub fn hosts(&self, kind: &str) -> Vec<NodeId> {
         let state = self.room.state.lock();
@@ -660,27 +662,27 @@ impl Supervisor {
         self.room.state.lock().core.planner().cloned()
     }
 
-    /// What happens to children from now on.
+    /// Streams future child events.
     #[must_use]
     pub fn events(&self) -> Events {
         self.events_after(self.room.story.last())
     }
 
-    /// What happened to children after the event `after`; 0 for all that is remembered.
+    /// Streams the child events after revision `after`. Pass 0 for all retained events.
     #[must_use]
     pub fn events_after(&self, after: u64) -> Events {
         self.room.story.follow(after)
     }
 
-    /// What would move now to level the load and satisfy all wishes: at most `limit` moves, none
-    /// of which is made.
+    /// Computes up to `limit` moves that would balance the load and satisfy placement constraints.
+    /// Moves nothing.
     #[must_use]
     pub fn plan(&self, limit: usize) -> Vec<Move> {
         self.room.state.lock().core.plan(limit)
     }
 
-    /// Levels the load now, at the configured rate, driven by this node; returns how many moves it
-    /// will be. Paused, it waits.
+    /// Starts rebalancing from this node at the configured rate, and returns the number of planned
+    /// moves. While rebalancing is paused, the moves stay queued.
     #[expect(clippy::must_use_candidate, reason = "the number is for whoever is curious")]
     pub fn rebalance(&self) -> usize {
         self.room.step(&self.hub, |core, now, out| core.rebalance(now, out))
@@ -692,13 +694,13 @@ impl Supervisor {
         self.room.state.lock().core.pending_moves()
     }
 
-    /// Whether moves that level the load wait, on all nodes.
+    /// Whether rebalancing is paused cluster-wide.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.room.state.lock().core.is_paused()
     }
 
-    /// Has moves that level the load wait, on all nodes. Failover and drains go on.
+    /// Pauses rebalancing on all nodes. Failover and drains are unaffected.
     ///
     /// # Errors
     /// [`SupervisorError::State`]; nothing was changed.
@@ -706,7 +708,7 @@ impl Supervisor {
         self.set_paused(true)
     }
 
-    /// Takes [`Supervisor::pause`] back.
+    /// Resumes rebalancing after [`Supervisor::pause`].
     ///
     /// # Errors
     /// [`SupervisorError::State`]; nothing was changed.
@@ -725,22 +727,23 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Asks `veto` before each move that this node plans to level the load; the child stays where
-    /// it is when it says yes. It runs in a task; keep it short.
+    /// Sets a callback that runs before each rebalancing move planned by this node. Returning
+    /// `true` cancels the move. It runs in an async task, so keep it short.
     ///
-    /// The node keeps it. So it must hold no handle of its own node, which would keep the node
-    /// alive for ever; it is given this supervisor each time.
+    /// The node owns the callback, so capturing a handle to the node would keep the node alive
+    /// forever. Use the supervisor in its argument instead.
     pub fn veto(&self, veto: impl Fn(&Self, &Move) -> bool + Send + Sync + 'static) {
         *self.room.veto.write() = Some(Arc::new(veto));
     }
 
-    /// Has `merge` bring together the states of two copies of a child, whenever one of them ends
-    /// on this node because the other stays. See [`Merge`] and [`LostCopy`].
+    /// Sets the callback that merges state when a local copy of a child loses a conflict. See
+    /// [`Merge`] and [`LostCopy`].
     pub fn on_conflict(&self, merge: impl Merge<LostCopy>) {
         *self.room.merge.write() = Some(Arc::new(merge));
     }
 
-    /// Moves the child `id` to `to` with its state, and waits until it is there; whether it is.
+    /// Moves the child `id` to `to` with its state and waits for the move. Returns whether it
+    /// succeeded.
     ///
     /// # Errors
     /// [`SupervisorError::Absent`].
@@ -753,11 +756,11 @@ impl Supervisor {
         Ok(self.room.move_from(&self.hub, &from, &info.id, to).await)
     }
 
-    /// Lets the child `id` out of quarantine: it is started again, and its failures are forgotten.
+    /// Restarts the quarantined or interrupted child `id` and resets its failure count.
     ///
     /// # Errors
-    /// [`SupervisorError::Absent`], or [`SupervisorError::NotReleased`] when it is not in
-    /// quarantine or no node can take it.
+    /// [`SupervisorError::Absent`], or [`SupervisorError::NotReleased`] if the child is in neither
+    /// state or no node can take it.
     pub fn release(&self, id: &str) -> Result<(), SupervisorError> {
         let id: Arc<str> = id.into();
         if self.which(&id).is_none() {
@@ -767,7 +770,7 @@ impl Supervisor {
         if released { Ok(()) } else { Err(SupervisorError::NotReleased(id.to_string())) }
     }
 
-    /// Whether this node's side of a cut may run children.
+    /// Returns whether this node's side of a partition may run children.
     #[must_use]
     pub fn gate(&self) -> Gate {
         self.room.state.lock().core.gate().clone()
@@ -795,16 +798,16 @@ impl Supervisor {
 /// How the first node of a child is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum By {
-    /// As the supervisor is configured.
+    /// By the supervisor's configured strategy.
     Strategy,
     /// By its id: all nodes that see the same hosts choose the same.
     Id,
-    /// The host that has been one for longest.
+    /// The longest-serving host.
     Age,
 }
 
 impl Room {
-    /// Writes down that the child is to run, and has a node start it.
+    /// Writes the child's spec and asks a node to start it.
     pub(crate) async fn start_child(
         self: &Arc<Self>,
         hub: &Arc<Hub>,
@@ -844,7 +847,7 @@ impl Room {
             };
             let key = RecordKey::Spec(Arc::clone(&self.name), Arc::clone(id)).to_bytes();
             let value = spec.to_bytes();
-            // As it will be read: what many children have in common is kept once.
+            // Decode the spec again to intern the kind and options that many children share.
             let spec = state.reader.read(&value).map_or(spec, Arc::new);
             hub.records.check_open()?;
             let version = hub.records.put(key, value, None)?;
@@ -862,7 +865,7 @@ impl Room {
         started
     }
 
-    /// Has `first` start the child or, if it refuses, another node.
+    /// Asks `first` to start the child, and tries other nodes if it refuses.
     async fn start_somewhere(
         self: &Arc<Self>,
         hub: &Arc<Hub>,
@@ -893,7 +896,7 @@ impl Room {
                 Err(StartAtError::Not(NotStarted::Refused(Refusal::Removed))) => {
                     return Err(StartChildError::Refused(Refusal::Removed.to_string()));
                 }
-                // What it lacks another node may have.
+                // Another node may be able to start the child.
                 Err(StartAtError::Not(NotStarted::Kind(error @ KindError::Refused(_)))) => {
                     error.into()
                 }
@@ -917,10 +920,10 @@ impl Room {
         }
     }
 
-    /// Starts the child, which sleeps, or the actor, which never ran.
+    /// Wakes a sleeping child, or creates an actor that has never run.
     ///
     /// # Errors
-    /// Why it does not run, for people.
+    /// A human-readable reason why the child is not running.
     pub(crate) async fn activate(
         self: &Arc<Self>,
         hub: &Arc<Hub>,
@@ -992,9 +995,11 @@ impl Room {
             let node = node.filter(|node| *node != hub.me);
             return Ok(self.stop_elsewhere(hub, node.as_ref(), id, version, within).await);
         }
-        // Others may have started it at the same time, each in a version and with a process of its own.
+        // Other nodes may have started the child concurrently, each with its own spec version and
+        // process.
         let version = hub.latest_version(self, id).await.max(known).ok_or_else(absent)?;
-        // What is started here from now on is another child. A clock that refuses this refuses the start, too.
+        // Advance the clock past `version`, so that a later start here creates a new child. If this
+        // fails, that start fails too.
         hub.records.now_after(version).ok();
         let here = self.stop_here(hub, id, version);
         let (_, elsewhere) =
@@ -1002,10 +1007,10 @@ impl Room {
         Ok(elsewhere)
     }
 
-    /// Has the other nodes stop the child, which is on `node` as far as is known here.
+    /// Asks other nodes to stop the child. `node` is its last known location.
     ///
-    /// Where it is may not be known here, or not be true any more. So if `node` did not have its last
-    /// process, every member is asked.
+    /// That location may be unknown or stale, so every member is asked unless `node` confirms that
+    /// it stopped the child's last process.
     async fn stop_elsewhere(
         &self,
         hub: &Hub,
@@ -1019,10 +1024,10 @@ impl Room {
             match hub.rpc.call(&node.name, super::shell::STOP, &what, within).await {
                 Ok(true) => return Stopped::Ended,
                 Ok(false) => {}
-                // What an earlier incarnation ran has ended with it.
+                // The processes of an earlier incarnation ended with it.
                 Err(MemberCallError::NoMember(_)) => {}
                 Err(MemberCallError::Gone { node: gone, .. }) if gone.supersedes(node) => {}
-                // It ends what it ran after its goodbye.
+                // A node stops its processes after it leaves, and this one has had time to.
                 Err(MemberCallError::Gone { state: purlin_cluster::State::Left, .. })
                     if self.state.lock().core.gone_for(hub.clock.now(), node) > Some(within) => {}
                 Err(_) => return Stopped::Removed,
@@ -1052,13 +1057,13 @@ impl Room {
     }
 }
 
-/// What it takes to have a child run.
+/// The action needed to activate a child.
 enum ToWake {
-    /// It runs, or somebody sees to it.
+    /// The child exists and is not asleep.
     IsUp,
-    /// It sleeps; this node is to wake it.
+    /// The child is asleep, and the given node should wake it.
     Asleep(NodeId, Box<StartHere>),
-    /// It sleeps, and no node takes it now.
+    /// The child is asleep, and no node is currently eligible.
     Unplaceable(Unplaceable),
     /// There is no such child.
     Unknown,

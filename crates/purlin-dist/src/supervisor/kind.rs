@@ -1,8 +1,9 @@
-//! Kinds of children: how any node makes a process out of a name and bytes.
+//! Child kinds, which let any node start a process from a name and encoded arguments.
 //!
-//! A child that survives its node cannot be started by a closure: closures do not travel. What
-//! travels is the name of a [`Kind`] and its arguments, encoded; every node that registered the
-//! kind can make the process. The same holds for its state when it moves.
+//! A closure cannot be sent to another node, so it cannot describe a child that must survive its
+//! node. Instead the supervisor replicates the name of a [`Kind`] and the encoded arguments. Every
+//! node that registered the kind can start the process. State is encoded in the same way when a
+//! child moves.
 
 use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, time::Duration};
 
@@ -15,15 +16,15 @@ use purlin_process::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::oneshot;
 
-/// The most bytes a kind's name may have.
+/// Maximum length of a kind's name, in bytes.
 pub const KIND_BYTES_MAX: usize = 255;
 
-/// The number of one start of a child: greater than that of every earlier start of the same id
-/// that its starter knew of, also across removal and a new start.
+/// The fencing token of one start of a child. It exceeds every earlier token of the same id known
+/// to the starting node, even if the child was removed and recreated.
 ///
-/// Give it to what the child writes to: who refuses a smaller number than the greatest it has
-/// seen is safe from a copy that does not know yet that it is over. Two sides of a cut do not know
-/// each other's starts: after the heal the copy that stays has the greater number, see
+/// Pass it with the child's writes. A system that rejects tokens below the greatest it has seen is
+/// safe from a replaced copy that is still running. The two sides of a partition assign tokens
+/// independently. After the heal, the surviving copy has the greater token: see
 /// [`core`](crate::supervisor::core#conflicts).
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
@@ -37,23 +38,23 @@ impl fmt::Display for Fence {
     }
 }
 
-/// What a child is told about itself when it starts.
+/// The context passed to a child when it starts.
 #[derive(Debug, Clone)]
 pub struct Birth<T> {
-    /// The supervisor it belongs to.
+    /// The name of the child's supervisor.
     pub supervisor: Arc<str>,
-    /// What it is called there.
+    /// The child's id.
     pub id: Arc<str>,
-    /// The number of this start.
+    /// The fencing token of this start.
     pub fence: Fence,
-    /// How often it was started again because it or its node failed.
+    /// The number of restarts caused by failures of the child or its node.
     pub restarts: u32,
-    /// What the process before this one gave, when it moved or went to sleep; `None` at a first
-    /// start and after a failure.
+    /// The state that the previous process handed off when it moved or went to sleep. `None` on the
+    /// first start and after a failure.
     pub state: Option<T>,
 }
 
-/// A kind of child: what all nodes that may run it know about it.
+/// Defines how to start and hand off one kind of child. Register it on every node that may run it.
 ///
 /// ```
 /// # use purlin_process::{Context, Envelope, ExitReason, Inbound, MessageKind, RemoteServer, Server, Undelivered};
@@ -91,60 +92,59 @@ pub struct Birth<T> {
 /// }
 /// ```
 pub trait Kind: Send + Sync + 'static {
-    /// Its name on the wire, 1 to 255 bytes. All nodes that may run such children register the
-    /// same.
+    /// The kind's name on the wire, 1 to 255 bytes. Must be the same on all nodes.
     const NAME: &'static str;
-    /// What a child is.
+    /// The server that a child of this kind runs.
     type Server: RemoteServer;
-    /// What a child is started from. Kept, and decoded again for every start, by the release that
-    /// runs then: only append fields, and only such that an older release may ignore.
+    /// The start arguments. They are stored and decoded at every start, possibly by another
+    /// release. Only append fields, and only fields that an older release can ignore.
     type Args: Serialize + DeserializeOwned + Send + 'static;
-    /// What one process gives to the next when a child moves; `()` for nothing.
+    /// The state passed to the next process when a child moves. Use `()` for none.
     ///
-    /// It is in the memory of one node at a time, and lost with it: of the node that gives it until
-    /// the other has answered that the next process runs, of that one from then on. What must
-    /// outlive a node that is killed at any moment has to be kept elsewhere.
+    /// The state lives in one node's memory and is lost if that node fails. The source node holds
+    /// it until the destination confirms that the new process runs. Store data elsewhere if it must
+    /// survive a crash.
     type State: Serialize + DeserializeOwned + Send + 'static;
-    /// The version of `State` that this release gives.
+    /// The version of `State` that this release writes.
     const STATE_VERSION: u32 = 1;
-    /// Whether a second start does harm to a child that is not to be started again
-    /// ([`Restart::Temporary`](purlin_process::Restart::Temporary)).
+    /// Whether temporary children ([`Restart::Temporary`](purlin_process::Restart::Temporary)) of
+    /// this kind must never start twice.
     ///
-    /// Then it has one process ever: a drain waits for the end of that instead of moving the child. If its
-    /// node is gone before that end, the child is listed as interrupted until it is released or removed. By
-    /// default it moves when its node is drained, and is forgotten when its node dies.
+    /// If true, a drain waits for the child to finish instead of moving it. If its node is lost
+    /// first, the child is listed as interrupted until it is released or removed. By default, a
+    /// temporary child moves during a drain and is removed when its node fails.
     const RUNS_ONCE: bool = false;
 
-    /// What the server's `init` gets. Runs for every start.
+    /// Builds the arguments of the server's `init`. Called for every start.
     ///
     /// # Errors
-    /// What it returns, and what `init` returns, decides what follows:
+    /// The kind of failure, here or in `init`, determines the supervisor's reaction:
     ///
-    /// | `args` | `init` | what follows |
+    /// | `args` | `init` | reaction |
     /// |---|---|---|
-    /// | [`KindError::unavailable`] | any error | started again on this node after a pause, for as long as it takes |
+    /// | [`KindError::unavailable`] | any error | retried on this node indefinitely, with backoff |
     /// | [`KindError::refused`] | [`ExitReason::Stopped`] | not tried again on this node, but on others |
-    /// | a panic | a panic | counted as a failure of the child: one too many [quarantines](super::ChildOptions::quarantine) it |
+    /// | a panic | a panic | counts as a failure; too many failures [quarantine](super::ChildOptions::quarantine) the child |
     fn args(
         &self,
         args: Self::Args,
         birth: Birth<Self::State>,
     ) -> Result<<Self::Server as Server>::Args, KindError>;
 
-    /// Takes out of a process what its successor needs. Runs in the process after the last message
-    /// it handles: later ones go to the successor. The process goes on if what it gives is too large
-    /// or comes too late: so copy it. The default gives nothing.
+    /// Exports the state for the successor. Runs in the process after its last message, and later
+    /// messages go to the successor. Copy the state instead of taking it, because the process keeps
+    /// running if the state is too large or the handoff times out. The default returns `None`.
     fn hand_off(&self, server: &mut Self::Server) -> Option<Self::State> {
         let _ = server;
         None
     }
 
-    /// Reads state that a process of version `version` gave: of this release or, during an
-    /// upgrade, of another. The default reads its own version only.
+    /// Decodes handed-off state of version `version`, which may come from another release during an
+    /// upgrade. The default accepts only the current version.
     ///
     /// # Errors
-    /// [`KindError::StateVersion`] or [`KindError::State`]; the child then starts without it or
-    /// stays where it is, as its options say.
+    /// [`KindError::StateVersion`] or [`KindError::State`]. The start then fails, and a moving
+    /// child is restarted with its state on its previous node.
     fn state(&self, version: u32, bytes: &[u8]) -> Result<Self::State, KindError> {
         if version != Self::STATE_VERSION {
             let (kind, known) = (Self::NAME.to_owned(), Self::STATE_VERSION);
@@ -156,36 +156,36 @@ pub trait Kind: Send + Sync + 'static {
         })
     }
 
-    /// How its processes are spawned: mailbox, and how long `init` and `terminate` may take. A
-    /// name in it is not used: the same child may run on any node.
+    /// Returns the spawn options: the mailbox and the `init` and `terminate` timeouts. The name
+    /// option is ignored, because the child may run on any node.
     fn options(&self) -> SpawnOptions {
         SpawnOptions::default()
     }
 }
 
-/// Why no process came of a kind and its arguments.
+/// The reason why a kind failed to start a process.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum KindError {
-    /// This node knows no such kind. Another one may.
+    /// The kind is not registered on this node. It may be on another.
     #[error("kind {0:?} is not registered here")]
     Unknown(String),
-    /// The arguments are not of this kind, or of another release of it.
+    /// The arguments belong to another kind or to an incompatible release.
     #[error("arguments of kind {kind:?} cannot be decoded: {reason}")]
     Args {
         /// The kind.
         kind: String,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
-    /// The state was given by a release that this one cannot read.
+    /// The state has a version that this release cannot read.
     #[error("state of version {found} of kind {kind:?}; this release reads {known}")]
     StateVersion {
         /// The kind.
         kind: String,
-        /// The version given.
+        /// The state's version.
         found: u32,
-        /// The version read here.
+        /// The version that this release reads.
         known: u32,
     },
     /// The state cannot be decoded.
@@ -193,31 +193,31 @@ pub enum KindError {
     State {
         /// The kind.
         kind: String,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
-    /// The kind refused the arguments, in its own words.
+    /// The kind refused the arguments with this message.
     #[error("refused: {0}")]
     Refused(String),
     /// [`Kind::args`] or `init` panicked, failed or took too long.
     #[error("start failed: {0}")]
     Start(String),
-    /// The node runs as many processes as it may, or shuts down.
+    /// The node has reached its process limit or is shutting down.
     #[error("no room: {0}")]
     NoRoom(String),
 }
 
 impl KindError {
-    /// Something that the child needs failed: a database, a majority, another node. It is started again
-    /// after a pause, for as long as that takes.
+    /// Reports that a dependency, such as a database, a quorum or another node, is unavailable. The
+    /// start is retried indefinitely with backoff.
     ///
-    /// An `init` that returns an error says the same.
+    /// An error returned from `init` has the same effect.
     #[must_use]
     pub fn unavailable(why: impl fmt::Display) -> Self {
         Self::Start(why.to_string())
     }
 
-    /// A refusal of these arguments, in the words of the kind.
+    /// Refuses the arguments on this node with the message `why`.
     #[must_use]
     pub fn refused(why: impl fmt::Display) -> Self {
         Self::Refused(why.to_string())
@@ -237,13 +237,13 @@ impl KindError {
         }
     }
 
-    /// Whether something may have been left behind: a constructor may have acted before it failed.
+    /// Returns whether the failed start may have had side effects.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         if self.is_passing() { Outcome::Unknown } else { Outcome::NotDone }
     }
 
-    /// What to do now.
+    /// Returns the recommended next action.
     #[must_use]
     pub fn advice(&self) -> Advice {
         match self {
@@ -267,12 +267,12 @@ impl From<SpawnError> for KindError {
     }
 }
 
-/// No process came of a start.
+/// A failed start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NoStart {
-    /// Why.
     pub(crate) error: KindError,
-    /// Whether it is a fault of the child: a panic. An error is not: it names what is missing.
+    /// Whether the failure counts towards quarantine. A panic does. A returned error does not,
+    /// because it reports a missing dependency.
     pub(crate) is_fault: bool,
 }
 
@@ -289,30 +289,30 @@ impl From<SpawnError> for NoStart {
     }
 }
 
-/// State on its way from one process to the next.
+/// Encoded state handed off from one process to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handed {
-    /// Its version.
+    /// The version of the state's format.
     pub version: u32,
-    /// What the kind encoded.
+    /// The encoded state.
     pub bytes: Bytes,
 }
 
-/// The state could not be taken out of a process.
+/// The reason why a process's state could not be exported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandOffError {
-    /// The process did not get to it in time, or ended before.
+    /// The request timed out, or the process exited first.
     #[error(transparent)]
     Call(#[from] CallError),
-    /// It is larger than may travel.
+    /// The state exceeds the size limit.
     #[error("state of {bytes} bytes exceeds limit {max}")]
     TooLarge {
-        /// Its size.
+        /// The encoded size in bytes.
         bytes: usize,
-        /// The bound.
+        /// The limit.
         max: usize,
     },
-    /// It cannot be encoded.
+    /// The state cannot be encoded.
     #[error("state cannot be encoded: {0}")]
     Encode(String),
     /// The process is of another kind.
@@ -320,10 +320,10 @@ pub(crate) enum HandOffError {
     AnotherKind,
 }
 
-/// A future of a trait's method.
+/// A boxed future, as returned by trait methods.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A kind without its types.
+/// A type-erased kind.
 pub(crate) trait AnyKind: Send + Sync {
     /// Starts a process from encoded arguments and state.
     fn start<'a>(
@@ -344,8 +344,8 @@ pub(crate) trait AnyKind: Send + Sync {
         false
     }
 
-    /// Takes the state out of `process`, which ends, unless the state is too large or comes too late:
-    /// then it goes on as if it had not been asked.
+    /// Exports the state of `process` and stops it. If the state is too large or the handoff times
+    /// out, the process keeps running unaffected.
     fn hand_off(
         self: Arc<Self>,
         process: AnyProcess,
@@ -360,7 +360,7 @@ impl fmt::Debug for dyn AnyKind {
     }
 }
 
-/// What is written into a process that moves.
+/// The exit reason of a process that was handed off.
 pub(crate) const MOVED: &str = "moved";
 
 impl<K: Kind> AnyKind for K {
@@ -417,16 +417,18 @@ impl<K: Kind> AnyKind for K {
                     let state = Kind::hand_off(&*self, server);
                     let bytes = state.map(|state| encode_state(&state, bytes_max)).transpose();
                     let is_good = bytes.is_ok();
-                    // Who no longer waits has decided that it goes on.
+                    // If the send fails, the caller has timed out and expects the process to
+                    // continue.
                     if give.send(bytes).is_ok() && is_good {
-                        // What waits behind this goes to the successor.
+                        // Queued messages go to the successor.
                         ctx.stop(ExitReason::stopped(MOVED));
                     }
                 },
                 within,
             );
             let asked = asked.await;
-            // From here on nothing is given any more: either it was, or the process goes on.
+            // Closing decides the race: either the state was already sent, or the process
+            // continues.
             given.close();
             let bytes = match given.try_recv() {
                 Ok(bytes) => bytes?,
@@ -437,7 +439,7 @@ impl<K: Kind> AnyKind for K {
     }
 }
 
-/// Encodes what a process gives, of which no more than `max` bytes are ever held.
+/// Encodes handed-off state without ever buffering more than `max` bytes.
 fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandOffError> {
     let bounded = Bounded { kept: Vec::new(), bytes: 0, max };
     let Bounded { kept, bytes, max } = postcard::serialize_with_flavor(state, bounded)
@@ -445,7 +447,7 @@ fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandOffErr
     if bytes > max { Err(HandOffError::TooLarge { bytes, max }) } else { Ok(kept.into()) }
 }
 
-/// Keeps what is encoded as long as it is within the bound, and beyond that only counts.
+/// An encoder output that buffers up to `max` bytes and only counts beyond that.
 struct Bounded {
     kept: Vec<u8>,
     bytes: usize,
@@ -475,7 +477,7 @@ impl Flavor for Bounded {
 }
 
 fn decode<K: Kind>(bytes: &[u8]) -> Result<K::Args, KindError> {
-    // Left over bytes are what a later release says in addition.
+    // Ignore trailing bytes, so that later releases can append fields.
     match postcard::take_from_bytes::<K::Args>(bytes) {
         Ok((args, _)) => Ok(args),
         Err(error) => Err(KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() }),
@@ -485,7 +487,7 @@ fn decode<K: Kind>(bytes: &[u8]) -> Result<K::Args, KindError> {
 /// Encodes the arguments of a child.
 ///
 /// # Errors
-/// [`KindError::Args`] when they cannot be.
+/// [`KindError::Args`] if encoding fails.
 pub(crate) fn encode_args<K: Kind>(args: &K::Args) -> Result<Bytes, KindError> {
     postcard::to_allocvec(args)
         .map(Bytes::from)
@@ -521,7 +523,7 @@ mod tests {
         }
     }
 
-    /// Gives its state once it hears something.
+    /// A kind whose handoff blocks until it receives a signal.
     struct Slow(Mutex<mpsc::Receiver<()>>);
 
     impl Kind for Slow {
@@ -559,7 +561,7 @@ mod tests {
         };
         let late = loop {
             match hand_off(1_000, Duration::from_millis(50)).await {
-                // It had not begun.
+                // The request expired before the handoff began, so retry.
                 Err(HandOffError::Call(CallError::Expired(_))) => {}
                 given => break given,
             }

@@ -1,12 +1,11 @@
-//! Which node a child goes to, and what little has to move when nodes come and go.
+//! Chooses a node for each child, and plans a minimal set of moves when nodes join or leave.
 //!
-//! "Hash the id over the members" looks simple and fails in four ways: one node gets far more than
-//! the others, a child goes to a machine that cannot run it, two copies that should not fail
-//! together do, and every join restarts children that were fine where they were. So placing here
-//! weighs, in this order: what the child needs (pins), whom it wants to be near, whom it wants to
-//! be far from, and then the load, by one of three [`Strategy`]s. And what runs stays: [`Placer::moves`]
-//! proposes only what a rule requires and what levels the load, never a move between two nodes that
-//! are within the slack of each other.
+//! Simply hashing ids over the members has four problems: load is uneven, children land on nodes
+//! that cannot run them, redundant copies fail together, and every join restarts healthy children.
+//! Placement therefore considers, in order: hard constraints (pins), affinity, anti-affinity, and
+//! load, using a [`Strategy`]. Running children stay where possible. [`Placer::moves`] proposes
+//! only moves that satisfy a constraint or balance the load, and does not rebalance between nodes
+//! whose loads are within the slack.
 //!
 //! Pure: no clock, no randomness, no member list of its own. The same candidates, counts and ids
 //! give the same answer on every node.
@@ -26,48 +25,48 @@ use purlin_core::{NodeId, NodeName};
 use purlin_ring::{Bucket, Ring, key_hash, rank, ring};
 use serde::{Deserialize, Serialize};
 
-/// The most a [`Candidate`] weighs; more counts as this.
+/// Maximum weight of a [`Candidate`]. Greater weights are clamped.
 pub const WEIGHT_MAX: u32 = 128;
 
-/// The most candidates a [`Placer`] takes: as many points as a ring may have, at full weight.
+/// Maximum candidates of a [`Placer`]: as many as fit on the ring at maximum weight.
 pub const CANDIDATES_MAX: usize = ring::POINTS_MAX / WEIGHT_MAX as usize;
 
 /// The label of a member that gives its weight, `0` to [`WEIGHT_MAX`].
 pub const WEIGHT_LABEL: &str = "weight";
 
-/// The most roles a [`Wish`] asks for, and the most labels.
+/// Maximum number of roles, and separately of labels, in a [`Wish`].
 pub const PINS_MAX: usize = 32;
 
 /// The longest text in a [`Wish`], in bytes.
 pub const WISH_TEXT_BYTES_MAX: usize = 255;
 
-/// How far apart the loads of two nodes may be before [`Placer::moves`] levels them, unless chosen
-/// otherwise. A guess: smaller moves more children for less effect.
+/// The default load difference between two nodes, in percent, that [`Placer::moves`] tolerates. A
+/// guess: smaller values move more children for less benefit.
 pub const SLACK_PERCENT_DEFAULT: u32 = 10;
 
 /// A node that can take children.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Which node, and which life of it.
+    /// The node's name and incarnation.
     pub node: NodeId,
-    /// Where it fails together with others.
+    /// The node's zone (failure domain).
     pub zone: Option<String>,
-    /// Its region.
+    /// The node's region.
     pub region: Option<String>,
-    /// What it is for.
+    /// The node's roles.
     pub roles: BTreeSet<String>,
-    /// What else is known of it.
+    /// The node's labels.
     pub labels: BTreeMap<String, String>,
-    /// How much it takes, relative to the others; at most [`WEIGHT_MAX`]. 0 takes nothing, and
-    /// what runs there moves away.
+    /// The node's relative capacity, at most [`WEIGHT_MAX`]. A node of weight 0 gets no children,
+    /// and its current children are moved away.
     pub weight: u32,
-    /// What its children cost together, by a measure of the user's. [`Strategy::LeastLoaded`]
-    /// counts children instead while a candidate has none.
+    /// The total cost of the node's children, in a user-defined unit. [`Strategy::LeastLoaded`]
+    /// counts children instead while any candidate has no cost.
     pub cost: Option<u64>,
 }
 
 impl Candidate {
-    /// `node` with weight 1 and nothing else known.
+    /// Creates a candidate with weight 1 and no other attributes.
     #[must_use]
     pub fn new(node: NodeId) -> Self {
         Self {
@@ -81,8 +80,9 @@ impl Candidate {
         }
     }
 
-    /// What `member` says of itself. Its weight is its label [`WEIGHT_LABEL`], 1 without it or
-    /// when it is no number. Whether the member may be given children is the caller's to ask.
+    /// Creates a candidate from the metadata of `member`. The weight comes from the label
+    /// [`WEIGHT_LABEL`], and is 1 if that is missing or invalid. The caller must check that the
+    /// member accepts children.
     #[must_use]
     pub fn of(member: &Member) -> Self {
         let meta = &member.meta;
@@ -97,7 +97,7 @@ impl Candidate {
         }
     }
 
-    /// Whether it is what `wish` is pinned to.
+    /// Whether the node has the zone, region, roles and labels that `wish` requires.
     #[must_use]
     pub fn fits(&self, wish: &Wish) -> bool {
         (wish.zone.is_none() || wish.zone == self.zone)
@@ -111,35 +111,36 @@ impl Candidate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// Consistent hashing of the child's id; a node that is full passes it on to the next.
+    /// Consistent hashing of the child's id, skipping nodes that are full.
     ///
-    /// For many like children: the same id comes back to the same node.
+    /// Suits many similar children: the same id maps to the same node.
     Ring {
-        /// By how much of its share a node may be over it: with 25, no node is given a child that
-        /// would make it hold more than 1.25 times its share, rounded up.
+        /// How far a node may exceed its share, in percent. With 25, no placement takes a node
+        /// above 1.25 times its share, rounded up.
         load_bound_percent: u32,
     },
-    /// Highest random weight: spread by weight, and children [`apart`](Wish::apart) over zones.
+    /// Rendezvous (highest random weight) hashing. Spreads children by weight, and
+    /// [`apart`](Wish::apart) children over zones.
     ///
-    /// Costs a hash per node; no load is looked at.
+    /// Costs one hash per node and ignores load.
     Rendezvous,
-    /// The node that, with the child, has the least [`cost`](Candidate::cost) per weight, or the
-    /// fewest children per weight while some node's cost is not known. Between equals the id
-    /// decides.
+    /// The node with the lowest [`cost`](Candidate::cost) per weight after adding the child. Uses
+    /// child counts while any node's cost is unknown. The child's id breaks ties.
     ///
-    /// A child placed since the costs were learned counts as the mean child does, so that a burst
-    /// does not go to one node.
+    /// A child placed since the last cost report is assumed to have the mean cost, so that a burst
+    /// does not all go to one node.
     LeastLoaded,
 }
 
 impl Default for Strategy {
-    /// The ring, 25 % over: the paper's example, at which a look-up meets few full nodes.
+    /// The ring with a 25 % load bound: the paper's example, at which a lookup skips few full
+    /// nodes.
     fn default() -> Self {
         Self::Ring { load_bound_percent: 25 }
     }
 }
 
-/// What a child asks of the node it runs on.
+/// A child's placement constraints and preferences.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wish {
     /// Only in this zone.
@@ -150,19 +151,19 @@ pub struct Wish {
     pub roles: BTreeSet<String>,
     /// Only on nodes with all of these labels.
     pub labels: BTreeMap<String, String>,
-    /// On the node of the child with this id, if that one runs and its node fits.
+    /// Affinity: prefer the node of the child with this id, if it runs on an eligible node.
     pub with: Option<String>,
-    /// Not on a node that has another child with the same text here while there is a node without;
-    /// and then in a zone with as few as can be.
+    /// Anti-affinity tag: prefer a node without another child of this tag, and then the zone with
+    /// the fewest such children.
     pub apart: Option<String>,
 }
 
 impl Wish {
-    /// Whether it has no more than [`PINS_MAX`] roles and labels and no text longer than
+    /// Checks the numbers of roles and labels against [`PINS_MAX`], and all string lengths against
     /// [`WISH_TEXT_BYTES_MAX`].
     ///
     /// # Errors
-    /// [`WishError`] for the first field beyond.
+    /// [`WishError`] for the first field that exceeds its limit.
     pub fn check(&self) -> Result<(), WishError> {
         for (field, len) in [("roles", self.roles.len()), ("labels", self.labels.len())] {
             if len > PINS_MAX {
@@ -184,14 +185,14 @@ impl Wish {
         }
     }
 
-    /// Whether every node will do.
+    /// Whether there are no constraints or preferences.
     fn is_free(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl fmt::Display for Wish {
-    /// The pins, such as `role=gpu zone=a`.
+    /// Formats the hard constraints, such as `role=gpu zone=a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let roles = self.roles.iter().map(|role| format!("role={role}"));
         let zone = self.zone.iter().map(|zone| format!("zone={zone}"));
@@ -201,24 +202,24 @@ impl fmt::Display for Wish {
     }
 }
 
-/// Why a [`Wish`] is not accepted. Nothing was changed; ask for less.
+/// A [`Wish`] exceeds a limit. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WishError {
-    /// It asks for too many roles or labels.
+    /// There are too many roles or labels.
     #[error("wish has {len} {field}, limit {PINS_MAX}")]
     TooMany {
         /// `roles` or `labels`.
         field: &'static str,
-        /// How many there are.
+        /// The number given.
         len: usize,
     },
-    /// One of its texts is too long.
+    /// A string is too long.
     #[error("wish {field} of {len} bytes exceeds limit {WISH_TEXT_BYTES_MAX}")]
     TextTooLong {
-        /// Which text.
+        /// The invalid field.
         field: &'static str,
-        /// How long it is.
+        /// Its length in bytes.
         len: usize,
     },
 }
@@ -230,63 +231,63 @@ pub enum Unplaceable {
     /// There is no candidate at all.
     #[error("no node takes children now")]
     NoNode,
-    /// There are candidates, none of which is what the child is pinned to.
+    /// No candidate satisfies the child's hard constraints.
     #[error("none of the {nodes} nodes that take children has {pins}")]
     NoneFits {
         /// How many candidates there are.
         nodes: usize,
-        /// What was asked for.
+        /// The constraints, as text.
         pins: String,
     },
 }
 
-/// Too many nodes were offered. The ones before stay.
+/// Too many candidates were given. The previous candidates remain in effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{len} candidates exceed limit {CANDIDATES_MAX}")]
 pub struct TooManyCandidates {
-    /// How many were offered.
+    /// The number of candidates given.
     pub len: usize,
 }
 
-/// A child that has a node, for [`Placer::moves`].
+/// A placed child, as input to [`Placer::moves`].
 #[derive(Debug, Clone, Copy)]
 pub struct Placed<'a> {
-    /// Which child.
+    /// The child's id.
     pub id: &'a str,
-    /// What it asks for.
+    /// The child's placement constraints.
     pub wish: &'a Wish,
-    /// Where it is.
+    /// The child's current node.
     pub node: &'a NodeId,
-    /// Whether it must not be moved while its node is there: a veto. It still counts as load.
+    /// Whether the child must stay while its node is a candidate. It still counts as load.
     pub stays: bool,
 }
 
-/// A child that should go elsewhere.
+/// A proposed move of a child.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    /// Which child.
+    /// The child's id.
     pub id: String,
-    /// Where it is.
+    /// The current node.
     pub from: NodeId,
-    /// Where it should be.
+    /// The destination node.
     pub to: NodeId,
-    /// What makes it so.
+    /// The reason for the move.
     pub why: Why,
 }
 
-/// What makes a child move; the order is that in which moves are proposed.
+/// The reason for a move. Moves are proposed in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Why {
-    /// Its node takes no children any more: down, left, draining, or of weight 0.
+    /// The node no longer accepts children: it is down, has left, is draining or has weight 0.
     Gone,
-    /// Its node is no longer what it is pinned to.
+    /// The node no longer satisfies the child's hard constraints.
     Unfit,
-    /// The child it wants to be with is elsewhere.
+    /// The child's affinity target is on another node.
     With,
-    /// Its node has another child it wants to be apart from, and there is one that has none.
+    /// The node has another child with the same anti-affinity tag, and another node has none.
     Apart,
-    /// Its node has more than its share.
+    /// The node has more than its share of the load.
     Load,
 }
 
@@ -304,11 +305,12 @@ impl fmt::Display for Why {
 
 /// Chooses nodes for children, and keeps count of how many each node has.
 ///
-/// Counting is the caller's to report: [`add`](Self::add) when a child is assigned,
-/// [`remove`](Self::remove) when it no longer is; [`place`](Self::place) by itself counts nothing.
-/// Not for finding out which nodes live: it is told.
+/// The caller maintains the counts: call [`add`](Self::add) when a child is assigned and
+/// [`remove`](Self::remove) when it is unassigned. [`place`](Self::place) does not change them. The
+/// caller also supplies the live nodes.
 ///
-/// Holds a few words per node and per [`apart`](Wish::apart) text on it, nothing per child.
+/// Uses a small, fixed amount of memory per node and per [`apart`](Wish::apart) tag on a node, and
+/// none per child.
 ///
 /// ```
 /// # use purlin_core::NodeId;
@@ -324,14 +326,14 @@ impl fmt::Display for Why {
 #[derive(Debug, Clone)]
 pub struct Placer {
     strategy: Strategy,
-    /// In the order of their names; all have weight.
+    /// The candidates with non-zero weight, sorted by name.
     nodes: Vec<Node>,
     /// The same nodes, in the same order, for hashing.
     buckets: Arc<[Bucket<Spot>]>,
     ring: Arc<Ring<Spot>>,
-    /// What nodes have that are no candidates now: they may come back before their children go.
+    /// The load of nodes that are not candidates now. They may return before their children move.
     elsewhere: BTreeMap<NodeId, Load>,
-    /// What one child costs; 1 when children are counted.
+    /// The mean cost of a child, or 1 when children are counted instead.
     unit: u128,
 }
 
@@ -339,19 +341,19 @@ pub struct Placer {
 struct Node {
     candidate: Candidate,
     load: Load,
-    /// What it cost when it had `costed` children.
+    /// The reported cost, as of when the node had `costed` children.
     cost: u128,
     costed: u64,
 }
 
-/// What a node has.
+/// A node's child counts, in total and per anti-affinity tag.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Load {
     children: u64,
     apart: BTreeMap<String, u64>,
 }
 
-/// A node on the ring, which knows its index.
+/// A ring entry: a node's name and its index in `nodes`.
 #[derive(Debug, Clone)]
 struct Spot {
     name: NodeName,
@@ -378,8 +380,8 @@ impl Placer {
         }
     }
 
-    /// Takes `candidates` for the nodes there are from now on. Of two lives of one node the later
-    /// one counts. What was counted stays counted, also for nodes that are no longer there.
+    /// Replaces the candidates. If a node appears twice, the newer incarnation is used. Child
+    /// counts are kept, even for nodes that are no longer candidates.
     ///
     /// # Errors
     /// [`TooManyCandidates`] above [`CANDIDATES_MAX`]; nothing was changed then.
@@ -409,7 +411,7 @@ impl Placer {
         Ok(())
     }
 
-    /// Counts a child with `wish` on `node`, which may be one that is no candidate now.
+    /// Counts a child with `wish` on `node`, which need not be a candidate.
     pub fn add(&mut self, node: &NodeId, wish: &Wish) {
         let load = match self.find(node) {
             Some(at) => &mut self.nodes[at].load,
@@ -421,7 +423,7 @@ impl Placer {
         }
     }
 
-    /// No longer counts a child with `wish` on `node`. Nothing happens when none was counted.
+    /// Removes a child with `wish` from the count of `node`. Does nothing if the count is zero.
     pub fn remove(&mut self, node: &NodeId, wish: &Wish) {
         let load = match self.find(node) {
             Some(at) => &mut self.nodes[at].load,
@@ -444,23 +446,23 @@ impl Placer {
         }
     }
 
-    /// The nodes there are, with how many children are counted on each, by name.
+    /// Returns the candidates and their child counts, sorted by name.
     pub fn candidates(&self) -> impl Iterator<Item = (&Candidate, u64)> {
         self.nodes.iter().map(|node| (&node.candidate, node.load.children))
     }
 
-    /// The node for the child `id`, which has none yet. `where_is` tells where another child is.
+    /// Chooses a node for the unplaced child `id`. `where_is` returns the node of another child.
     ///
     /// # Units and limits
-    /// Looks at every candidate once; nothing is counted, see [`add`](Self::add).
+    /// Examines every candidate once. Does not count the child: see [`add`](Self::add).
     ///
     /// # Errors
-    /// [`Unplaceable`] when there is no node, or none that fits the pins. The other wishes are
-    /// met as far as they can be, and never in the way.
+    /// [`Unplaceable`] if no node satisfies the hard constraints. Affinity and anti-affinity are
+    /// best effort and never cause an error.
     ///
     /// # Guarantees
-    /// Two nodes with different views or counts may answer differently: whoever asks for both must
-    /// settle which answer holds.
+    /// Nodes with different views or counts may choose differently. The caller must resolve such
+    /// conflicts.
     pub fn place(
         &self,
         id: &str,
@@ -471,22 +473,21 @@ impl Placer {
         Ok(self.nodes[self.choose(id, wish, with)?].candidate.node.clone())
     }
 
-    /// What should move so that every rule holds again and no two nodes differ in load per weight
-    /// by more than `slack_percent`: first what a rule requires, then what levels the load; at most
-    /// `limit`, each child at most once.
+    /// Plans moves that satisfy all constraints and bring the nodes' loads per weight within
+    /// `slack_percent` of each other. Moves for constraints come first. Returns at most `limit`
+    /// moves, and at most one per child.
     ///
-    /// Counts are taken from `children`, not from what was [`add`](Self::add)ed. A child that no
-    /// node fits stays where it is, and so is not listed. A child with the wish to be with
-    /// another, and that other, are never moved for the load.
+    /// Counts come from `children`, not from [`add`](Self::add). A child with no eligible node is
+    /// not moved. Children linked by affinity are never moved to balance load.
     ///
     /// # Units and limits
     /// Time and memory grow with the number of children, and with children times nodes while loads
     /// are far apart: 100,000 children over 5 nodes take well under a second.
     ///
     /// # Guarantees
-    /// After a join, about the new node's share moves, all of it to the new node. Asking again
-    /// after all moves were made gives none, unless wishes contradict each other or are about
-    /// children that moved themselves.
+    /// After a join, about the new node's share moves, all of it to the new node. Planning again
+    /// after all moves gives no further moves, unless constraints conflict or refer to children
+    /// that moved.
     #[must_use]
     pub fn moves<'a>(
         &self,
@@ -525,7 +526,7 @@ impl Placer {
         );
     }
 
-    /// Counts costs if the strategy asks for them and all are known.
+    /// Uses the reported costs if the strategy needs them and every node has reported one.
     fn recost(&mut self) {
         let costs: Option<Vec<u64>> = match self.strategy {
             Strategy::LeastLoaded => self.nodes.iter().map(|node| node.candidate.cost).collect(),
@@ -546,7 +547,7 @@ impl Placer {
         }
     }
 
-    /// What the node carries, in the unit in which a child is one [`unit`](Self::unit).
+    /// Returns the node's estimated load, where each child adds one [`unit`](Self::unit).
     fn burden(&self, at: usize) -> u128 {
         let node = &self.nodes[at];
         let since = |more: u64, less: u64| u128::from(more.saturating_sub(less)) * self.unit;
@@ -554,7 +555,7 @@ impl Placer {
             .saturating_sub(since(node.costed, node.load.children))
     }
 
-    /// Compares what two nodes carry per weight, each with `more` children.
+    /// Compares the load per weight of two nodes after adding `more` children to each.
     fn by_burden(&self, a: usize, b: usize, more: u128) -> Ordering {
         let weight = |at: usize| u128::from(self.nodes[at].candidate.weight);
         let burden = |at: usize| self.burden(at) + more * self.unit;
@@ -596,19 +597,20 @@ impl Placer {
         })
     }
 
-    /// How many children with this tag the node has, and how many its zone; less is better.
+    /// Returns the number of children with this tag on the node and in its zone. Lower is better.
     fn crowd(&self, tag: &str, at: usize) -> (u64, u64) {
         let count = |node: &Node| node.load.apart.get(tag).copied().unwrap_or(0);
         let here = &self.nodes[at];
         let zone = match &here.candidate.zone {
-            // A node without a zone shares its fate with nobody we know of.
+            // A node without a zone is its own failure domain.
             None => count(here),
             zone => self.nodes.iter().filter(|n| n.candidate.zone == *zone).map(count).sum(),
         };
         (count(here), zone)
     }
 
-    /// The first node from the id on that is below its bound, where the bound is that of `among`.
+    /// Walks the ring from `id` to the first node of `among` that is below its load bound. Bounds
+    /// are computed over `among` only.
     fn on_ring(&self, id: &str, among: &[usize], load_bound_percent: u32) -> usize {
         let weight = |at: usize| u128::from(self.nodes[at].candidate.weight);
         let children = |at: usize| u128::from(self.nodes[at].load.children);
@@ -635,8 +637,8 @@ impl Placer {
         best.expect("among is not empty, and all nodes have weight")
     }
 
-    /// Where the strategy would have the child if there were no load; none for a strategy that is
-    /// about nothing but load.
+    /// Returns the child's home: the node that the strategy would choose if load were ignored.
+    /// `None` for `LeastLoaded`.
     fn home(&self, id: &str, wish: &Wish) -> Option<usize> {
         let fits = |at: &usize| wish.is_free() || self.nodes[*at].candidate.fits(wish);
         match self.strategy {
@@ -661,11 +663,11 @@ fn bucket((at, node): (usize, &Node)) -> Bucket<Spot> {
     }
 }
 
-/// A list of moves in the making: the counts as they will be once all so far are made.
+/// A plan under construction, with the counts that result from its moves so far.
 struct Plan<'a> {
     after: Placer,
     children: Vec<Placed<'a>>,
-    /// Where each child will be; absent while that is on no candidate.
+    /// Each child's planned node, or `None` if that node is not a candidate.
     at: Vec<Option<usize>>,
     moved: Vec<bool>,
     moves: Vec<Move>,
@@ -689,7 +691,7 @@ impl<'a> Plan<'a> {
         Self { after, children, at, moved, moves: Vec::new() }
     }
 
-    /// What the rules require, the most pressing first.
+    /// Plans the moves that constraints require, most urgent first.
     fn mend(&mut self, limit: usize) {
         let mut by_id: BTreeMap<&str, usize> = BTreeMap::new();
         if self.children.iter().any(|child| child.wish.with.is_some()) {
@@ -709,7 +711,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Which rule the place of the child breaks, if there may be a better one.
+    /// Returns the constraint that the child's placement violates, if a move might fix it.
     fn breaks(&self, n: usize, with: Option<usize>) -> Option<Why> {
         let child = &self.children[n];
         let Some(at) = self.at[n] else {
@@ -730,7 +732,7 @@ impl<'a> Plan<'a> {
         crowded.then_some(Why::Apart)
     }
 
-    /// Gives the child the place it would get if it came now, if that is another one.
+    /// Places the child again as if it were new, and plans a move if the node differs.
     fn replace(&mut self, n: usize, with: Option<usize>, why: Why) {
         let child = self.children[n];
         self.after.remove(child.node, child.wish);
@@ -741,7 +743,7 @@ impl<'a> Plan<'a> {
         if let Ok(to) = chosen
             && Some(to) != self.at[n]
         {
-            // Another crowded node is no improvement.
+            // Moving to another node that has the same tag is no improvement.
             let tag = child.wish.apart.as_ref().filter(|_| why == Why::Apart);
             if tag.is_none_or(|tag| self.after.crowd(tag, to).0 == 0) {
                 self.go(n, to, why);
@@ -760,10 +762,10 @@ impl<'a> Plan<'a> {
 
     /// Moves children from the fullest node to the emptiest until they are within the slack.
     ///
-    /// Each such move takes from a node that is above another by more than a child, so the loads
-    /// come nearer with every one, and as few move as can be: nothing passes through a third node.
+    /// Each move's source exceeds its destination by more than one child, so every move narrows the
+    /// gap. No child passes through a third node, which minimises the number of moves.
     fn level(&mut self, slack_percent: u32, limit: usize) {
-        // Who others want to be with would have to be followed by all of them.
+        // Do not move affinity targets: all their dependants would have to follow.
         let leaders: BTreeSet<&str> =
             self.children.iter().filter_map(|child| child.wish.with.as_deref()).collect();
         let mut donors: Vec<Donor> = self.after.nodes.iter().map(|_| Donor::default()).collect();
@@ -788,8 +790,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The fullest node and the emptiest that are farther apart than the slack and where a child
-    /// may go from one to the other, as far as is known.
+    /// Returns the fullest and emptiest nodes whose loads differ by more than the slack, skipping
+    /// pairs known to have no movable child.
     fn widest(&self, slack_percent: u32, donors: &[Donor]) -> Option<(usize, usize)> {
         let after = &self.after;
         let sorted = |more| {
@@ -810,8 +812,8 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// A child of `from` that may go to `to`: one that belongs there by its id rather than one that
-    /// belongs nowhere, and that rather than one that is at home.
+    /// Picks a child that may move from `from` to `to`. Prefers a child whose home is `to`, and
+    /// takes a child whose home is `from` last.
     fn fit_for(&mut self, from: usize, to: usize, donor: &mut Donor) -> Option<usize> {
         donor.find_homes(self);
         let mut cursor = donor.cursors.get(&to).copied().unwrap_or_default();
@@ -847,7 +849,8 @@ impl<'a> Plan<'a> {
             let ((here, zone_here), (there, zone_there)) =
                 (self.after.crowd(tag, from), self.after.crowd(tag, to));
             let zone = |at: usize| &self.after.nodes[at].candidate.zone;
-            // It counts itself where it is, and in both if they share the zone.
+            // Exclude the child itself from the source's counts, and from the destination's zone
+            // count if the zone is the same.
             let shared = u64::from(zone(from).is_some() && zone(from) == zone(to));
             (there, zone_there - shared) <= (here - 1, zone_here - 1)
         });
@@ -855,11 +858,11 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// The children that a node may give away, and how far they were looked through for each other.
+/// A node's movable children, with a search cursor per destination node.
 #[derive(Debug, Default)]
 struct Donor {
     children: Vec<usize>,
-    /// Where each belongs by its id, found when first needed.
+    /// Each child's home node, computed lazily.
     homes: Vec<Option<usize>>,
     cursors: BTreeMap<usize, Cursor>,
     nothing_for: BTreeSet<usize>,

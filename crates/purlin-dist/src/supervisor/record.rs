@@ -1,13 +1,13 @@
-//! What is known of children on every node, whoever runs them.
+//! The records of children that are replicated to every node.
 //!
-//! A child has two records in the replica set, written by different hands for different reasons, so
-//! that neither overwrites the other:
+//! A child has two separate records in the replica set, so that their different writers do not
+//! overwrite each other:
 //!
-//! - its [`Spec`], written by whoever starts it and removed by whoever stops it: as long as it is
-//!   there, the child is to run somewhere;
+//! - its [`Spec`], written when the child is started and removed when it is stopped. While the spec
+//!   exists, the child should run on some node;
 //! - its [`Place`], written by the node that runs it, or by the planner when that node is lost.
 //!
-//! Of two writes of one record the later by hybrid time holds, on all nodes.
+//! If two writes of one record conflict, the later by hybrid logical time wins on all nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,42 +28,41 @@ use super::{
 };
 use crate::row::{KEY_BYTES_MAX, SCOPE_BYTES_MAX};
 
-/// The most bytes the encoded arguments of a child may have.
+/// Maximum size of a child's encoded arguments, in bytes.
 pub const ARGS_BYTES_MAX: usize = 64 << 10;
-/// The most bytes of state that are kept of a child that sleeps: what a value of the replica set has
-/// room for beside the rest of its [`Place`].
+/// Maximum state size of a sleeping child: the replica set's value limit, minus space for the rest
+/// of the [`Place`].
 pub(crate) const ASLEEP_BYTES_MAX: usize = VALUE_BYTES_MAX - 1_024;
-/// The most bytes of words about why something happened that travel.
+/// Maximum length of a replicated reason, in bytes.
 const CAUSE_BYTES_MAX: usize = 256;
-/// The only version of the records' bytes so far; records of another are counted and not acted on.
+/// The record format version. Records of any other version are counted and ignored.
 const VERSION: u8 = 1;
-/// How many sets of options are kept once for all children that have them.
+/// Maximum number of interned option sets.
 const INTERNED_MAX: usize = 1_024;
 
-/// How a child is kept running.
+/// The supervision options of a child.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChildOptions {
-    /// Whether it is started again when it ends; one that is not is forgotten. A temporary child
-    /// ends with its node; see [`Kind::RUNS_ONCE`](super::Kind::RUNS_ONCE). Default
+    /// The restart policy. A child that exits and is not restarted is removed. A temporary child
+    /// does not fail over: see [`Kind::RUNS_ONCE`](super::Kind::RUNS_ONCE). Default
     /// [`Restart::Permanent`].
     pub restart: Restart,
-    /// What it asks of its node. Default nothing.
+    /// Placement constraints. Default none.
     pub wish: Wish,
-    /// The wait before it is started again after a failure. Default 50 ms, doubled up to 30 s.
+    /// The delay before a restart after a failure. Default 50 ms, doubling up to 30 s.
     pub backoff: Backoff,
-    /// How many failures are still fine; with one more it is quarantined: left alone for 30 s, and
-    /// after each further failure for twice as long, up to an hour. Somebody may release it earlier.
-    /// Default 5 in 60 s. Each node counts its own: a child that moved starts over.
+    /// The tolerated failure rate. Default 5 in 60 s. One more failure quarantines the child for 30
+    /// s, and each further failure doubles that, up to an hour. It can be released earlier.
+    /// Failures are counted per node, so a move resets the count.
     ///
-    /// An `init` that returns an error does not count: what it needs may be away for a while. It is
-    /// tried again for as long as it takes, with the waits of [`ChildOptions::backoff`].
+    /// An error returned from `init` does not count, because a dependency may be temporarily
+    /// unavailable. Such a start is retried indefinitely with [`ChildOptions::backoff`].
     pub quarantine: Intensity,
-    /// Whether it is left where it is when load is levelled; a drain moves it all the same.
-    /// Default false.
+    /// Whether the child is exempt from rebalancing. A drain still moves it. Default false.
     pub stays: bool,
-    /// After how long without a message it is put to sleep, until the next call through its
-    /// address. Default never. Seen up to half of that later. A sixteenth of it is enough while its
-    /// node is short of memory: see [`Supervisors::limit_memory`](super::Supervisors::limit_memory).
+    /// Idle time after which the child sleeps until the next call through its address. Default
+    /// never. Detection may lag by up to half this time. Under memory pressure, a sixteenth of it
+    /// applies: see [`Supervisors::limit_memory`](super::Supervisors::limit_memory).
     pub idle_for: Option<Duration>,
 }
 
@@ -80,75 +79,76 @@ impl Default for ChildOptions {
     }
 }
 
-/// What a child is: that it is to run, and how to start it.
+/// The record that declares that a child should run, and how to start it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Spec {
-    /// The name of its kind.
+    /// The name of the child's kind.
     pub kind: Arc<str>,
-    /// Its arguments, as the kind encoded them.
+    /// The encoded arguments.
     pub args: Bytes,
-    /// How it is kept running.
+    /// The supervision options.
     pub options: Arc<ChildOptions>,
 }
 
-/// Where a child is, or is to be.
+/// A child's placement: its node and its state there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The version of the [`Spec`] it is about; of another it says nothing but the fence.
+    /// The version of the [`Spec`] that was placed. For any other version, only `fence` applies.
     pub spec: HlcTimestamp,
-    /// The node that has it, or had it last.
+    /// The child's current or last node.
     pub node: NodeId,
-    /// The number of its latest start.
+    /// The fencing token of the latest start.
     pub fence: Fence,
-    /// How often it was started again because it or its node failed.
+    /// The number of restarts caused by failures of the child or its node.
     pub restarts: u32,
-    /// How it stands there.
+    /// The child's state on that node.
     pub state: PlaceState,
-    /// Why it is there.
+    /// The reason for this placement.
     pub cause: Cause,
 }
 
-/// What follows a [`Place`] in its record. Earlier releases neither write nor read it.
+/// Extra fields stored after a [`Place`] in its record. Earlier releases neither write nor read
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outlook {
-    /// For how long after this was written the child is not started, since it failed.
+    /// The backoff or quarantine duration, counted from when the record was written.
     pub(crate) pause: Option<Duration>,
-    /// How many times in a row it was quarantined.
+    /// The number of consecutive quarantines.
     pub(crate) quarantines: u32,
-    /// What its process lacks to do its work.
+    /// What the child's process is waiting for.
     pub(crate) needs: Option<Arc<str>>,
     /// Set only in encoded records: [`PlaceState::Quarantined`] stands for [`PlaceState::Interrupted`].
     pub(crate) is_interrupted: bool,
 }
 
-/// How a child stands on its node.
+/// A child's state on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PlaceState {
-    /// The node is to start it.
+    /// The child is assigned to the node, which must start it.
     Assigned {
-        /// Nodes that could not start it; not asked again.
+        /// Nodes that could not start the child and are not tried again.
         refused: Vec<NodeName>,
     },
-    /// It runs.
+    /// The child is running as this process.
     Running(ProcessId),
-    /// The nodes before and this one could not start it; another one may.
+    /// The listed nodes could not start the child. Another node may be able to.
     Refused {
-        /// Which nodes.
+        /// The nodes that refused, including the current one.
         refused: Vec<NodeName>,
     },
-    /// It was idle and ended; the next call through its address wakes it.
+    /// The child was stopped for being idle. The next call through its address wakes it.
     Asleep(Option<Box<Handed>>),
-    /// It failed too often, or every node refused it. Left alone until its pause is over or it is
-    /// released.
+    /// The child failed too often, or every node refused it. It does not run until the quarantine
+    /// expires or it is released.
     Quarantined,
-    /// Its only process ended with its node before it had finished. It is not started again by itself.
-    /// Earlier releases take it for quarantined.
+    /// A run-once child was stopped before it finished, for example by a node failure. It is not
+    /// restarted automatically. Earlier releases read this state as quarantined.
     Interrupted,
 }
 
 impl PlaceState {
-    /// The word used in HTTP bodies, logs and metrics.
+    /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -162,38 +162,38 @@ impl PlaceState {
     }
 }
 
-/// Why a child is where it is.
+/// The reason for a child's placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Cause {
-    /// Somebody started it.
+    /// A caller started the child.
     Asked,
-    /// It was called while it was asleep.
+    /// The child was called while asleep.
     Woken,
-    /// It was released from quarantine.
+    /// The child was released from quarantine.
     Released,
-    /// Its process ended; in its own words.
+    /// The child's process exited with this reason.
     Ended(Arc<str>),
-    /// The node it was on is lost.
+    /// The child's previous node was lost.
     NodeLost(NodeId),
-    /// It was handed over by this node, which is being drained.
+    /// The given node handed the child off during a drain.
     Drained(NodeId),
-    /// It was handed over by this node to level the load or to satisfy its wish.
+    /// The given node handed the child off to balance load or satisfy a constraint.
     Rebalanced(NodeId),
-    /// A second copy of it ran here since a cut, and ended.
+    /// A second copy ran on the given node during a partition and lost the conflict.
     Conflict(NodeId),
-    /// A node could not start it, in its own words.
+    /// A node could not start the child, for this reason.
     Refused(Arc<str>),
-    /// It had been idle.
+    /// The child was idle.
     Idle,
-    /// Its node was on a side of a cut that had to stop its children, and is back.
+    /// The split policy had stopped the child, and its node may run children again.
     SplitHealed,
-    /// What ended its only process before it had finished.
+    /// A run-once child was stopped before it finished, for this reason.
     Interrupted(Arc<str>),
 }
 
 impl Cause {
-    /// The word used in HTTP bodies, logs and metrics.
+    /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -212,12 +212,12 @@ impl Cause {
         }
     }
 
-    /// Whether its process or its start failed.
+    /// Whether the child's process or start failed.
     pub(crate) fn is_failure(&self) -> bool {
         matches!(self, Self::Ended(_))
     }
 
-    /// What failed in the words of the process or its kind; else the whole cause.
+    /// Returns the contained failure message, or else the cause's display text.
     pub(crate) fn reason(&self) -> Arc<str> {
         match self {
             Self::Ended(why) | Self::Refused(why) | Self::Interrupted(why) => Arc::clone(why),
@@ -251,50 +251,50 @@ impl fmt::Display for Cause {
     }
 }
 
-/// What a node says of itself to a supervisor.
+/// The record that a node publishes to offer itself as a host for a supervisor's children.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Since when it takes children: the one that has longest plans for all.
+    /// When the node became a host. The longest-serving host is the planner.
     pub since: HlcTimestamp,
-    /// The kinds it can start.
+    /// The kinds that the node can start.
     pub kinds: BTreeSet<Arc<str>>,
-    /// What its children cost together, by a measure of the user's.
+    /// The total cost of the node's children, in a user-defined unit.
     pub cost: Option<u64>,
 }
 
 impl Host {
-    /// Reads what a node of this release or an earlier one says of itself.
+    /// Decodes a host record of this or an earlier release.
     pub(crate) fn read(value: &[u8]) -> Result<Self, RecordError> {
-        // An earlier one ends before the cost.
+        // Earlier releases omit `cost`, so append an encoded `None`.
         decode(value).or_else(|_| decode(&[value, &[0]].concat()))
     }
 }
 
-/// What is said to all nodes about a supervisor.
+/// The cluster-wide controls of a supervisor.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Control {
-    /// Whether moves that level the load wait.
+    /// Whether rebalancing is paused.
     pub paused: bool,
 }
 
-/// Which record.
+/// The key of a record. The first field is always the supervisor's name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordKey {
-    /// What a child is.
+    /// A child's spec.
     Spec(Arc<str>, Arc<str>),
-    /// Where it is.
+    /// A child's placement.
     Place(Arc<str>, Arc<str>),
-    /// What a node says of itself.
+    /// A node's host record.
     Host(Arc<str>, NodeId),
-    /// What is said to all.
+    /// The supervisor's control record.
     Control(Arc<str>),
 }
 
 impl RecordKey {
-    /// What the keys of all [`RecordKey::Host`]s begin with.
+    /// The prefix of every encoded [`RecordKey::Host`].
     pub(crate) const HOSTS: &[u8] = b"h";
 
-    /// The supervisor it is about.
+    /// Returns the supervisor's name.
     #[must_use]
     pub fn supervisor(&self) -> &Arc<str> {
         match self {
@@ -302,7 +302,7 @@ impl RecordKey {
         }
     }
 
-    /// The key of the replica set it is kept under.
+    /// Encodes the key for the replica set.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let join = |tag: u8, of: &str, rest: &str| {
@@ -314,7 +314,7 @@ impl RecordKey {
             Bytes::from(bytes)
         };
         match self {
-            // Before the places, in which order many changes at once are taken in.
+            // Batches are applied in key order, and `k` sorts specs before placements.
             Self::Spec(of, id) => join(b'k', of, id),
             Self::Place(of, id) => join(b'p', of, id),
             Self::Host(of, node) => join(b'h', of, &node.to_string()),
@@ -322,7 +322,7 @@ impl RecordKey {
         }
     }
 
-    /// The record kept under `bytes`, unless it is no such key.
+    /// Decodes a replica set key. Returns `None` if it is malformed.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&tag, rest) = bytes.split_first()?;
@@ -340,14 +340,14 @@ impl RecordKey {
     }
 }
 
-/// Why bytes are not a record. It is counted, and nothing is done about it.
+/// The reason why a record cannot be decoded. Such records are counted and ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
-    /// It was written by a release whose records this one cannot read.
+    /// The record has a format version that this release cannot read.
     #[error("record of version {0}, this release reads {VERSION}")]
     Version(u8),
-    /// The bytes are not such a record.
+    /// The record is malformed.
     #[error("record cannot be decoded")]
     Undecodable,
 }
@@ -383,7 +383,7 @@ impl Head {
     }
 
     fn read(bytes: &[u8]) -> Result<(Arc<str>, Arc<ChildOptions>), RecordError> {
-        // Left over bytes are what a later release says in addition.
+        // Ignore trailing bytes, so that later releases can append fields.
         let (head, _) =
             postcard::take_from_bytes::<Self>(bytes).map_err(|_why| RecordError::Undecodable)?;
         let wish = head.wish.unwrap_or_default();
@@ -407,14 +407,14 @@ impl Head {
     }
 }
 
-/// Reads specs, and keeps what they have in common once.
+/// Decodes specs and interns their kinds and options.
 #[derive(Debug, Default)]
 pub struct SpecReader {
     heads: BTreeMap<Bytes, (Arc<str>, Arc<ChildOptions>)>,
 }
 
 impl SpecReader {
-    /// Reads a spec; its arguments stay in `value`.
+    /// Decodes a spec. The arguments share the buffer of `value`.
     ///
     /// # Errors
     /// [`RecordError`].
@@ -447,7 +447,7 @@ impl SpecReader {
 }
 
 impl Spec {
-    /// The bytes that say it.
+    /// Encodes the spec.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION, 0, 0, 0, 0];
@@ -460,10 +460,11 @@ impl Spec {
     }
 }
 
-/// The bytes of a place and what follows it.
+/// Encodes a placement and its extra fields.
 pub(crate) fn encode_place(place: &Place, outlook: Option<&Outlook>) -> Bytes {
     if place.state == PlaceState::Interrupted {
-        // Earlier releases know neither the state nor the cause, and leave quarantined children alone.
+        // Earlier releases cannot decode this state or cause. Encode it as quarantined, which they
+        // do not restart.
         let (state, cause) = (PlaceState::Quarantined, Cause::Ended(place.cause.reason()));
         let outlook = Outlook { is_interrupted: true, ..outlook.cloned().unwrap_or_default() };
         return encode_with(&Place { state, cause, ..place.clone() }, &outlook);
@@ -483,7 +484,7 @@ fn encode_with(place: &Place, outlook: &Outlook) -> Bytes {
 /// Reads what [`encode_place`] wrote, in this release or an earlier one.
 ///
 /// # Errors
-/// [`RecordError`] when the place cannot be read.
+/// [`RecordError`] if the placement cannot be decoded.
 pub(crate) fn decode_place(value: &[u8]) -> Result<(Place, Option<Box<Outlook>>), RecordError> {
     let (&version, body) = value.split_first().ok_or(RecordError::Undecodable)?;
     if version != VERSION {
@@ -501,13 +502,13 @@ pub(crate) fn decode_place(value: &[u8]) -> Result<(Place, Option<Box<Outlook>>)
     Ok((place, Some(Box::new(outlook))))
 }
 
-/// The bytes that say `record`: of a place, a host or a control.
+/// Encodes a placement, host or control record.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
     let bytes = postcard::to_extend(record, vec![VERSION]);
     exactly(bytes.expect("records are plain data and grow a vector"))
 }
 
-/// The bytes without the room they grew into: they are kept for long, on every node.
+/// Drops spare capacity, because records are long-lived and stored on every node.
 fn exactly(bytes: Vec<u8>) -> Bytes {
     Bytes::from(bytes.into_boxed_slice())
 }

@@ -1,10 +1,9 @@
-//! The address of a child: calls find it where it is, also while it moves.
+//! Location-independent addresses that route messages to a child, even while it moves.
 //!
-//! A process's address goes stale when the process moves, and a proxy in front of it is one more
-//! hop that can loop. Here the caller's own node knows the places of all children, so a call goes
-//! straight to where the child is. What arrives too late, at a process that has just given its
-//! state away, is refused there with nothing done, waits here until the new place is known and is
-//! sent once more: at most [`HOPS_MAX`] times, never from one server to another.
+//! A process address goes stale when the child moves, and a proxy adds a hop that can loop. Here
+//! the caller's node knows every placement and sends directly. A process that has just handed off
+//! its state rejects the message unprocessed. The caller's node then waits for the new placement
+//! and resends, at most [`HOPS_MAX`] times. Servers never forward to each other.
 
 use std::{
     collections::BTreeMap,
@@ -36,22 +35,21 @@ use super::{
     waiters::Waiter,
 };
 
-/// How often a message that was refused with nothing done is sent to another place.
+/// Maximum number of times that a message rejected unprocessed is resent.
 pub const HOPS_MAX: u8 = 2;
-/// How many messages may wait for children that are on the way, in KiB, each at least one.
+/// Limit on messages waiting for unavailable children, in KiB. Each counts as at least 1 KiB.
 pub(crate) const WAITING_CALLS_MAX: usize = 64 << 10;
 
-/// A child of a supervisor, wherever it is: an address that follows it.
+/// The address of a supervised child, which stays valid when the child moves.
 ///
-/// Cheap to clone. With `#[purlin::server]`, the handle of the server is made from
-/// [`Child::address`].
+/// Cheap to clone. With `#[purlin::server]`, build the server's handle from [`Child::address`].
 ///
 /// # Guarantees
-/// Healthy: as [`RemoteRef`]. While the child moves, is started again or wakes: messages wait, up to
-/// 64 MiB of them per supervisor, until it is there or their deadline is over; what its old process
-/// had not begun to handle is sent to the new one, what it had is unknown as ever. A cast that had
-/// arrived at a process that ends is lost. Partitioned: as the records on this side say.
-/// One caller's messages arrive in order, but not across a move.
+/// Healthy: as [`RemoteRef`]. While the child moves, restarts or wakes: messages wait until it runs
+/// or their deadline passes, up to 64 MiB per supervisor. Calls that the old process had not begun
+/// are resent to the new one. Calls that it had begun have an unknown outcome. Casts queued at an
+/// exiting process are lost. Partitioned: routing follows this side's records. One caller's
+/// messages arrive in order, except across a move.
 pub struct Child<S: Server> {
     route: Arc<Route>,
     server: PhantomData<fn() -> S>,
@@ -92,13 +90,13 @@ impl<S: RemoteServer> Child<S> {
         Self { route, server: PhantomData }
     }
 
-    /// What it is called.
+    /// Returns the child's id.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.route.id
     }
 
-    /// Its process now, as far as this node knows.
+    /// Returns the child's current pid, from local state.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         match self.route.find() {
@@ -107,8 +105,8 @@ impl<S: RemoteServer> Child<S> {
         }
     }
 
-    /// The address that follows it, as other code takes one. Its own
-    /// [`pid`](Address::pid) says nothing: the child may be another process by then.
+    /// Returns a generic address that follows the child. Its [`pid`](Address::pid) is a
+    /// placeholder, because the child's process can change.
     #[must_use]
     pub fn address(&self) -> Address<S> {
         let target: Arc<dyn RemoteTarget> = Arc::clone(&self.route) as Arc<dyn RemoteTarget>;
@@ -126,12 +124,14 @@ impl<S: RemoteServer> Child<S> {
         self.call_within(message, CALL_WITHIN).await
     }
 
-    /// Sends `message` and waits for its reply, `within` at most, waiting for the child included.
+    /// Sends `message` and waits up to `within` for the reply, including any wait for the child to
+    /// start.
     ///
     /// # Errors
-    /// Every [`CallError`] says whether the child may have acted. [`CallError::NoProcess`] by name
-    /// when there is no such child. [`CallError::NotRunning`] with the reason when it is in quarantine, or
-    /// will not be started again before the call is over. [`CallError::Draining`] when this node has left.
+    /// Every [`CallError`] reports whether the child may have acted. [`CallError::NoProcess`], with
+    /// the id, if there is no such child. [`CallError::NotRunning`], with the reason, if the child
+    /// is quarantined or will not restart before the deadline. [`CallError::Draining`] if this node
+    /// has left.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the reply, not the work: treat it as unknown.
@@ -161,12 +161,12 @@ impl<S: RemoteServer> Child<S> {
     }
 }
 
-/// Where a message goes.
+/// The result of locating a child.
 enum Found {
     At(Pid),
-    /// It is on the way.
+    /// The child is starting or moving.
     Wait,
-    /// It is there once somebody starts it.
+    /// The child must first be woken or created.
     Activate,
     Nowhere,
 }
@@ -176,12 +176,12 @@ pub(crate) struct Route {
     hub: Arc<Hub>,
     room: Arc<Room>,
     id: Arc<str>,
-    /// What to start when it is not there.
+    /// For an actor, the spec to start if it does not exist.
     actor: Option<Arc<Spec>>,
     nowhere: Pid,
-    /// Where the last message went. If that is wrong by now, the refusal tells.
+    /// The cached pid of the last destination. Cleared when a message is rejected there.
     known: Mutex<Option<Pid>>,
-    /// Why the child could not be started when that was last tried from here.
+    /// The error of the last failed activation through this route.
     refusal: Mutex<Option<String>>,
     calls: Mutex<Calls>,
     next: AtomicU64,
@@ -190,7 +190,7 @@ pub(crate) struct Route {
 #[derive(Default)]
 struct Calls {
     pending: BTreeMap<u64, Arc<Routed>>,
-    /// Whether their deadlines are looked at.
+    /// Whether the route is registered for deadline checks.
     is_watched: bool,
 }
 
@@ -210,7 +210,7 @@ impl Encode for Encoded<'_> {
     }
 }
 
-/// One call until it has its answer.
+/// A pending call.
 struct Routed {
     route: Weak<Route>,
     number: u64,
@@ -227,15 +227,15 @@ struct Routed {
 struct Progress {
     hops: u8,
     is_over: bool,
-    /// What was sent, to another node.
+    /// The remote target and request id, for cancellation.
     sent: Option<(Arc<dyn RemoteTarget>, u64)>,
-    /// Where it was sent.
+    /// The process that the call was sent to.
     at: Option<Pid>,
     /// The task that waits for the child.
     waits: Option<AbortHandle>,
 }
 
-/// Nothing was done, and the child may be elsewhere.
+/// Whether the call was not processed and the child may be at another location.
 fn is_elsewhere(error: &CallError) -> bool {
     matches!(
         error,
@@ -248,10 +248,10 @@ fn is_elsewhere(error: &CallError) -> bool {
 }
 
 impl State {
-    /// Where the child, which may be an actor, is by the records here.
+    /// Locates the child in the local records.
     fn find(&self, id: &str, is_actor: bool) -> Found {
         match self.core.child(id) {
-            // Where it is known may be on its way to a node that has just come.
+            // A node that just joined may not have received the actor's records yet.
             None if is_actor && !self.core.is_complete() => Found::Wait,
             None if is_actor => Found::Activate,
             None => Found::Nowhere,
@@ -267,7 +267,8 @@ impl State {
         }
     }
 
-    /// To hear when the child's records change, or where it is by now if that is not `failed`.
+    /// Locates the child. Returns a waiter for its next change if it is not ready or is still at
+    /// `failed`.
     fn find_or_wait(
         &self,
         id: &Arc<str>,
@@ -304,7 +305,7 @@ impl Route {
         self.room.state.lock().core.status(now, wall, &self.id)
     }
 
-    /// What the caller is told who would have waited `within`.
+    /// Builds the error for a call with timeout `within` that reached no process.
     fn explain(&self, unsettled: Unsettled, within: Duration) -> CallError {
         let refusal = self.refusal.lock().clone();
         let why = match (unsettled, self.status(), refusal) {
@@ -319,19 +320,19 @@ impl Route {
         CallError::NotRunning { callee: self.callee(), why: why.into() }
     }
 
-    /// Whether the child is started again only after `left`.
+    /// Whether the child's next restart is more than `left` away.
     fn is_out_of_reach(&self, left: Duration) -> bool {
         matches!(self.status(), Some(ChildStatus::Restarting { after, .. }) if after > left)
     }
 
-    /// How long to wait before looking without being told: shortly while records are still coming,
-    /// of whose end nobody is told.
+    /// Returns the polling interval. It is short while records are still arriving, because their
+    /// completion triggers no notification.
     fn patience(&self) -> Duration {
         if self.room.state.lock().core.is_complete() { LOOK_AGAIN } else { ACTIVATE_AGAIN }
     }
 
-    /// Waits until the child is somewhere else than `failed`, and starts it if that is up to us.
-    /// `permit` is for the message that waits.
+    /// Waits until the child runs as a process other than `failed`, activating it if needed.
+    /// `permit` accounts for the waiting message.
     async fn settle(
         self: &Arc<Self>,
         failed: Option<&Pid>,
@@ -352,8 +353,8 @@ impl Route {
                 Ok(Found::At(pid)) => return Ok(pid),
                 Ok(Found::Activate) => {
                     let (me, permit) = (Arc::clone(self), Arc::clone(&permit));
-                    // Also when nobody waits any more: a child that is written down and not
-                    // started would hold up whoever calls it next.
+                    // Finish even if the caller stops waiting: a recorded but unstarted child would
+                    // delay the next caller.
                     let activated = GoesOn::new(async move {
                         let activated = me.room.activate(&me.hub, &me.id, me.actor.as_ref()).await;
                         drop(permit);
@@ -361,7 +362,7 @@ impl Route {
                     });
                     match tokio::time::timeout(left, activated).await {
                         Ok(Ok(())) => *self.refusal.lock() = None,
-                        // Somebody else may have better luck, or this one, a moment later.
+                        // Back off and retry. Another caller may also activate the child meanwhile.
                         Ok(Err(why)) => {
                             *self.refusal.lock() = Some(why);
                             tokio::time::sleep(left.min(again)).await;
@@ -372,7 +373,7 @@ impl Route {
                 }
                 Ok(Found::Nowhere | Found::Wait) => return Err(Unsettled::Nowhere),
                 Err(_) if self.is_out_of_reach(left) => return Err(Unsettled::Late),
-                // Now and then it looks without being told.
+                // Also poll, because not every change triggers a notification.
                 Err(told) => tokio::select! {
                     biased;
                     _told = told => {}
@@ -386,22 +387,22 @@ impl Route {
 
 /// How long to wait before a child that could not be woken is tried again.
 const ACTIVATE_AGAIN: Duration = Duration::from_millis(50);
-/// How often a message that waits looks by itself.
+/// Polling interval of a waiting message.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Why a message found no process.
 #[derive(Debug, Clone, Copy)]
 enum Unsettled {
-    /// Not in time.
+    /// The deadline passed or cannot be met.
     Late,
-    /// It is not to run, or is in quarantine.
+    /// The child does not exist, or is quarantined or interrupted.
     Nowhere,
-    /// This node has left the cluster and reaches nobody.
+    /// This node has left the cluster.
     Left,
 }
 
 impl Routed {
-    /// Sends it to the process `pid`.
+    /// Sends the call to the process `pid`.
     fn send(self: &Arc<Self>, route: &Route, pid: Pid) {
         let now = route.hub.clock.now();
         let left = self.deadline.saturating_since(now);
@@ -419,7 +420,7 @@ impl Routed {
             let inbound = Inbound { reply: Some(reply), consumed: None, deadline, trace };
             let target = Target::Id(pid.process);
             let life = pid.node.incarnation;
-            // An error has gone to the reply by then.
+            // `deliver` also reports any error through the reply.
             route.hub.processes.deliver(life, target, self.kind, &self.bytes, inbound).ok();
             return;
         }
@@ -433,8 +434,8 @@ impl Routed {
         }
     }
 
-    /// Notes what to withdraw when the caller goes away. If he went while it was being sent, or it
-    /// has gone on to another place after `hops`, nobody else would withdraw it.
+    /// Records the request for later cancellation. Cancels it now if the call ended or was rerouted
+    /// during the send, because nothing else would.
     fn was_sent(&self, hops: u8, target: Arc<dyn RemoteTarget>, request: u64) {
         let mut state = self.state.lock();
         if state.is_over || state.hops != hops {
@@ -445,7 +446,7 @@ impl Routed {
         }
     }
 
-    /// It has an answer, or is sent elsewhere.
+    /// Completes the call with `answer`, or reroutes it if the child may have moved.
     fn settle(self: &Arc<Self>, answer: Result<&[u8], CallError>) {
         let Some(route) = self.route.upgrade() else {
             self.complete(None, answer);
@@ -481,7 +482,7 @@ impl Routed {
         }
     }
 
-    /// Waits for the child in a task of its own, then sends it there.
+    /// Spawns a task that waits for the child and then sends the call.
     fn wait(self: &Arc<Self>, route: &Arc<Route>, failed: Option<Pid>, error: CallError) {
         let Some(permit) = route.permit(self.bytes.len()) else {
             self.complete(Some(route), Err(error));
@@ -507,7 +508,7 @@ impl Routed {
                     state.waits = Some(runtime.spawn(waiting).abort_handle());
                 }
             }
-            // The runtime is just ending.
+            // The runtime is shutting down.
             Err(_) => self.complete(None, Err(error)),
         }
     }
@@ -530,7 +531,7 @@ impl Route {
     }
 }
 
-/// The answer to a call from the place it was sent to last.
+/// The reply slot of one attempt of a call.
 struct Hop {
     call: Arc<Routed>,
     at: Pid,
@@ -538,7 +539,7 @@ struct Hop {
 
 impl ReplySlot for Hop {
     fn complete(&self, answer: Result<&[u8], CallError>) {
-        // An earlier place has nothing more to say.
+        // Ignore replies from an earlier destination.
         if self.call.state.lock().at.as_ref() == Some(&self.at) {
             self.call.settle(answer);
         }
@@ -570,7 +571,7 @@ impl Swept for Route {
             late.extend(calls.pending.values().filter(|call| call.deadline <= now).cloned());
         }
         for call in late {
-            // Sent: it may be at it right now. Not sent: it never was.
+            // A sent call may be running, so its outcome is unknown. An unsent call is not done.
             let was_sent = call.state.lock().at.is_some();
             let error = if was_sent {
                 CallError::NoReply(call.within)
@@ -666,7 +667,7 @@ impl RemoteTarget for Route {
                 Some(pid) if pid.node != self.hub.me => {
                     self.hub.remote.target(&pid).room().await;
                 }
-                // Of the mailbox of a process here nobody tells.
+                // There is no notification of space in a local mailbox, so poll.
                 _ => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         })
@@ -760,7 +761,7 @@ mod tests {
         let id = Arc::from("nobody");
         assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
         assert!(!state.elsewhere.is_awaited(&id));
-        // While records are still coming an actor may turn out to be somewhere.
+        // While records are still arriving, the actor may already exist on another node.
         state.core.records_complete(Instant::ZERO, false, &mut Vec::new());
         let told = state.find_or_wait(&id, true, None).err().unwrap();
         assert!(state.elsewhere.is_awaited(&id));
@@ -768,7 +769,7 @@ mod tests {
         assert!(!state.elsewhere.is_awaited(&id));
     }
 
-    /// A process on another node, and what was withdrawn there.
+    /// A mock remote process that records cancelled requests.
     #[derive(Debug)]
     struct There(Pid, Mutex<Vec<u64>>);
 

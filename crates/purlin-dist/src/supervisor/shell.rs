@@ -1,18 +1,18 @@
-//! The shell around the [`Core`]s: records come from a replica set, members from the cluster, and
-//! processes are started and stopped.
+//! The I/O shell around the [`Core`]s. It supplies records from a replica set and members from the
+//! cluster, and starts and stops processes.
 //!
-//! Whoever changes something runs the core himself, under one lock per supervisor, and carries out
-//! what it says; what takes time (starts, stops, states given) runs in tasks that report to the
-//! core when they are done. One task takes in what other nodes said, how members stand, and time.
+//! Each caller steps the core in its own task, under one lock per supervisor, and performs the
+//! outputs. Slow operations (starts, stops, handoffs) run in tasks that report back to the core.
+//! One background task handles remote writes, membership changes and timers.
 //!
-//! Here is what a node has of its supervisors, and how a core is run. Then, in reading order:
-//! - `follow`: the task that takes everything in; `arrivals`: whether all records are here
-//! - `records`: reading and writing them; `wire`: what nodes ask each other
-//! - `processes`: starts, stops and ends; `tasks`: work that outlives whoever began it
-//! - `hand_off`: a child moves with its state; `drain`: all of them do
-//! - `memory`: whether it is short
-//! - `needs`: what a process lacks to do its work
-//! - `cut`: whether this side may run children; `merge`: two copies become one
+//! This file holds the per-node and per-supervisor state and runs the core. The submodules are:
+//! - `follow`: the background task; `arrivals`: whether all members' records have arrived
+//! - `records`: replica reads and writes; `wire`: RPCs between nodes
+//! - `processes`: starts, stops and exits; `tasks`: work that outlives its caller
+//! - `hand_off`: moving a child with its state; `drain`: moving all children
+//! - `memory`: detecting memory pressure
+//! - `needs`: reporting what a process is waiting for
+//! - `cut`: applying the split policy; `merge`: merging duplicate copies
 
 mod arrivals;
 mod cut;
@@ -70,43 +70,43 @@ use tasks::spawn;
 use wire::Started;
 pub(crate) use wire::{MOVE, NotStarted, STOP, StartAtError};
 
-/// The replica set of all children's records, on the wire.
+/// The service id of the replica set that holds all children's records.
 pub const CHILDREN: ServiceId = ServiceId(13);
 
-/// How many supervisors a node knows of; records of more are counted and not acted on.
+/// Maximum supervisors per node. Records of further supervisors are counted and ignored.
 pub const SUPERVISORS_MAX: usize = 1_024;
 
 /// How many events of a supervisor are remembered.
 const EVENTS_MAX: usize = 16_384;
-/// For how long records gather on their way to a node that was sent some just now. Who starts a
-/// child gets its place with the answer, and everybody else can wait that long.
+/// How long records are batched for a node that was just sent some. The delay is harmless, because
+/// a start's requester gets the placement in the reply.
 const GATHER_FOR: Duration = Duration::from_millis(4);
-/// Keys per page when everything is compared.
+/// Keys per page in a full scan of the replica set.
 const PAGE: usize = 1_000;
-/// How long a node that remembers others from an earlier life waits to meet one of them, before it
-/// starts what it remembers as if nobody had done so since. Longer than joining takes.
+/// How long a restarted node whose stored records list other hosts waits for another member before
+/// it acts on those possibly stale records. Longer than joining takes.
 const ALONE_FOR: Duration = Duration::from_secs(3);
-/// How long a process may take to handle what waits and to terminate before it is killed, unless its
-/// kind takes longer to terminate.
+/// How long a process has to handle queued messages and terminate before it is killed. Raised to
+/// the longest terminate timeout of the registered kinds.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// How many states are given, and successors started, at once.
+/// Maximum concurrent state exports per node.
 const HAND_OFFS_AT_ONCE: usize = 64;
-/// How long a request to move a child may take, beyond giving its state and starting it.
+/// Timeout of a request to another node to move a child.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 
-/// How one supervisor behaves; equal on all nodes.
+/// The configuration of a supervisor. Must be the same on all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SupervisorConfig {
-    /// Placing, failover and levelling.
+    /// Placement, failover and rebalancing.
     pub core: CoreConfig,
-    /// Which side of a cut runs children. Default both.
+    /// Which side of a partition runs children. Default both.
     pub split: SplitConfig,
-    /// How many children there may be for this node to start another. Default 1 million.
+    /// Maximum children of the supervisor, checked when this node starts one. Default 1 million.
     pub children_max: usize,
-    /// The most bytes of state that move from one node to another. Default 1 MiB. One that is to
-    /// sleep may have at most 1 KiB less than 1 MiB, whatever is said here; with more it stays awake.
+    /// Maximum size of handed-off state, in bytes. Default 1 MiB. A sleeping child's state is also
+    /// limited to 1 MiB minus 1 KiB. A child with more stays awake.
     pub state_bytes_max: usize,
-    /// How long a process may take to give its state, with what waits before that. Default 5 s.
+    /// How long a process has to handle its queued messages and hand off its state. Default 5 s.
     pub hand_off_within: Duration,
     /// How long a start asked for by the user may take, its `init` included. Default 35 s.
     pub start_within: Duration,
@@ -125,24 +125,25 @@ impl Default for SupervisorConfig {
     }
 }
 
-/// What a node's supervisors stand on.
+/// The services that a node's supervisors depend on.
 #[derive(Debug, Clone)]
 pub struct Footing {
-    /// Who is here.
+    /// Cluster membership.
     pub cluster: Cluster,
     /// Calls between members.
     pub rpc: MembersRpc,
-    /// Processes elsewhere.
+    /// Access to processes on other nodes.
     pub remote: Remote,
     /// The processes of this node.
     pub processes: Processes,
-    /// A replica set of its own, as [`Supervisors::replica`](super::Supervisors::replica) says.
+    /// A dedicated replica set, configured by
+    /// [`Supervisors::replica`](super::Supervisors::replica).
     pub records: ReplicaSet,
 }
 
 type Veto = dyn Fn(&Supervisor, &placement::Move) -> bool + Send + Sync;
 
-/// What all supervisors of a node share.
+/// The state shared by all supervisors of a node.
 pub(crate) struct Hub {
     pub(crate) me: NodeId,
     pub(crate) clock: Arc<dyn Clock>,
@@ -155,13 +156,13 @@ pub(crate) struct Hub {
     pub(crate) rooms: RwLock<BTreeMap<Arc<str>, Arc<Room>>>,
     handing: Arc<Semaphore>,
     wake: Notify,
-    /// Until when the following task sleeps, in nanoseconds since the start of the clock.
+    /// When the background task next wakes, in nanoseconds since the clock's start.
     sleeps_until: AtomicU64,
     arrivals: Mutex<Arrivals>,
-    /// Until when nobody being here may mean that nobody was found yet.
+    /// Until this time, having no other members may only mean that discovery has not finished.
     alone_until: Instant,
     pub(crate) malformed: AtomicU64,
-    /// Whether this node uses more memory than it should.
+    /// Whether this node is above its memory limit.
     is_short: AtomicBool,
 }
 
@@ -170,7 +171,7 @@ pub(crate) struct Room {
     pub(crate) name: Arc<str>,
     hub: Weak<Hub>,
     weak: Weak<Self>,
-    /// Hears of the ends of all children's processes.
+    /// Receives the exits of all local child processes.
     ends: Arc<EndsHere>,
     pub(crate) state: Mutex<State>,
     pub(crate) kinds: RwLock<BTreeMap<Arc<str>, Arc<dyn AnyKind>>>,
@@ -179,24 +180,24 @@ pub(crate) struct Room {
     pub(crate) judge: Mutex<Judge>,
     pub(crate) merge: RwLock<Option<Arc<dyn Merge<LostCopy>>>>,
     pub(crate) veto: RwLock<Option<Arc<Veto>>>,
-    /// Calls that wait for a child to be somewhere.
+    /// Limits the bytes of messages that wait for unavailable children.
     pub(crate) waiting_calls: Arc<Semaphore>,
 }
 
 pub(crate) struct State {
     pub(crate) core: Core,
     pub(crate) reader: SpecReader,
-    /// Who waits for the outcome of a start here.
+    /// Tasks waiting for the result of a local start.
     starting: Waiters<Started>,
-    /// Who waits for a child to be somewhere else.
+    /// Tasks waiting for a child's placement or state to change.
     pub(crate) elsewhere: Waiters<()>,
-    /// Whose end is told.
+    /// The child id of each monitored process.
     watched: BTreeMap<ProcessId, Arc<str>>,
-    /// Places that the replica set has refused so far, as decided.
+    /// Placement writes that the replica set rejected and that await a retry.
     owed: BTreeMap<Arc<str>, Place>,
-    /// What this node says of itself.
+    /// This node's published host record.
     pub(crate) host: Option<Host>,
-    /// What its children cost together, by the user's last word.
+    /// The total cost of this node's children, as last reported by the user.
     pub(crate) cost: Option<u64>,
 }
 
@@ -207,10 +208,10 @@ impl fmt::Debug for Room {
 }
 
 impl Hub {
-    /// The bounds of the replica set.
+    /// Returns the configuration of the replica set.
     pub(crate) fn replica() -> ReplicaConfig {
         let mut config = ReplicaConfig::new(CHILDREN, "children");
-        // Bounded above, per supervisor.
+        // `children_max` already limits the records per supervisor.
         config.keys_max = usize::MAX;
         config.sync.gather_for = GATHER_FOR;
         config
@@ -219,7 +220,7 @@ impl Hub {
     pub(crate) fn start(footing: Footing) -> Result<Arc<Self>, ServeError> {
         let Footing { cluster, rpc, remote, processes, records } = footing;
         records.follow(&cluster);
-        // Before anything is read, so that no change falls between.
+        // Subscribe before the first read, so that no change is missed.
         let (told, views) = (records.watch_others(), cluster.watch());
         let begun = processes.clock().now();
         let alone_until =
@@ -249,7 +250,7 @@ impl Hub {
         Ok(hub)
     }
 
-    /// The supervisor `name`, opened now if it is not open yet.
+    /// Returns the supervisor `name`, creating its local state if needed.
     pub(crate) fn room(&self, name: &str) -> Result<Arc<Room>, TooManySupervisors> {
         if let Some(room) = self.rooms.read().get(name) {
             return Ok(Arc::clone(room));
@@ -287,16 +288,16 @@ impl Hub {
         Ok(room)
     }
 
-    /// Whether this node has said goodbye, and so reaches no other any more.
+    /// Whether this node has left or is shutting down, and so can no longer reach other nodes.
     pub(crate) fn has_left(&self) -> bool {
         self.processes.is_shutting_down()
             || self.cluster.drain_progress().borrow().phase >= Phase::Leaving
     }
 
-    /// Waits until a drain has come to the goodbye.
+    /// Waits until a drain reaches its leaving phase.
     pub(crate) async fn left(&self) {
         let mut progress = self.cluster.drain_progress();
-        // An error means that the node is gone.
+        // An error means that the node has shut down.
         progress.wait_for(|progress| progress.phase >= Phase::Leaving).await.ok();
     }
 
@@ -305,13 +306,13 @@ impl Hub {
     }
 }
 
-/// There are as many supervisors as a node knows.
+/// The node has reached its limit on supervisors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a node knows at most {SUPERVISORS_MAX} supervisors")]
 pub struct TooManySupervisors;
 
 impl Room {
-    /// Lets the core take one step and carries out what it says.
+    /// Steps the core once and performs its outputs.
     pub(crate) fn step<T>(
         &self,
         hub: &Hub,
@@ -342,13 +343,13 @@ impl Room {
                 Output::Erase(id) => {
                     let key = RecordKey::Place(Arc::clone(&self.name), id).to_bytes();
                     if let Err(error) = hub.records.remove(key) {
-                        // Who comes to it next without its spec removes it.
+                        // The planner eventually removes a placement that has no spec.
                         tracing::debug!(%error, "place not removed");
                     }
                 }
                 Output::Remove(id, version) => {
                     let key = RecordKey::Spec(Arc::clone(&self.name), id).to_bytes();
-                    // Overwritten: then it is another child by now.
+                    // If the spec was overwritten, it belongs to a new child and must stay.
                     hub.records.remove_if(key, version).ok();
                 }
                 Output::Start { id, spec, fence, restarts, state } => {
@@ -418,7 +419,7 @@ impl Room {
         }
     }
 
-    /// Runs `work` in a task of its own, as long as node and supervisor are there.
+    /// Spawns `work`, unless the node or the supervisor has been dropped.
     fn with<F, Fut>(&self, hub: &Hub, work: F)
     where
         F: FnOnce(Arc<Hub>, Arc<Self>) -> Fut,

@@ -1,35 +1,33 @@
-//! Who goes on when the cluster is cut, and who stops.
+//! Split policies, which decide which side of a partition keeps running children.
 //!
-//! A node that no longer hears of others cannot tell a dead node from a cut cable. If it takes the
-//! children of the silent ones over, both sides of a cut run them; if it does not, nobody runs
-//! those of the dead. No rule is right for everything, so a supervisor has a [`Policy`]; each keeps
-//! the promise that of two sides that cannot reach each other at most one goes on (all but
-//! [`Policy::None`]), and each loses something else for it, which its documentation says and
-//! [`simulate`] shows before anybody depends on it.
+//! A node cannot distinguish a crash from a partition. If it takes over the children of unreachable
+//! nodes, both sides of a partition run them. If it does not, the children of crashed nodes stay
+//! down. No rule suits every case, so each supervisor has a [`Policy`]. All except [`Policy::None`]
+//! guarantee that at most one side keeps running. Each gives up availability in different cases,
+//! which its documentation lists and [`simulate`] can show in advance.
 //!
-//! What a promise like this usually breaks on:
-//! - *Who counts is what is visible.* Then a minority that gains members becomes a majority, and
-//!   members that are forgotten one by one make every side whole. Here voters are configured, or
-//!   else frozen as they were when everybody was there; nothing lowers a quorum but
-//!   [`Split::forget`] and members that leave in peace.
-//! - *Half-broken links.* Two nodes that do not reach each other but share a third are on one side
-//!   and on two at once. Both stop, and the others decide without them.
-//! - *Acting too early.* The side that goes on waits, after its view has been stable, for
-//!   [`SplitConfig::takeover_after`], in which the other side stops.
-//! - *Stopping too late.* Who is cut off loses the others one by one, and more slowly than they lose
-//!   it: nobody confirms its suspicions. So who has no right to go on does not wait for its view to
-//!   rest: it stops once that has been so for [`SplitConfig::stable_after`], whoever else goes. And who
-//!   hears nobody at all for that long is alone, whatever its view says.
+//! The policies guard against these common mistakes:
+//! - *Counting only visible members.* A minority could become a majority by gaining members or by
+//!   dropping unreachable ones. Here the voters are configured, or frozen as of the last complete
+//!   view. Only [`Split::forget`] and graceful leaves lower a quorum.
+//! - *Ignoring partial connectivity.* Two nodes may be unable to reach each other while both reach
+//!   a third. Here both stop, and the other nodes decide without them.
+//! - *Taking over too early.* Once its view is stable, the winning side waits for
+//!   [`SplitConfig::takeover_after`], so that the losing side can stop.
+//! - *Stopping too late.* An isolated node marks the others down one by one, and more slowly than
+//!   they mark it, because no node confirms its suspicions. So a losing side stops once it has been
+//!   losing for [`SplitConfig::stable_after`], even if its view is still changing. A node that
+//!   receives nothing for that long considers itself alone, regardless of its view.
 //!
-//! Deciding takes the same time on both sides only as far as clocks run alike and views change
-//! together: a node that was paused may go on for a moment after the others took over. What must
-//! never run twice needs a fencing token beside any of these.
+//! The timing is safe only if clocks run at similar rates and views change at similar times. A
+//! paused node may run briefly after the others have taken over. Work that must never run twice
+//! also needs a fencing token.
 //!
-//! Pure: told what is seen and when, answers with a [`Verdict`].
+//! Pure: takes the time and a view, and returns a [`Verdict`].
 //!
 //! # Source
-//! The strategies are those of Akka's split brain resolver; counting configured voters is that of
-//! every consensus system.
+//! The policies come from Akka's split brain resolver. Counting configured voters is standard in
+//! consensus systems.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,47 +40,46 @@ use std::{
 use purlin_cluster::{swim::State, view::View};
 use purlin_core::{Instant, NodeName};
 
-/// How long a view must not have changed before it is decided on, unless chosen otherwise.
+/// The default time for which a view must be unchanged before a decision is made.
 ///
 /// Longer than the members of a small cluster take to agree on who is down. A guess.
 pub const STABLE_AFTER_DEFAULT: Duration = Duration::from_secs(5);
 
-/// The longest [`SplitConfig::stable_after`] and [`SplitConfig::takeover_after`].
+/// Maximum value of [`SplitConfig::stable_after`] and [`SplitConfig::takeover_after`].
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
 
-/// The most voters that may be configured.
+/// Maximum number of configured voters.
 pub const VOTERS_MAX: usize = 1_024;
 
-/// Which side of a cut goes on.
+/// Selects the side of a partition that keeps running children.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[non_exhaustive]
 pub enum Policy {
-    /// Every side goes on: children run on each until the cut heals, then one of each stays.
-    /// Nothing ever stops for a cut.
+    /// Every side keeps running all children. After the heal, one copy of each child survives.
     #[default]
     None,
-    /// The side with more than half of the voters goes on; of two halves the one with the voter
-    /// whose name is least. Wrong when more than half of the voters die at once, or when a cut has
-    /// three sides: then all stop.
+    /// The side with more than half of the voters keeps running. In a tie, the side with the lowest
+    /// voter name wins. Drawback: all nodes stop if more than half of the voters crash at once, or
+    /// if a three-way partition leaves no majority.
     KeepMajority,
-    /// Whoever has at least `size` voters goes on, and a cluster that never had as many does not
-    /// begin. Wrong when so many die that fewer are left: then all stop, until some are back.
+    /// A side with at least `size` voters keeps running. A new cluster runs nothing until it has
+    /// that many. Drawback: if crashes leave fewer, all nodes stop until enough return.
     StaticQuorum {
         /// How many voters are needed: more than half of them.
         size: NonZeroU32,
     },
-    /// The side with the oldest voter goes on, for what runs on the oldest. Wrong when the oldest
-    /// is on a small side: that one goes on, and all others stop.
+    /// The side with the oldest voter keeps running, which suits work placed on the oldest node.
+    /// Drawback: if that side is small, most of the cluster stops.
     KeepOldest {
-        /// Whether the oldest stops when it is all alone, so that the others go on. Without it a
-        /// crash of the oldest stops everybody else.
+        /// Whether the oldest voter stops when it is alone, so that the others keep running. If
+        /// false, its crash stops all other nodes.
         down_if_alone: bool,
     },
-    /// All stop, whatever the cut: for what had rather not run than run twice, and is restarted by
-    /// others. Wrong at every crash.
+    /// Every side stops. Suits externally restarted work for which downtime is better than a
+    /// duplicate. Drawback: any crash stops all nodes.
     DownAll,
-    /// The side that gets a lease goes on; one with fewer than half of the voters asks later.
-    /// Wrong when nobody reaches the lease: then all stop.
+    /// The side that acquires a lease keeps running. A minority side delays its request. Drawback:
+    /// all nodes stop if no side can reach the lease service.
     Lease,
 }
 
@@ -116,7 +113,7 @@ impl fmt::Display for Policy {
     }
 }
 
-/// A text is no [`Policy`].
+/// A string is not a valid [`Policy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "policy {0:?} is none of none, keep-majority, static-quorum=SIZE, keep-oldest, keep-oldest-even-alone, down-all, lease"
@@ -142,32 +139,32 @@ impl FromStr for Policy {
     }
 }
 
-/// A policy, who counts for it and how long it waits. The same on all nodes, or sides may decide
-/// by different rules.
+/// A split policy with its voters and delays. Must be the same on all nodes, or the sides may
+/// decide by different rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitConfig {
     /// The policy.
     pub policy: Policy,
-    /// Who counts, whether seen or not. Empty: the members there were when last nobody was
-    /// missing, which a node that starts during a cut cannot know.
+    /// The voters, counted even if they were never seen. If empty, the members of the last complete
+    /// view vote. A node that starts during a partition cannot know that view.
     pub voters: BTreeSet<NodeName>,
-    /// Only members with this role count. Not together with `voters`, who are named already.
+    /// Restricts the voters to members with this role. Cannot be combined with `voters`.
     pub role: Option<String>,
-    /// How long the view must not have changed before it is decided on. At least as long as the
-    /// members take to agree on who is down, and as a silent connection stays open (4 s unless
-    /// chosen otherwise), or a side that had to stop may take the records it has for all there are
-    /// when it is back; longer means later failover. At most [`WAIT_MAX`].
+    /// How long the view must be unchanged before a decision. It must cover the time that members
+    /// need to agree on who is down. It must also cover the connection idle timeout (default 4 s),
+    /// or a stopped side may treat its stale records as complete after the heal. Longer values
+    /// delay failover. At most [`WAIT_MAX`].
     pub stable_after: Duration,
-    /// How long the side that goes on waits beyond that, while the other stops. At least what the
-    /// slowest child takes to stop. At most [`WAIT_MAX`].
+    /// How much longer the winning side waits, so that the losing side can stop. Must cover the
+    /// slowest child's shutdown. At most [`WAIT_MAX`].
     pub takeover_after: Duration,
-    /// Whether all stop when the view keeps changing for so long (`stable_after` and three quarters
-    /// more) that sides may have decided on different views.
+    /// Whether to stop if the view keeps changing for 1.75 times `stable_after`, after which the
+    /// sides may have decided on different views.
     pub stop_when_unstable: bool,
 }
 
 impl SplitConfig {
-    /// `policy` among the members last agreed on, with the usual waits.
+    /// Creates a configuration for `policy` with default delays and no configured voters.
     #[must_use]
     pub fn new(policy: Policy) -> Self {
         Self {
@@ -180,10 +177,10 @@ impl SplitConfig {
         }
     }
 
-    /// Whether the policy can keep its promise with this.
+    /// Validates the configuration, including that two sides cannot both have a quorum.
     ///
     /// # Errors
-    /// [`SplitError`] naming what cannot be.
+    /// [`SplitError`], which identifies the invalid setting.
     pub fn check(&self) -> Result<(), SplitError> {
         for (field, value) in
             [("stable_after", self.stable_after), ("takeover_after", self.takeover_after)]
@@ -208,7 +205,7 @@ impl SplitConfig {
     }
 }
 
-/// Whether of `voters`, no two sides can have `size` each, and one side can.
+/// Whether `size` is more than half of `voters` and at most all of them.
 fn is_quorum(size: NonZeroU32, voters: usize) -> bool {
     let size = wide(size);
     size <= voters && size * 2 > voters
@@ -222,83 +219,84 @@ fn wide(size: NonZeroU32) -> usize {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SplitError {
-    /// A wait is out of bounds.
+    /// A delay exceeds its limit.
     #[error("{field} of {value:?} exceeds limit {WAIT_MAX:?}")]
     TooLong {
-        /// Which wait.
+        /// The invalid field.
         field: &'static str,
-        /// How long it is.
+        /// The given duration.
         value: Duration,
     },
     /// There are too many voters.
     #[error("{len} voters exceed limit {VOTERS_MAX}")]
     TooManyVoters {
-        /// How many there are.
+        /// The number of voters given.
         len: usize,
     },
-    /// Two answers to who counts.
+    /// Both `role` and `voters` are set.
     #[error("role {role:?} and voters both say who counts; give one")]
     RoleAndVoters {
         /// The role.
         role: String,
     },
-    /// Two sides could have that many, or none can.
+    /// The quorum size is not a majority of the voters, or exceeds their number.
     #[error(
         "a quorum of {size} does not suit {voters} voters: it takes more than half of them and at most all"
     )]
     NoQuorum {
-        /// What was asked for.
+        /// The given quorum size.
         size: NonZeroU32,
         /// How many voters there are.
         voters: usize,
     },
 }
 
-/// What counts about a member.
+/// The attributes of a member that policies use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Fact {
-    /// When it started, comparable between members: less is older.
+    /// The member's start time, comparable between members. Smaller is older.
     pub since: u64,
-    /// What it is for.
+    /// The member's roles.
     pub roles: BTreeSet<String>,
 }
 
-/// What a node knows about the cluster at a moment.
+/// One node's view of the cluster at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sight {
-    /// Who is looking.
+    /// The observing node.
     pub me: NodeName,
-    /// Everybody who has not left, reached or not, oneself included.
+    /// All members that have not left, reachable or not, including `me`.
     pub members: BTreeMap<NodeName, Fact>,
-    /// Those who left in peace, as far as it is still known. Who is merely no longer remembered is
-    /// not among them, and so still counts.
+    /// Members known to have left gracefully. A member that was only dropped from the view is not
+    /// included, and so still counts.
     pub left: BTreeSet<NodeName>,
-    /// Those of them that can be reached, if need be through others; oneself included.
+    /// The members that are reachable, directly or indirectly, including `me`.
     pub reached: BTreeSet<NodeName>,
     /// Pairs that do not reach each other directly, as far as it is known here.
     pub broken: BTreeSet<(NodeName, NodeName)>,
-    /// What is known of the lease; for [`Policy::Lease`].
+    /// The state of the lease, for [`Policy::Lease`].
     pub lease: LeaseSight,
-    /// When anybody else was last heard.
+    /// When this node last received a message from any other node.
     pub heard_at: Instant,
 }
 
-/// What is known of the lease that decides under [`Policy::Lease`].
+/// The known state of the lease used by [`Policy::Lease`].
 ///
-/// Whoever reports it stops reporting it when it may have expired.
+/// The caller must reset it to `Unknown` once the lease may have expired.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LeaseSight {
-    /// It was not asked for, or the answer is too old.
+    /// The lease was not requested, or the reply is stale.
     #[default]
     Unknown,
-    /// This node has it.
+    /// The given node holds the lease.
     Held(NodeName),
-    /// Whoever keeps it could not be asked.
+    /// The lease service could not be reached.
     Unreachable,
 }
 
 impl Sight {
-    /// What `view` says: alive and suspected members are reached, and who suspects whom is broken.
+    /// Converts a membership view. Alive and suspect members count as reachable, and each suspicion
+    /// counts as a broken link.
     #[must_use]
     pub fn of(view: &View, heard_at: Instant, lease: LeaseSight) -> Self {
         let present = || view.members.iter().filter(|member| member.state != State::Left);
@@ -324,12 +322,12 @@ impl Sight {
         }
     }
 
-    /// The same if nobody else can be reached.
+    /// Returns a copy in which only `me` is reachable.
     fn alone(&self) -> Self {
         Self { reached: BTreeSet::from([self.me.clone()]), ..self.clone() }
     }
 
-    /// Whom `node` does not reach although both are reached from here.
+    /// Returns a reachable member whose direct link to `node` is broken.
     fn cannot_reach(&self, node: &NodeName) -> Option<&NodeName> {
         self.broken.iter().find_map(|(a, b)| match (a == node, b == node) {
             (true, _) if self.reached.contains(b) => Some(b),
@@ -338,87 +336,87 @@ impl Sight {
         })
     }
 
-    /// The reached nodes that reach each other.
+    /// Returns the reachable nodes that have no broken link to another reachable node.
     fn fully_connected(&self) -> BTreeSet<NodeName> {
         self.reached.iter().filter(|node| self.cannot_reach(node).is_none()).cloned().collect()
     }
 }
 
-/// Whether a node goes on, and why, if its view stays as it is.
+/// A policy's decision for one node, assuming that its view does not change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opinion {
-    /// Whether it goes on.
+    /// Whether the node keeps running children.
     pub keeps: bool,
-    /// What makes it so.
+    /// The reason for the decision.
     pub why: Why,
 }
 
-/// What makes a node go on or stop.
+/// The reason why a node keeps running or stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Why {
-    /// Nobody is missing.
+    /// All members are reachable.
     Whole,
-    /// The policy stops nobody.
+    /// The policy never stops a side.
     NoPolicy,
-    /// The policy stops everybody.
+    /// The policy stops every side.
     All,
-    /// So many of the voters are here.
+    /// The number of voters on this side decided.
     Votes {
-        /// Voters here.
+        /// Voters on this side.
         here: usize,
         /// All voters.
         of: usize,
     },
-    /// Exactly half of the voters are here; this one decides.
+    /// This side has exactly half of the voters, so the lowest name breaks the tie.
     Half {
-        /// The voter of the least name.
+        /// The voter with the lowest name.
         lowest: NodeName,
     },
-    /// So many voters are here, and so many are needed.
+    /// The static quorum decided.
     Quorum {
-        /// Voters here.
+        /// Voters on this side.
         here: usize,
-        /// How many are needed.
+        /// The quorum size.
         needs: usize,
     },
     /// There are so many voters that two sides could have a quorum.
     QuorumTooSmall {
-        /// How many are needed.
+        /// The quorum size.
         needs: usize,
         /// All voters.
         of: usize,
     },
-    /// The oldest voter decides.
+    /// The side with the oldest voter wins.
     Oldest {
-        /// Who it is.
+        /// The oldest voter.
         oldest: NodeName,
     },
-    /// The oldest voter is the only one missing, or is alone here: the others go on.
+    /// The oldest voter is isolated from all other voters, so the others keep running.
     OldestAlone {
-        /// Who it is.
+        /// The oldest voter.
         oldest: NodeName,
     },
-    /// A voter has never been seen, so who is oldest is not known.
+    /// A voter has never been seen, so the oldest voter cannot be determined.
     NeverSeen {
         /// The voter.
         voter: NodeName,
     },
-    /// Who has the lease decides.
+    /// The side with the lease holder wins.
     Lease {
-        /// Who has it.
+        /// The lease holder.
         holder: NodeName,
     },
-    /// The lease was not asked for yet.
+    /// The lease has not been requested yet.
     LeaseUnknown,
-    /// Whoever keeps the lease could not be asked.
+    /// The lease service could not be reached.
     LeaseUnreachable,
-    /// This node does not reach another that others reach.
+    /// This node cannot reach a member that other nodes can reach.
     Indirect {
-        /// The other.
+        /// The unreachable member.
         to: NodeName,
     },
-    /// The view changes faster than it can be decided on.
+    /// The view changes too often for a safe decision.
     Unstable,
 }
 
@@ -446,50 +444,51 @@ impl fmt::Display for Why {
     }
 }
 
-/// What a node is to do.
+/// The action that a node must take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Go on, and take over what the missing ones had.
+    /// Keep running, and take over the children of unreachable nodes.
     Keep {
-        /// What makes it so.
+        /// The reason for the verdict.
         why: Why,
     },
     /// Stop the children here, and start none.
     Stop {
-        /// What makes it so.
+        /// The reason for the verdict.
         why: Why,
     },
-    /// Go on with what runs, and take nothing over. Ask again at `until`, or when something is
-    /// seen.
+    /// Keep the running children, but take over none. Re-evaluate at `until` or when the view
+    /// changes.
     Undecided {
-        /// When the time is up.
+        /// When to re-evaluate.
         until: Instant,
-        /// What it will be if the view stays: when this does not keep, nothing new is to start.
+        /// The expected decision if the view does not change. If it is to stop, start no new
+        /// children.
         leaning: Opinion,
-        /// Whether to ask for the lease now, in the name of this side: its first fully connected
-        /// voter does, the others ask who has it.
+        /// Whether to request the lease now. One node acquires it for the side, and the others
+        /// query its holder.
         ask_lease: bool,
     },
 }
 
-/// Follows what is seen until it has been stable, and decides then.
+/// Tracks a node's view over time and applies the split policy once the view is stable.
 ///
-/// One per supervisor with a policy. Keeps, beside the configuration, who was there when last
-/// nobody was missing; a restart forgets that, which is why voters are better configured.
+/// Each supervisor with a policy has one. It keeps the members of the last complete view in memory
+/// only, so configured voters are safer across restarts.
 #[derive(Debug, Clone)]
 pub struct Split {
     config: SplitConfig,
-    /// Who was there when last nobody was missing.
+    /// The members of the last view in which no member was missing.
     agreed: BTreeMap<NodeName, Fact>,
     seen: Option<Seen>,
     changed_at: Instant,
-    /// When the first of the changes came that have not been stable since.
+    /// When the current series of view changes began.
     unstable_since: Option<Instant>,
-    /// When this side stops unless something speaks for it before.
+    /// When this side stops, unless the decision turns in its favour first.
     lost_at: Option<Instant>,
 }
 
-/// What a change is a change of.
+/// The parts of a view that are compared to detect a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     whole: bool,
@@ -498,7 +497,7 @@ struct Seen {
 }
 
 impl Split {
-    /// A node that has seen nothing yet.
+    /// Creates the state of a node that has no view yet.
     ///
     /// # Errors
     /// As for [`SplitConfig::check`].
@@ -520,17 +519,18 @@ impl Split {
         &self.config
     }
 
-    /// No longer counts `node`, which is never to come back, unless it is a configured voter.
+    /// Stops counting a permanently removed `node`. Configured voters still count.
     ///
-    /// For people: only they can know that a node is dead and not merely out of reach. Said on two
-    /// sides of a cut about each other, it makes both whole.
+    /// This is an operator action, because only an operator can know that a node has crashed and is
+    /// not just unreachable. If the two sides of a partition forget each other, both keep running.
     pub fn forget(&mut self, node: &NodeName) {
         self.agreed.remove(node);
     }
 
-    /// Takes what is seen now and says what to do. An early, late or repeated call does no harm.
+    /// Applies the current view and returns the verdict. Early, late or repeated calls are
+    /// harmless.
     pub fn step(&mut self, now: Instant, sight: &Sight) -> Verdict {
-        // Whoever leaves in peace has stopped what it ran; leaving makes its own side smaller
+        // A node that leaves gracefully has stopped its children. Leaving shrinks its own side
         // first, so it cannot give another side the majority.
         self.agreed.retain(|node, _| !sight.left.contains(node));
         if self.is_whole(sight) {
@@ -545,7 +545,7 @@ impl Split {
             return Verdict::Keep { why: opinion.why };
         }
         let is_against = !opinion.keeps && opinion.why != Why::LeaseUnknown;
-        // Silence was heard for half the time before it counted.
+        // Detecting that no messages arrive has already taken half of `stable_after`.
         let share = if is_silent { 2 } else { 1 };
         let lost_at = now + self.config.stable_after / share;
         self.lost_at = is_against.then(|| self.lost_at.map_or(lost_at, |at| at.min(lost_at)));
@@ -564,23 +564,23 @@ impl Split {
         self.settle(now, opinion)
     }
 
-    /// When to look again although nothing was seen: nobody tells of silence.
+    /// Returns when to re-evaluate if no further message arrives, since that triggers no event.
     #[must_use]
     pub fn listen_at(&self, sight: &Sight) -> Instant {
         sight.heard_at + self.config.stable_after / 2
     }
 
-    /// What speaks against going on if nobody is heard any more.
+    /// Returns a decision to stop if no messages arrive and the policy would stop a lone node.
     ///
-    /// Silence counts after half of `stable_after`, so that it has been looked at twice before anything
-    /// stops: after a pause of the whole node what others said meanwhile is still to be read.
+    /// This applies after half of `stable_after`, so it is checked twice before anything stops. A
+    /// node that was paused then has time to read its buffered messages.
     fn alone(&self, now: Instant, sight: &Sight) -> Option<Opinion> {
         let is_silent = now >= self.listen_at(sight);
         let alone = is_silent.then(|| decide(&self.config, &self.agreed, &sight.alone()));
         alone.filter(|it| !it.keeps && it.why != Why::LeaseUnknown)
     }
 
-    /// Whether everybody who was there is, every voter too, and all reach each other.
+    /// Whether all voters and previously agreed members are present and fully connected.
     fn is_whole(&self, sight: &Sight) -> bool {
         let connected = sight.fully_connected();
         connected.len() == sight.reached.len()
@@ -591,7 +591,7 @@ impl Split {
         let whole = self.is_whole(sight);
         let seen =
             Seen { whole, reached: sight.reached.clone(), connected: sight.fully_connected() };
-        // More members, or fewer in peace, are no reason for doubt.
+        // Joins and graceful leaves in a complete view do not count as instability.
         let is_calm = self.seen.as_ref().is_some_and(|last| last.whole && whole || *last == seen);
         if !is_calm {
             if now >= self.changed_at + self.config.stable_after {
@@ -603,18 +603,19 @@ impl Split {
         self.seen = Some(seen);
     }
 
-    /// Until when the view has to become stable; none once it has.
+    /// Returns the deadline for the view to become stable, or `None` if it is stable or the check
+    /// is off.
     fn unstable_until(&self, now: Instant) -> Option<Instant> {
         let is_stable = now >= self.changed_at + self.config.stable_after;
         let since = self.unstable_since.filter(|_| !is_stable && self.config.stop_when_unstable)?;
         Some(since + self.config.stable_after + self.config.stable_after * 3 / 4)
     }
 
-    /// What to do about an opinion that is as old as the last change.
+    /// Turns a decision into a verdict, based on the time since the last view change.
     fn settle(&self, now: Instant, opinion: Opinion) -> Verdict {
         let stable_at = self.changed_at + self.config.stable_after;
         if opinion.why == Why::LeaseUnknown {
-            // A smaller side leaves the lease to the larger one for a while.
+            // A minority side delays its request, so that the majority side gets the lease first.
             let ask_at =
                 if opinion.keeps { stable_at } else { stable_at + self.config.takeover_after / 2 };
             let ask_lease = now >= ask_at;
@@ -635,10 +636,10 @@ impl Split {
     }
 }
 
-/// What a node that sees `sight` makes of it by `config`, with `agreed` members when nobody was
-/// missing. Timeless: [`Split`] adds when to act on it.
+/// Applies the policy in `config` to `sight`. `agreed` holds the members of the last complete view.
+/// Ignores time: [`Split`] decides when to act on the result.
 ///
-/// Under [`Policy::Lease`] with an unknown lease, `keeps` tells whether to ask for it at once.
+/// Under [`Policy::Lease`] with an unknown lease, `keeps` is whether to request it without delay.
 #[must_use]
 pub fn decide(config: &SplitConfig, agreed: &BTreeMap<NodeName, Fact>, sight: &Sight) -> Opinion {
     let keeps = |keeps, why| Opinion { keeps, why };
@@ -667,9 +668,9 @@ pub fn decide(config: &SplitConfig, agreed: &BTreeMap<NodeName, Fact>, sight: &S
     }
 }
 
-/// The voters, and which of them are here.
+/// The voters, and which of them are on this side.
 struct Count<'a> {
-    /// With what is known of each; nothing of one never seen.
+    /// Each voter's attributes, or `None` if it was never seen.
     voters: BTreeMap<&'a NodeName, Option<&'a Fact>>,
     /// The nodes of this side that reach each other, voters or not.
     connected: BTreeSet<NodeName>,
@@ -683,7 +684,7 @@ impl<'a> Count<'a> {
         sight: &'a Sight,
     ) -> Self {
         let connected = sight.fully_connected();
-        // A present life is not as old as the one that was agreed on; that one is what others know.
+        // Prefer the agreed incarnation's age over a newer one's, because the other side uses it.
         let fact = |node| agreed.get(node).or_else(|| sight.members.get(node));
         let voters: BTreeMap<_, _> = if config.voters.is_empty() {
             let has_role =
@@ -741,14 +742,14 @@ impl<'a> Count<'a> {
     }
 }
 
-/// What breaks, for [`simulate`].
+/// A failure scenario for [`simulate`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cut {
-    /// Nodes of different sets do not reach each other. A node in none reaches all.
+    /// The sides of the partition. A node that is in no set reaches all sides.
     pub sides: Vec<BTreeSet<NodeName>>,
     /// Pairs that do not reach each other, whatever their sides.
     pub broken: BTreeSet<(NodeName, NodeName)>,
-    /// Nodes that died.
+    /// Nodes that crashed.
     pub crashed: BTreeSet<NodeName>,
 }
 
@@ -765,23 +766,23 @@ impl Cut {
 /// What the nodes of one side decide.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Side {
-    /// Each node's opinion; they differ where links are half broken.
+    /// Each node's decision. Decisions can differ within a side if some of its links are broken.
     pub nodes: BTreeMap<NodeName, Opinion>,
 }
 
 impl Side {
-    /// Whether any of its nodes goes on.
+    /// Whether any node of this side keeps running.
     #[must_use]
     pub fn keeps(&self) -> bool {
         self.nodes.values().any(|opinion| opinion.keeps)
     }
 }
 
-/// What each side would decide by `config` if `cluster`, until then whole, were hit by `cut`, once
-/// every node has learned what there is to learn on its side.
+/// Computes each side's decision under `config` after `cut` hits a healthy `cluster` and the views
+/// on each side have converged.
 ///
-/// Sides come largest first. A lease goes to the first of them that asks, which is one with most
-/// of the voters, if there is one; all are taken to reach whoever keeps it.
+/// Returns the sides largest first. The lease goes to the first side that requests it, which is the
+/// majority side if there is one. All sides are assumed to reach the lease service.
 #[must_use]
 pub fn simulate(config: &SplitConfig, cluster: &BTreeMap<NodeName, Fact>, cut: &Cut) -> Vec<Side> {
     let mut sides: Vec<Vec<Sight>> = components(cluster, cut)
@@ -811,7 +812,7 @@ pub fn simulate(config: &SplitConfig, cluster: &BTreeMap<NodeName, Fact>, cut: &
     sides.into_iter().map(|side| Side { nodes: side.into_iter().map(opinion).collect() }).collect()
 }
 
-/// The nodes that reach each other, if need be through others; the largest set first.
+/// Returns the connected components of the surviving nodes, largest first.
 fn components(cluster: &BTreeMap<NodeName, Fact>, cut: &Cut) -> Vec<BTreeSet<NodeName>> {
     let mut left: BTreeSet<&NodeName> =
         cluster.keys().filter(|node| !cut.crashed.contains(*node)).collect();

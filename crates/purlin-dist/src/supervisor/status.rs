@@ -1,4 +1,4 @@
-//! How a child stands and why, in one sentence.
+//! A child's user-facing status and its reason.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -6,39 +6,40 @@ use purlin_core::NodeId;
 
 use super::{handle::ChildInfo, placement::Wish};
 
-/// How a child stands, as one node knows from the records and its view of the members.
+/// A child's status, derived from one node's records and membership view.
 ///
-/// [`Display`](fmt::Display) gives the sentence for people: `running on n2`, `starts again in 3 s: exit
-/// status 1`, `no node in zone-2`. [`ChildStatus::as_str`] gives the word for programs.
+/// [`Display`](fmt::Display) gives a human-readable description: `running on n2`,
+/// `starts again in 3 s: exit status 1`, `no node in zone-2`. [`ChildStatus::as_str`] gives a
+/// machine-readable keyword.
 ///
-/// Unlike [`ChildInfo::state`](super::ChildInfo::state), which repeats what the node of the child wrote last,
-/// it takes into account whether that node is still a member.
+/// Unlike [`ChildInfo::state`](super::ChildInfo::state), which is the last recorded state, it
+/// accounts for whether the child's node is still a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChildStatus {
-    /// Its process runs on this node.
+    /// The child is running on the given node.
     Running(NodeId),
-    /// This node is starting its process.
+    /// The given node is starting the child.
     Starting(NodeId),
-    /// Its process is there and does no work before it has what it needs, such as a lease.
+    /// The child's process exists but is waiting for a resource, such as a lease.
     Waiting {
         /// The node of the process.
         node: NodeId,
-        /// What it needs and why it does not have it: `a lease: held by n1`.
+        /// The awaited resource and the reason: `a lease: held by n1`.
         needs: Arc<str>,
     },
-    /// Its process or its start failed. The same node starts it again.
+    /// The child's process or start failed. The same node will restart it.
     Restarting {
         /// The node.
         node: NodeId,
-        /// The time until then.
+        /// The time until the restart.
         after: Duration,
         /// Why it failed.
         why: Arc<str>,
     },
-    /// Nobody called it for a while. The next call starts it.
+    /// The child was idle and is asleep. The next call wakes it.
     Asleep(NodeId),
-    /// It failed too often, or every node refused it. Calls to it are refused.
+    /// The child failed too often, or every node refused it. Calls to it are rejected.
     Quarantined {
         /// The node it failed on last.
         node: NodeId,
@@ -47,31 +48,32 @@ pub enum ChildStatus {
         /// The time until it is tried again.
         after: Duration,
     },
-    /// It has one process ever, which ended with its node before it had finished. Only an operator starts it
-    /// again.
+    /// A run-once child was stopped before it finished, for example by a node failure. Only an
+    /// operator restarts it.
     Interrupted {
         /// The node.
         node: NodeId,
-        /// What ended it.
+        /// The reason for the interruption.
         why: Arc<str>,
     },
-    /// Its node is no longer there. Another node starts it.
+    /// The child's node is lost. Another node will start the child.
     NodeGone {
         /// The node.
         node: NodeId,
-        /// What became of that node.
+        /// The reason why the node is absent.
         how: Absence,
         /// The time until another node may start it.
         after: Duration,
     },
-    /// No member may run it: none has its kind, or none is in the zone, region or role it asks for.
+    /// No member is eligible: none has registered the kind, or none has the required zone, region,
+    /// roles or labels.
     NoNode {
         /// What is missing: `no node in zone-2`.
         missing: Arc<str>,
     },
-    /// Its split policy allows no children on this side of a partition.
+    /// The split policy allows no children on this side of a partition.
     Blocked {
-        /// The rule.
+        /// The policy's reason.
         why: Arc<str>,
     },
     /// No node has been chosen yet.
@@ -82,13 +84,13 @@ pub enum ChildStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Absence {
-    /// It does not answer.
+    /// The node is down.
     Down,
-    /// It was drained or stopped.
+    /// The node was drained or stopped.
     Left,
-    /// It was started again and runs nothing of what it ran before.
+    /// The node restarted, so its earlier processes no longer exist.
     Restarted,
-    /// This node has never seen it.
+    /// The node is not in the local member list.
     Unseen,
 }
 
@@ -104,7 +106,7 @@ impl fmt::Display for Absence {
 }
 
 impl ChildStatus {
-    /// The word used in HTTP bodies, logs and metrics.
+    /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -121,7 +123,7 @@ impl ChildStatus {
         }
     }
 
-    /// Whether a process of it is at work.
+    /// Whether the status is `Running`.
     #[must_use]
     pub fn is_running(&self) -> bool {
         matches!(self, Self::Running(_))
@@ -163,7 +165,7 @@ impl fmt::Display for ChildStatus {
     }
 }
 
-/// A time from now on in its largest unit, never shorter than it is: `in 3 s`, `in 2 min`, `now`.
+/// Formats a delay in its largest unit, rounded up: `in 3 s`, `in 2 min`, `now`.
 struct In(Duration);
 
 impl fmt::Display for In {
@@ -182,14 +184,14 @@ impl fmt::Display for In {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listed {
-    /// What it is and where its records place it.
+    /// The child's spec and placement.
     pub child: ChildInfo,
-    /// How it stands.
+    /// The child's status.
     pub status: ChildStatus,
 }
 
-/// What no member has that a child of the kind `kind` asks for. `is_known` tells whether any member that
-/// takes children has the kind.
+/// Describes the requirement that no member satisfies. `is_known` is whether any member that
+/// accepts children has registered `kind`.
 pub(super) fn missing(kind: &str, is_known: bool, wish: &Wish) -> Arc<str> {
     if !is_known {
         return format!("no node runs children of the kind {kind:?}").into();

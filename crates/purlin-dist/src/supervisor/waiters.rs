@@ -1,7 +1,7 @@
-//! Who waits for word of a child, by its id.
+//! Tasks that wait for a notification about a child, keyed by its id.
 //!
-//! There may never be any: anybody may call an actor of any name, and go away again. So whoever stops
-//! waiting is forgotten at that moment, not with the next word.
+//! A notification may never come, because callers can use arbitrary actor ids. Each waiter
+//! therefore removes itself when dropped, instead of at the next notification.
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +14,12 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::RecvError};
 
-/// All who wait for a `T`.
+/// The tasks waiting for a `T`, by child id.
 pub(crate) struct Waiters<T>(Arc<Mutex<Waiting<T>>>);
 
 struct Waiting<T> {
     by_id: BTreeMap<Arc<str>, BTreeMap<u64, oneshot::Sender<T>>>,
-    /// The number of the next.
+    /// The next waiter id.
     next: u64,
 }
 
@@ -30,7 +30,7 @@ impl<T> Default for Waiters<T> {
 }
 
 impl<T: Clone> Waiters<T> {
-    /// To hear what is told next of the child.
+    /// Registers for the next notification about the child.
     pub(crate) fn wait(&self, id: &Arc<str>) -> Waiter<T> {
         let (tell, told) = oneshot::channel();
         let mut waiting = self.0.lock();
@@ -40,22 +40,22 @@ impl<T: Clone> Waiters<T> {
         Waiter { told, id: Arc::clone(id), number, among: Arc::downgrade(&self.0) }
     }
 
-    /// Tells all who wait for word of the child.
+    /// Notifies and removes all waiters of the child.
     pub(crate) fn tell(&self, id: &str, word: &T) {
         let told = self.0.lock().by_id.remove(id);
         for waiter in told.into_iter().flat_map(BTreeMap::into_values) {
-            // Who no longer waits needs no word.
+            // The waiter may have been dropped.
             waiter.send(word.clone()).ok();
         }
     }
 
-    /// Whether anybody waits for word of the child.
+    /// Whether the child has any waiters.
     pub(crate) fn is_awaited(&self, id: &str) -> bool {
         self.0.lock().by_id.contains_key(id)
     }
 }
 
-/// One who waits. An error says that nobody is left who could tell.
+/// A future for one notification. Fails if the `Waiters` was dropped.
 pub(crate) struct Waiter<T> {
     told: oneshot::Receiver<T>,
     id: Arc<str>,

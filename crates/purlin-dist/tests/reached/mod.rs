@@ -1,5 +1,5 @@
-//! Leases that one node can be cut off from, for tests of what holds them. Whoever includes this has
-//! `lease` and `NodeId` in scope, by whichever crate.
+//! A lease service that tests can make unreachable for one node. The including module must have
+//! `lease` and `NodeId` in scope.
 
 use std::{
     sync::{
@@ -14,7 +14,7 @@ use super::{
     lease::{Lease, LeaseError, Leased, Leases, SoleLeases},
 };
 
-/// The way of one node to leases that others may share.
+/// One node's connection to a shared lease service.
 #[derive(Debug)]
 pub(crate) struct Reached {
     leases: Arc<SoleLeases>,
@@ -26,7 +26,7 @@ impl Reached {
         Arc::new(Self { leases: Arc::clone(leases), is_cut: AtomicBool::new(false) })
     }
 
-    /// Whether nothing that is asked here is answered or done from now on.
+    /// Sets whether requests fail as unreachable, without taking effect.
     pub(crate) fn cut(&self, is_cut: bool) {
         self.is_cut.store(is_cut, Ordering::SeqCst);
     }

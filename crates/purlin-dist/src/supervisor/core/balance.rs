@@ -1,4 +1,4 @@
-//! Levelling the load: which children move when hosts have come, and how many at once.
+//! Rebalancing: plans the moves after hosts join, and limits their rate.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use crate::supervisor::{
     record::PlaceState,
 };
 
-/// Levelling the load.
+/// Rebalancing.
 impl Core {
-    /// Whether moves that level the load wait.
+    /// Whether rebalancing is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// The moves that are still to be made.
+    /// Returns the number of queued and in-progress moves.
     #[must_use]
     pub fn pending_moves(&self) -> usize {
         self.moves.len() + self.moving
     }
 
-    /// What would move now to level the load and satisfy all wishes, at most `limit`.
+    /// Computes up to `limit` moves that would balance the load and satisfy placement constraints.
     #[must_use]
     pub fn plan(&self, limit: usize) -> Vec<placement::Move> {
         let mut moves = Vec::new();
@@ -43,23 +43,23 @@ impl Core {
             let left = limit.saturating_sub(moves.len());
             moves.extend(placer.moves(placed, self.config.slack_percent, left));
         }
-        // What has no node any more is failover's business.
+        // Failover handles the children of lost nodes.
         moves.retain(|it| self.is_present(&it.from));
         moves
     }
 
-    /// Whether moves that level the load wait.
+    /// Pauses or resumes rebalancing.
     pub fn set_paused(&mut self, paused: bool) {
         self.paused = paused;
     }
 
-    /// The move of a child that was requested is over.
+    /// Records that a requested move has finished, and requests further moves.
     pub fn move_done(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.moving = self.moving.saturating_sub(1);
         self.make_moves(now, out);
     }
 
-    /// Levels the load now.
+    /// Starts rebalancing now. Returns the number of pending moves.
     pub fn rebalance(&mut self, now: Instant, out: &mut Vec<Output>) -> usize {
         self.moves = self.plan(MOVES_MAX).into();
         self.level_at = None;
@@ -67,7 +67,7 @@ impl Core {
         self.moves.len() + self.moving
     }
 
-    /// Whether load may be levelled now; if not, that waits.
+    /// Whether rebalancing may start now. Otherwise it is deferred.
     pub(super) fn may_level(&self) -> bool {
         !self.paused && self.complete && self.gate == Gate::Open
     }
@@ -76,10 +76,10 @@ impl Core {
         !self.paused && self.gate == Gate::Open && self.moving < self.config.moves_at_once.max(1)
     }
 
-    /// Requests as many moves as may be made now.
+    /// Requests as many moves as the rate and concurrency limits allow.
     pub(super) fn make_moves(&mut self, now: Instant, out: &mut Vec<Output>) {
         let pause = Duration::from_secs(1) / self.config.moves_per_second.max(1);
-        // What could not be made in time is not made all at once later.
+        // Do not catch up on missed moves in one burst.
         if self.next_move_at + pause * 8 < now {
             self.next_move_at = now;
         }

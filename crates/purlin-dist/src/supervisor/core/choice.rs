@@ -1,4 +1,4 @@
-//! Which host takes a child, by what each kind's [`Placer`] has counted.
+//! Selects a host for a child, using the load counts in each kind's [`Placer`].
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
 
 /// Choosing a node.
 impl Core {
-    /// The node for a child that has none.
+    /// Chooses a node for an unplaced child, using the configured strategy.
     ///
     /// # Errors
     /// [`Unplaceable`].
@@ -24,8 +24,8 @@ impl Core {
         placer.place(id, wish, |other| self.node_of(other).cloned())
     }
 
-    /// The node for a child that has none, the same on all nodes that see the same hosts, whatever
-    /// their load; never one of `tried`.
+    /// Chooses a node by the child's id, ignoring load and excluding `tried`. All nodes that see
+    /// the same hosts choose the same node.
     ///
     /// # Errors
     /// [`Unplaceable`].
@@ -38,13 +38,13 @@ impl Core {
     ) -> Result<NodeId, Unplaceable> {
         let mut placer = Placer::new(Strategy::Rendezvous);
         let candidates = self.candidates(kind).filter(|it| !tried.contains(&it.node.name));
-        // Fewer than all, which fitted.
+        // A subset of the candidates, so it is within the limit if the full set is.
         placer.set_candidates(candidates.cloned().collect()).ok();
         placer.place(id, wish, |other| self.node_of(other).cloned())
     }
 
-    /// The node for a child that is to be disturbed least: of those that fit, the one that has been
-    /// a host for longest. Whoever comes later does not change it.
+    /// Chooses the longest-serving eligible host, for a child that should rarely move. Hosts that
+    /// join later do not affect the choice.
     ///
     /// # Errors
     /// [`Unplaceable`].
@@ -55,7 +55,8 @@ impl Core {
         oldest.map(|it| it.node.clone()).ok_or(Unplaceable::NoNode)
     }
 
-    /// The node for a child that was on `before`: that one, if it takes it.
+    /// Chooses a node for a child that last ran on `before`, preferring that node if it is
+    /// eligible.
     ///
     /// # Errors
     /// [`Unplaceable`].
@@ -76,7 +77,7 @@ impl Core {
     pub(super) fn candidates(&self, kind: &str) -> impl Iterator<Item = &Candidate> {
         let able = |seen: &&Seen| {
             let is_host = |host: &Host| host.kinds.contains(kind);
-            // The members hear of a drain only after it has begun.
+            // The member list shows this node's drain only after a delay.
             let is_leaving = self.draining && seen.node == self.me;
             seen.standing == Standing::Present
                 && !is_leaving
@@ -85,7 +86,7 @@ impl Core {
         self.members.values().filter(able).filter_map(|seen| seen.candidate.as_ref())
     }
 
-    /// Keeps the placers' counts in step with the records of `id`.
+    /// Updates the placers' counts to match the records of `id`.
     pub(super) fn count_child(&mut self, id: &str) {
         let Some(child) = self.children.get_mut(id) else { return };
         let now = match (&child.spec, &child.place) {
@@ -125,7 +126,7 @@ impl Core {
         }
     }
 
-    /// Tells the placers who takes children; whether somebody came.
+    /// Updates the placers' candidates. Returns whether a candidate was added.
     pub(super) fn rebuild_placers(&mut self, now: Instant) -> bool {
         let kinds: BTreeSet<Arc<str>> =
             self.hosts.values().flat_map(|host| host.kinds.iter().cloned()).collect();

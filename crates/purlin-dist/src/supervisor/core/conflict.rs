@@ -1,4 +1,4 @@
-//! Two copies of a child after a cut: which stays, and what becomes of the other.
+//! Resolves conflicts between two copies of a child after a partition.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ impl Core {
         local.is_some_and(|local| runs(&local.stage)) && !self.is_mine(id)
     }
 
-    /// A process runs where it is to run: whether the place says so too.
+    /// Reconciles a running process with its placement on this node: fencing token and state.
     pub(super) fn confirm(&mut self, id: &Arc<str>, place: &Place, out: &mut Vec<Output>) {
         let is_once = self.runs_once(id);
         let Some(local) = self.local_of_any(id) else { return };
@@ -26,11 +26,12 @@ impl Core {
         if place.fence > local.fence {
             local.cause = place.cause.clone();
             if local.kept_state < HAND_OFFS_MAX && !is_once {
-                // Whoever has seen a greater fence would refuse this one.
+                // Restart it: a system that saw the greater token would reject this process.
                 out.push(local.hand_off(id, process, Then::Again));
                 return;
             }
-            // Better refused by some than found by nobody, or without what it knows.
+            // Keep the process with its old token. Some rejected writes are better than an
+            // unreachable child or lost state.
             local.fence = place.fence;
         }
         if place.state != PlaceState::Running(process) || place.fence < local.fence {
@@ -38,8 +39,8 @@ impl Core {
         }
     }
 
-    /// A process runs that is placed elsewhere. It ends for another that it can be merged into; it
-    /// stays if there is none, or the node of that one is lost.
+    /// Handles a local process whose child is placed elsewhere. The process stops if it can be
+    /// merged into another copy. It stays if there is no other copy or that copy's node is lost.
     pub(super) fn contest(
         &mut self,
         now: Instant,
@@ -51,7 +52,7 @@ impl Core {
             PlaceState::Running(_) | PlaceState::Assigned { .. } => {
                 place.node == self.me || self.is_present(&place.node)
             }
-            // The first call wakes it, with what it knows.
+            // The first call wakes the other copy with its stored state.
             PlaceState::Asleep(_) => true,
             PlaceState::Refused { .. } | PlaceState::Quarantined | PlaceState::Interrupted => false,
         };
@@ -61,7 +62,7 @@ impl Core {
         let runs = matches!(place.state, PlaceState::Running(_) | PlaceState::Assigned { .. });
         let is_lost = !runs || self.lost_from(&place.node).is_some_and(|from| from <= now);
         if !is_lost || self.gate != Gate::Open {
-            // Looked at again when its node is back or is lost, or the cut is decided on.
+            // Re-evaluated when the other node returns or is lost, or the split policy decides.
             return;
         }
         let is_once = self.runs_once(id);
@@ -69,13 +70,13 @@ impl Core {
         if (local.fence > place.fence || is_once) && matches!(local.stage, Stage::Running(_)) {
             self.write_running(id, out);
         } else {
-            // What it knows goes on in a process with a greater fence, see `confirm`.
+            // `confirm` then restarts the process with its state and a greater fencing token.
             let (me, restarts) = (self.me.clone(), place.restarts);
             self.assign(id, me, restarts, Vec::new(), Cause::Conflict(place.node), out);
         }
     }
 
-    /// A process runs here, and another that stays is there.
+    /// Begins to merge and stop the local copy, which lost to `winner`.
     fn lose(&mut self, id: &Arc<str>, winner: &Place, out: &mut Vec<Output>) {
         let me = self.me.clone();
         let Some(local) = self.local_of_any(id) else { return };
@@ -87,7 +88,7 @@ impl Core {
         self.outdo(id, fence, out);
     }
 
-    /// Forgets a child that had a process here and is elsewhere by now.
+    /// Drops the local state of a child that is now placed elsewhere.
     pub(super) fn give_up(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
         let fence = self.local_of_any(id).map(|local| local.fence);
         self.forget_local(id);
@@ -96,8 +97,8 @@ impl Core {
         }
     }
 
-    /// As [`Core::give_up`], but what the process here gave is brought to the copy that stays: by a
-    /// process that is started from it and ends as one of two copies does.
+    /// Like [`Core::give_up`], but preserves handed-off state. Starts a temporary process from it,
+    /// which then loses the conflict and is merged into the winner.
     pub(super) fn give_back(
         &mut self,
         now: Instant,
@@ -123,14 +124,14 @@ impl Core {
         out.push(Output::Start { id: Arc::clone(id), spec, fence, restarts, state });
     }
 
-    /// If a process here had a fence that the child's place elsewhere does not have, that one gets
-    /// a greater one.
+    /// Raises the fencing token of the child's remote placement above `fence`, the token of a local
+    /// process, if it is not already greater.
     pub(super) fn outdo(&mut self, id: &Arc<str>, fence: Fence, out: &mut Vec<Output>) {
         let Some((_, Some(place))) = self.child(id) else { return };
         let runs = matches!(place.state, PlaceState::Running(_) | PlaceState::Assigned { .. });
         if fence >= place.fence && runs && place.node != self.me {
             let (to, restarts) = (place.node.clone(), place.restarts);
-            // The process here may be forgotten by now.
+            // The local state may already be dropped, so `next_fence` may not cover `fence`.
             let fence = self.next_fence(id).max(Fence(fence.0.saturating_add(1)));
             let state = PlaceState::Assigned { refused: Vec::new() };
             let cause = Cause::Conflict(self.me.clone());

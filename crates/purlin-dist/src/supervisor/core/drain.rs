@@ -1,4 +1,4 @@
-//! This node is being drained: its children go to others.
+//! Moves this node's children to other nodes during a drain.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use crate::supervisor::record::{Cause, PlaceState, Spec};
 
 /// Draining.
 impl Core {
-    /// Whether any of the children here is ending, on its way to another node, could go to one now, or
-    /// is to finish here.
+    /// Whether the drain can make progress: a local child is stopping, moving, able to move, or a
+    /// run-once child that is finishing.
     #[must_use]
     pub fn is_emptying(&self) -> bool {
         let mut here = self.children.iter().filter(|(_, child)| child.local.is_some());
@@ -26,7 +26,7 @@ impl Core {
         })
     }
 
-    /// This node is being drained: it starts nothing more, and hands over what it has.
+    /// Begins a drain: refuses further starts and hands off all local children.
     pub fn drain(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.draining = true;
         self.rebuild_placers(now);
@@ -38,8 +38,7 @@ impl Core {
         }
     }
 
-    /// Gives the child, of which nothing runs here, to another node, because this one is being
-    /// drained.
+    /// Reassigns a child that has no local process to another node during a drain.
     pub(super) fn pass_on(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
         let Some((spec, Some(place))) = self.child(id) else { return };
         if self.is_once(spec) && matches!(place.state, PlaceState::Running(_)) {
@@ -52,7 +51,7 @@ impl Core {
         }
     }
 
-    /// Hands the child over to another node, because this one is being drained.
+    /// Hands the child off to another node during a drain.
     pub(super) fn hand_off(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
         let Some((spec, _)) = self.child(id) else { return };
         let spec = Arc::clone(spec);
@@ -62,7 +61,7 @@ impl Core {
         let Some(local) = self.local_of_any(id) else { return };
         let Ok(to) = chosen else { return };
         match local.stage {
-            // It finishes here, or not at all.
+            // A run-once child never moves.
             Stage::Running(_) if is_once => {}
             Stage::Running(process) if local.hand_offs < HAND_OFFS_MAX => {
                 local.hand_offs += 1;

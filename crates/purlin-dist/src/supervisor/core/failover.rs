@@ -1,4 +1,4 @@
-//! The planner: the one host that gives a place to children that have none or whose node is lost.
+//! The planner: the one host that places children that are unplaced or whose node is lost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,13 +8,13 @@ use purlin_process::Restart;
 use super::{Core, Gate, Output, SPECLESS_FOR, once::UNPLACED_FOR};
 use crate::supervisor::record::{Cause, Outlook, Place, PlaceState, Spec};
 
-/// How many children are given a place in one step: a lost node with a million children must not
-/// hold up everything else.
+/// Maximum children placed per step, so that the loss of a node with a million children does not
+/// block other work.
 const PLAN_AT_ONCE: usize = 500;
 
-/// Planning for others.
+/// Failover.
 impl Core {
-    /// Which host writes the places of children whose node is lost.
+    /// Returns the planner: the live host that has been a host for longest.
     #[must_use]
     pub fn planner(&self) -> Option<&NodeId> {
         let present = self.hosts.iter().filter(|(node, _)| self.is_present(node));
@@ -25,7 +25,7 @@ impl Core {
         self.complete && self.gate == Gate::Open && self.planner() == Some(&self.me)
     }
 
-    /// Looks for children whose node is lost.
+    /// Queues the children that are unplaced, refused or on a lost node.
     pub(super) fn plan_lost(&mut self) {
         if !self.may_plan() {
             return;
@@ -59,7 +59,7 @@ impl Core {
         }
     }
 
-    /// Gives a child a place, if it needs one from the planner and its time has come.
+    /// Places a child if it needs the planner and the applicable delay has elapsed.
     fn plan_child(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
         let Some(child) = self.children.get(id) else { return };
         if child.local.is_some() {
@@ -75,7 +75,7 @@ impl Core {
         let place = child.place.as_ref().map(|(_, place)| place.clone());
         let Some(place) = place.filter(|place| place.spec == version) else {
             if self.is_once(&spec) {
-                // It may have begun, on a node that could not tell.
+                // It may have started on a node that could not publish the placement.
                 if waited >= UNPLACED_FOR {
                     self.interrupt(id, "not known to have begun", out);
                 }
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// Ends the quarantine of children that every node had refused: another one has come.
+    /// Ends the quarantine of children that every node refused. Called when a new host joins.
     pub(super) fn release_refused(&mut self) {
         if !self.may_plan() {
             return;
@@ -150,7 +150,7 @@ impl Core {
         }
     }
 
-    /// Assigns the child to some node; whether there is one.
+    /// Assigns the child to an eligible node. Returns whether one was found.
     fn give(
         &mut self,
         id: &Arc<str>,

@@ -1,4 +1,4 @@
-//! A child moves with its state: its process gives it and ends, and its successor starts from it.
+//! Handoff: a process exports its state and exits, and its successor starts from that state.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use crate::supervisor::{
 
 /// Moving a child.
 impl Core {
-    /// A process gave its state and ended, or did not; `is_alive` tells whether it goes on then.
+    /// Handles the result of a state handoff. An error carries the reason and whether the process
+    /// is still alive.
     pub fn handed(
         &mut self,
         now: Instant,
@@ -38,7 +39,7 @@ impl Core {
                     }
                     Then::Move { .. } => {}
                     Then::Again => local.kept_state += 1,
-                    // As if it had been called just now.
+                    // Restart the idle timer.
                     Then::Sleep => local.since = now,
                 }
                 self.reconcile(now, id, out);
@@ -46,7 +47,7 @@ impl Core {
             }
         };
         if !self.is_mine(id) {
-            // Removed, or placed elsewhere, while it gave its state.
+            // The child was removed or placed elsewhere during the handoff.
             self.give_back(now, id, fence, state, out);
             self.reconcile(now, id, out);
             return;
@@ -66,7 +67,8 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// The node that was to start a successor did, at this place and version, or did not.
+    /// Handles the result of starting a successor: its placement and that record's version, or an
+    /// error.
     pub fn delivered(
         &mut self,
         now: Instant,
@@ -89,7 +91,7 @@ impl Core {
                 if is_taken {
                     self.forget_local(id);
                 } else {
-                    // Another copy is there, which was not started from this one's state.
+                    // Another copy already exists, and it was not started from this state.
                     self.give_back(now, id, fence, state, out);
                 }
                 self.place_answered(now, id, (version, place), out);
@@ -97,7 +99,7 @@ impl Core {
             Err(why) => {
                 out.push(event_here(&self.me, id, What::HandOffFailed(why), fence));
                 if self.is_mine(id) {
-                    // Above the fence that the other node was given.
+                    // Exceed the fencing token that was sent to the other node.
                     let fence = Fence(fence.0.saturating_add(1));
                     let local = self.local_of_any(id).expect("it was just seen");
                     local.fence = local.fence.max(fence);
@@ -110,7 +112,7 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// Move the child from here to there; whether it is being moved.
+    /// Begins to move a local child to `to`. Returns whether the move began.
     pub fn move_here(
         &mut self,
         now: Instant,

@@ -1,4 +1,4 @@
-//! The processes here: starts and ends, restarts after a pause, quarantine after too many, sleep.
+//! The lifecycle of local processes: start, exit, restart with backoff, quarantine and sleep.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::supervisor::{
     record::{Cause, Outlook, PlaceState},
 };
 
-/// How long a quarantine lasts that is the `nth` in a row.
+/// Returns the duration of the `nth` consecutive quarantine.
 pub(super) fn quarantined_for(nth: u32) -> Duration {
     let doubled = 2_u32.checked_pow(nth.saturating_sub(1)).unwrap_or(u32::MAX);
     QUARANTINE_FIRST.saturating_mul(doubled).min(QUARANTINE_MOST)
@@ -22,8 +22,8 @@ pub(super) fn quarantined_for(nth: u32) -> Duration {
 
 /// The processes of this node.
 impl Core {
-    /// Somebody wants the child to be started on this node, and settles a failure himself.
-    /// `asker` is who wrote its spec, unless that is in the replica here.
+    /// Handles a request to start the child on this node. The requester handles a failed start.
+    /// `asker` is the spec's writer, or `None` if the spec is already in the local replica.
     pub fn start_here(
         &mut self,
         now: Instant,
@@ -47,7 +47,8 @@ impl Core {
         let fence = ask.fence.max(self.next_fence(id));
         let elsewhere = self.runs_elsewhere(id);
         let child = self.children.get_mut(id).expect("its spec was just taken");
-        // Who asks now may have it from here. Who asked first is nearer to the one that wrote it.
+        // Keep the first requester, which is closer to the spec's writer. A later requester may
+        // have learned the spec from this node.
         let is_same = is_known && child.provisional.is_some();
         if let Some(asker) = asker.filter(|_| !is_same) {
             let until = now + PROVISIONAL_FOR;
@@ -73,7 +74,7 @@ impl Core {
             {
                 StartAnswer::At(place.clone())
             }
-            // Whoever ran it has just given it up for this, or nobody runs it.
+            // Either the previous node is handing the child off, or no node runs it.
             (None, _) if is_move || !elsewhere => {
                 let StartHere { version, spec, restarts, state, cause, .. } = ask;
                 let state = state.or_else(|| self.asleep_state(id));
@@ -93,7 +94,7 @@ impl Core {
         answer
     }
 
-    /// A process was started as asked.
+    /// Handles a successful process start.
     pub fn started(
         &mut self,
         now: Instant,
@@ -103,7 +104,7 @@ impl Core {
         out: &mut Vec<Output>,
     ) {
         let Some(local) = self.local_of(id, fence) else {
-            // Nobody remembers why.
+            // This start is no longer tracked, so stop its process.
             out.push(Output::Stop(Arc::clone(id), process, StopWhy::Elsewhere));
             return;
         };
@@ -114,7 +115,8 @@ impl Core {
                 let is_leftover = std::mem::take(&mut local.is_leftover);
                 let is_mine = self.is_mine(id);
                 let place = self.child(id).and_then(|(_, place)| place);
-                // One that was given a greater fence meanwhile goes on with that, see `confirm`.
+                // If the placement's fencing token was raised meanwhile, do not overwrite it. See
+                // `confirm`.
                 let is_outdone = is_mine && place.is_some_and(|place| place.fence > fence);
                 if !is_outdone && (is_mine || !is_leftover) {
                     self.write_running(id, out);
@@ -140,7 +142,7 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// No process came of a start, by a fault of the child: one too many quarantines it.
+    /// Handles a start that failed through the child's own fault. It counts towards quarantine.
     pub fn start_failed(
         &mut self,
         now: Instant,
@@ -152,8 +154,7 @@ impl Core {
         self.not_started(now, id, fence, error, true, out);
     }
 
-    /// No process came of a start, since something that it needs failed. It is tried for as long as that
-    /// takes.
+    /// Handles a start that failed because a dependency is unavailable. It is retried indefinitely.
     pub fn start_unavailable(
         &mut self,
         now: Instant,
@@ -182,7 +183,7 @@ impl Core {
                 let was_asleep = local.cause == Cause::Woken;
                 self.forget_local(id);
                 if was_asleep && given.is_some() && self.is_mine(id) {
-                    // A slow start has overwritten what it knows.
+                    // Restore the sleeping state, which a slow start's placement overwrote.
                     let state = PlaceState::Asleep(given.map(Box::new));
                     self.write_place(id, me, fence, restarts, state, Cause::Idle, out);
                 }
@@ -214,7 +215,7 @@ impl Core {
         self.plan_some(now, out);
     }
 
-    /// A process has ended.
+    /// Handles a process exit.
     pub fn ended(
         &mut self,
         now: Instant,
@@ -263,8 +264,8 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// Somebody lets the child out of quarantine, or has one start again that was interrupted; whether it
-    /// was either.
+    /// Restarts a quarantined or interrupted child. Returns `false` if it is neither, or if no node
+    /// can take it.
     pub fn release(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) -> bool {
         let Some((spec, Some(place))) = self.child(id) else { return false };
         if !matches!(place.state, PlaceState::Quarantined | PlaceState::Interrupted) {
@@ -277,7 +278,7 @@ impl Core {
         true
     }
 
-    /// A process that was looked at has handled so many messages, and so many wait.
+    /// Handles an idle probe: the process has `handled` messages so far and has `waiting` pending.
     pub fn probed(
         &mut self,
         now: Instant,
@@ -311,8 +312,8 @@ impl Core {
         }
     }
 
-    /// A process or its start failed: again after a pause, unless it was too often by a fault of its
-    /// own.
+    /// Handles a failed process or start: schedules a restart with backoff, or quarantines the
+    /// child after too many faults of its own.
     pub(super) fn failed(
         &mut self,
         now: Instant,
@@ -328,7 +329,7 @@ impl Core {
             child.local = None;
             return;
         };
-        // It may have been given a greater fence since it was started: fences never go back.
+        // The placement's fencing token may have been raised since the start. Never lower it.
         local.fence = local.fence.max(placed.unwrap_or_default());
         let options = &spec.options;
         let lived = now.saturating_since(local.since);
@@ -344,7 +345,7 @@ impl Core {
         }
         if is_fault {
             local.failures.push_back(now);
-            // It may be what it was given that makes it fail.
+            // The handed-off state may be causing the failure, so drop it.
             local.given = None;
         }
         (local.cause, local.needs) = (cause.clone(), None);
@@ -360,7 +361,8 @@ impl Core {
             local.stage = Stage::Waiting;
             local.since = now + pause;
             if is_mine {
-                // Callers on all nodes wait for its successor instead of asking a process that is gone.
+                // Publish the restart, so that callers wait for the successor instead of calling
+                // the exited process.
                 let state = PlaceState::Assigned { refused: Vec::new() };
                 self.write_place(id, me, fence, restarts, state, cause, out);
                 self.set_outlook(
@@ -372,7 +374,7 @@ impl Core {
         self.reschedule(now, id);
     }
 
-    /// Leaves the child alone for a while, after it was quarantined `before` times in a row.
+    /// Quarantines the child. `before` is its number of consecutive earlier quarantines.
     #[expect(clippy::too_many_arguments, reason = "a place has as many parts")]
     pub(super) fn quarantine(
         &mut self,
@@ -390,7 +392,7 @@ impl Core {
         self.set_outlook(id, Outlook { pause, quarantines, ..Outlook::default() });
     }
 
-    /// The process of the child here says what it lacks to do its work, or that it has all.
+    /// Records what the child's local process is waiting for, or `None` once it is ready.
     pub fn set_needs(
         &mut self,
         now: Instant,
@@ -419,7 +421,7 @@ impl Core {
         self.reschedule(now, id);
     }
 
-    /// The child is over by itself.
+    /// Removes a child that has ended and is not to be restarted.
     pub(super) fn over(
         &mut self,
         now: Instant,
@@ -430,12 +432,12 @@ impl Core {
         if let Some(version) = self.version(id) {
             out.push(Output::Remove(Arc::clone(id), version));
             self.drop_spec(now, id, Some(cause), out);
-            // Also when its spec came with a call and is not in the replica here yet.
+            // Record the removal even for a provisional spec, which `drop_spec` does not.
             self.removed.insert(Arc::clone(id), (version, now));
         }
     }
 
-    /// Starts the child here once more, above every fence it had.
+    /// Restarts the child on this node with a fencing token above all earlier ones.
     pub(super) fn start_again(
         &mut self,
         now: Instant,
@@ -471,7 +473,7 @@ impl Core {
         }
         let (fence, cause, restarts) = match &place.state {
             PlaceState::Assigned { .. } => (place.fence, place.cause.clone(), place.restarts),
-            // It ran here, and no process of it does: this side of a cut had to stop it.
+            // Recorded as running here but without a process: the split policy stopped it.
             _ => (next, Cause::SplitHealed, place.restarts),
         };
         let spec = Arc::clone(spec);

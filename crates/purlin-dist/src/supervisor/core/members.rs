@@ -1,5 +1,5 @@
-//! Who is here: members and hosts, which of them are lost and since when, and whether this side of a
-//! cut may run children.
+//! Tracks members and hosts, when they were lost, and whether this side of a partition may run
+//! children.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -8,17 +8,17 @@ use purlin_core::{Instant, NodeId};
 use super::{Core, Gate, Output, REMOVED_FOR, Seen};
 use crate::{directory::Standing, supervisor::record::Host};
 
-/// How long after the farewell of a drained node children that still seem to be on it are left
-/// alone: the word that they moved comes by another way.
+/// Failover delay after a drained node leaves. The new placements of its children may arrive after
+/// its leave announcement.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// How often hosts that are gone are looked for.
+/// Interval between checks for the records of departed hosts.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// How long the host record of a node that is down is kept.
 const HOST_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Members, hosts and cuts.
+/// Members, hosts and partitions.
 impl Core {
-    /// A node says something else of itself; `None` when that was removed.
+    /// Handles a change to a node's host record. `None` means that the record was removed.
     pub fn host_changed(&mut self, now: Instant, node: &NodeId, host: Option<Host>) {
         let before = match host {
             Some(host) if self.hosts.get(node) == Some(&host) => return,
@@ -29,7 +29,7 @@ impl Core {
         if let (Some(before), Some(host)) = (before, host)
             && (before.since, &before.kinds) == (host.since, &host.kinds)
         {
-            // Nobody came or went: only costs are others.
+            // Only the cost changed.
             self.rebuild_placers(now);
             return;
         }
@@ -37,7 +37,7 @@ impl Core {
         self.hosts_changed(now);
     }
 
-    /// The members are these now.
+    /// Replaces the member list.
     pub fn members_changed(&mut self, now: Instant, members: Vec<Seen>, out: &mut Vec<Output>) {
         self.members = members.into_iter().map(|seen| (seen.node.name.clone(), seen)).collect();
         let mut gone_since = BTreeMap::new();
@@ -53,7 +53,7 @@ impl Core {
             self.meet(now, &node);
         }
         self.hosts_changed(now);
-        // Whoever has the other copy may be gone now, or be back.
+        // The node of a conflicting copy may have been lost or may have returned.
         let contested = self.children.ids().filter(|id| self.is_contested(id));
         let contested: Vec<Arc<str>> = contested.cloned().collect();
         for id in contested {
@@ -62,10 +62,10 @@ impl Core {
         self.woke(now, out);
     }
 
-    /// Whether this side of a cut may run children.
+    /// Sets whether this side of a partition may run children.
     ///
-    /// One that had to stop starts nothing again before the records of all members are here
-    /// ([`Core::records_complete`]): its own still say that the children run here.
+    /// A side that was stopped restarts nothing until the records of all members have arrived
+    /// ([`Core::records_complete`]), because its stale records still place the children here.
     pub fn gate_changed(&mut self, now: Instant, gate: Gate, out: &mut Vec<Output>) {
         if self.gate == gate {
             return;
@@ -81,10 +81,10 @@ impl Core {
         self.plan_some(now, out);
     }
 
-    /// Whether the records of all members are here. At first they count as complete.
+    /// Sets whether the records of all members have arrived. Initially true.
     ///
-    /// A node that has just come and has heard of a child but not yet where it runs would start it
-    /// a second time, and without its state.
+    /// Without this, a new node that has a child's spec but not yet its placement would start a
+    /// second copy, without state.
     pub fn records_complete(&mut self, now: Instant, complete: bool, out: &mut Vec<Output>) {
         let was = std::mem::replace(&mut self.complete, complete);
         if complete && !was {
@@ -113,7 +113,7 @@ impl Core {
             Some(seen) if seen.node == *node => match seen.standing {
                 Standing::Present => None,
                 Standing::Down => Some(self.gone_since.get(node).copied().unwrap_or(Instant::ZERO)),
-                // It has handed its children over, and that may be heard later than the farewell.
+                // The new placements of its children may arrive after its leave announcement.
                 Standing::Left { drained: true } => {
                     let since = self.gone_since.get(node).copied().unwrap_or(Instant::ZERO);
                     Some(since + HANDED_OVER_WITHIN)
@@ -124,12 +124,12 @@ impl Core {
         }
     }
 
-    /// For how long `node` has not been a member, as far as that was seen here.
+    /// Returns how long ago this node saw `node` go down or leave.
     pub(crate) fn gone_for(&self, now: Instant, node: &NodeId) -> Option<Duration> {
         self.gone_since.get(node).map(|since| now.saturating_since(*since))
     }
 
-    /// From when on a child on `node` may be started elsewhere; `None` while its node is there.
+    /// Returns when the children of `node` may fail over, or `None` while the node is live.
     pub(super) fn lost_from(&self, node: &NodeId) -> Option<Instant> {
         if let Some(since) = self.gone(node) {
             let waits = since != Instant::ZERO;

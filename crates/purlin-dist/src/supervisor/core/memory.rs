@@ -1,4 +1,4 @@
-//! While the node is short of memory, children that may sleep do so sooner.
+//! Puts idle children to sleep sooner under memory pressure.
 
 use std::{ops::Bound, sync::Arc, time::Duration};
 
@@ -6,16 +6,16 @@ use purlin_core::Instant;
 
 use super::{Core, Output, Stage};
 
-/// What part of its time a child is left in peace when memory is short.
+/// Divisor of the idle timeout under memory pressure.
 const PART: u32 = 16;
-/// How many children are looked at in one step: others wait for it.
+/// Maximum children examined per step, because a step blocks other work.
 const AT_ONCE: usize = 1_000;
-/// How long before the next of them.
+/// Delay between batches.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How long before all of them are looked at again.
+/// Delay between full scans.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Where the search for children that may sleep goes on.
+/// The cursor and next due time of the scan for idle children.
 #[derive(Debug)]
 pub(super) struct Search {
     after: Option<Arc<str>>,
@@ -23,21 +23,21 @@ pub(super) struct Search {
 }
 
 impl Core {
-    /// Whether this node is short of memory from now on. While it is, a child that may sleep does so after
-    /// a sixteenth of its time without a message.
+    /// Sets whether this node is short of memory. While it is, children sleep after a sixteenth of
+    /// their idle timeout.
     pub fn set_short_of_memory(&mut self, now: Instant, is_short: bool) {
         if is_short != self.search.is_some() {
             self.search = is_short.then_some(Search { after: None, at: now });
         }
     }
 
-    /// How long the child `id` is left without a message before it is put to sleep.
+    /// Returns the effective idle timeout of the child `id`.
     pub(super) fn sleeps_after(&self, id: &str) -> Option<Duration> {
         let idle_for = self.idle_for(id)?;
         Some(if self.search.is_some() { idle_for / PART } else { idle_for })
     }
 
-    /// Looks at the next children here that may sleep, if it is time for that.
+    /// Probes the next batch of local children that have an idle timeout, if the scan is due.
     pub(super) fn search_idle(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(search) = self.search.take_if(|search| search.at <= now) else { return };
         let from = search.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);

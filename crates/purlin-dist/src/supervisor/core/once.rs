@@ -1,6 +1,6 @@
-//! Children that have one process ever ([`Kind::RUNS_ONCE`](crate::supervisor::Kind::RUNS_ONCE)): a drain
-//! waits for the end of that process, and if its node is gone before, the child is interrupted, not started
-//! elsewhere.
+//! Run-once children ([`Kind::RUNS_ONCE`](crate::supervisor::Kind::RUNS_ONCE)). A drain waits for
+//! such a child to finish. If its node is lost first, the child is marked as interrupted instead of
+//! being restarted.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,17 +12,17 @@ use crate::supervisor::{
     record::{Cause, PlaceState, Spec},
 };
 
-/// How long nothing may be known of the process of such a child before it counts as interrupted. Longer than a
-/// start may take, with its attempts on other nodes.
+/// How long a run-once child may be unplaced before it counts as interrupted. Longer than a start
+/// can take, including attempts on other nodes.
 pub(super) const UNPLACED_FOR: Duration = Duration::from_secs(60);
 
 impl Core {
-    /// Temporary children of the kind `kind` have one process ever.
+    /// Marks the temporary children of `kind` as run-once.
     pub fn set_runs_once(&mut self, kind: &Arc<str>) {
         self.once.insert(Arc::clone(kind));
     }
 
-    /// Children here whose process a drain lets finish, by id.
+    /// Returns the ids of the local run-once children that a drain waits for.
     pub fn finishing(&self) -> impl Iterator<Item = &Arc<str>> {
         let here = self.children.iter().filter(|(_, child)| {
             let stage = child.local.as_ref().map(|local| &local.stage);
@@ -31,7 +31,7 @@ impl Core {
         here.map(|(id, _)| id).filter(move |id| self.runs_once(id))
     }
 
-    /// Whether a child that is started from `spec` has one process ever.
+    /// Whether a child started from `spec` is run-once.
     pub(super) fn is_once(&self, spec: &Spec) -> bool {
         spec.options.restart == Restart::Temporary && self.once.contains(&spec.kind)
     }
@@ -40,14 +40,15 @@ impl Core {
         self.child(id).is_some_and(|(spec, _)| self.is_once(spec))
     }
 
-    /// Whether the only process of a child that has ended for `reason` did not get to finish.
+    /// Whether an exit with `reason` means that a run-once child was interrupted.
     pub(super) fn is_interruption(&self, id: &str, reason: &ExitReason) -> bool {
-        // What fails in a drain may have got the same signal as its node.
+        // A process that fails during a drain may have received the same signal as its node.
         let in_drain = self.draining && !reason.is_normal();
         (in_drain || *reason == ExitReason::Killed) && self.runs_once(id)
     }
 
-    /// Writes down that the child did not finish and why. It is left alone until it is released or removed.
+    /// Marks the child as interrupted, with the reason. It stays so until it is released or
+    /// removed.
     pub(super) fn interrupt(&mut self, id: &Arc<str>, why: &str, out: &mut Vec<Output>) {
         let Some((_, place)) = self.child(id) else { return };
         let (node, fence, restarts) = match place {
@@ -80,7 +81,7 @@ mod tests {
         format!("{name}@1").parse().unwrap()
     }
 
-    /// The node n1 among three that all run programs, with the job that runs once on `on`.
+    /// The core of n1 in a cluster of two hosts, with one run-once job.
     struct Scene {
         core: Core,
         id: Arc<str>,

@@ -1,4 +1,4 @@
-//! What one node knows of the children, asked without changing anything.
+//! Read-only queries of the core's state.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
@@ -14,9 +14,9 @@ use crate::supervisor::{
 /// What is left on this node of a child that was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Remains {
-    /// Nothing.
+    /// The child has no local process.
     Nothing,
-    /// A start that is not over; its process is stopped at once.
+    /// A start in progress. Its process is stopped as soon as it exists.
     Start,
     /// A process that has not ended.
     Process(ProcessId),
@@ -25,17 +25,17 @@ pub(crate) enum Remains {
 }
 
 impl Child {
-    /// How long its quarantine lasts.
+    /// Returns the duration of the child's current quarantine.
     pub(super) fn quarantined_for(&self) -> Duration {
         let pause = self.outlook.as_ref().and_then(|outlook| outlook.pause);
-        // Earlier releases do not say it.
+        // Earlier releases do not record the duration.
         pause.unwrap_or_else(|| quarantined_for(1))
     }
 }
 
-/// Questions.
+/// Queries.
 impl Core {
-    /// What is known of the child `id`, if it is to run.
+    /// Returns the spec and current placement of the child `id`, if it exists.
     #[must_use]
     pub fn child(&self, id: &str) -> Option<(&Arc<Spec>, Option<&Place>)> {
         let child = self.children.get(id)?;
@@ -50,17 +50,17 @@ impl Core {
         self.children.get(id)?.spec.as_ref().map(|(version, _)| *version)
     }
 
-    /// The version of the place of `id`.
+    /// Returns the version of the placement of `id`.
     pub(crate) fn place_version(&self, id: &str) -> Option<HlcTimestamp> {
         self.children.get(id)?.place.as_ref().map(|(version, _)| *version)
     }
 
-    /// What follows the place of `id` in its record.
+    /// Returns the extra fields stored with the placement of `id`.
     pub(crate) fn outlook(&self, id: &str) -> Option<&Outlook> {
         self.children.get(id)?.outlook.as_deref()
     }
 
-    /// Children in the order of their ids, from after `after`.
+    /// Iterates in id order over the children whose ids begin with `prefix`, after `after`.
     pub fn children<'a>(
         &'a self,
         prefix: &'a str,
@@ -77,30 +77,30 @@ impl Core {
         })
     }
 
-    /// Every id anything is known of.
+    /// Returns every id that has a spec, a placement or local state.
     pub(crate) fn ids(&self) -> impl Iterator<Item = &Arc<str>> {
         self.children.ids()
     }
 
-    /// How many children are to run.
+    /// Returns the number of children.
     #[must_use]
     pub fn count(&self) -> usize {
         self.specs
     }
 
-    /// How many children each node has or is to start.
+    /// Returns the number of running or assigned children on each node.
     #[must_use]
     pub fn counts(&self) -> &BTreeMap<NodeId, usize> {
         &self.on_node
     }
 
-    /// How many children have something of theirs here: a process, or one to come.
+    /// Returns the number of children that have a local process or are waiting for one.
     #[must_use]
     pub fn here(&self) -> usize {
         self.children.values().filter(|child| child.local.is_some()).count()
     }
 
-    /// Whether the process of the child here gives its state to another node right now.
+    /// Whether the local child is in the middle of a handoff or move.
     #[must_use]
     pub fn is_moving(&self, id: &str) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
@@ -109,7 +109,7 @@ impl Core {
         })
     }
 
-    /// Whether this process of the child is to end for a copy elsewhere.
+    /// Whether `process` lost a conflict with another copy of the child.
     pub(crate) fn is_losing(&self, id: &str, process: ProcessId) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
         local.is_some_and(|local| local.stage == Stage::Losing(process))
@@ -121,30 +121,32 @@ impl Core {
         local.is_some_and(|local| matches!(local.stage, Stage::Starting | Stage::Stopping(None)))
     }
 
-    /// The hosts there are.
+    /// Returns the host records.
     #[must_use]
     pub fn hosts(&self) -> &BTreeMap<NodeId, Host> {
         &self.hosts
     }
 
-    /// Whether this side may run children.
+    /// Returns whether this side of a partition may run children.
     #[must_use]
     pub fn gate(&self) -> &Gate {
         &self.gate
     }
 
-    /// A fence above all known starts of `id`.
+    /// Returns a fencing token above those of all known starts of `id`.
     #[must_use]
     pub fn next_fence(&self, id: &str) -> Fence {
         let Some(child) = self.children.get(id) else { return Fence(1) };
-        // Ids that come back after they were removed go on above what they had.
+        // Start from the spec's timestamp, so that tokens keep increasing when a removed id is
+        // reused.
         let first = child.spec.as_ref().map_or(0, |(version, _)| version.millis().as_millis());
         let placed = child.place.as_ref().map_or(0, |(_, place)| place.fence.0);
         let local = child.local.as_ref().map_or(0, |local| local.fence.0);
         Fence(first.max(placed.max(local).saturating_add(1)))
     }
 
-    /// Whether a child that is not known here is known nowhere.
+    /// Whether the records of all members have arrived, so that an unknown child can be assumed
+    /// absent.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.complete
@@ -185,7 +187,7 @@ impl Core {
         self.children.get(id)?.spec.as_ref()?.1.options.idle_for
     }
 
-    /// Whether the records say that the child is to run here.
+    /// Whether the child is recorded as assigned to or running on this node.
     pub(super) fn is_mine(&self, id: &str) -> bool {
         self.child(id).is_some_and(|(_, place)| {
             place.is_some_and(|place| {

@@ -1,4 +1,4 @@
-//! Bringing what runs here in step with what is written.
+//! Reconciles local processes with the replicated records.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ impl Core {
         let Some(child) = self.children.get_mut(id) else { return };
         let version = child.spec.as_ref().map(|(version, _)| *version);
         let place = child.place.as_ref().map(|(_, place)| place.clone());
-        // What nobody else can hear of yet is not begun.
+        // Do not start a child before its placement is written and can reach other nodes.
         let may_begin = self.gate == Gate::Open && !self.behind && !child.unwritten;
         let Some(local) = &mut child.local else {
             let is_over = version.is_none() && self.removed.contains_key(id);
@@ -71,12 +71,12 @@ impl Core {
                 self.contest(now, id, place, out);
             }
         } else {
-            // Somebody who had not heard of the child has removed its place.
+            // A node that had not received the spec removed the placement. Rewrite it.
             self.write_running(id, out);
         }
     }
 
-    /// A child without a running process, of which something is here.
+    /// Reconciles a local child whose stage is not `Running`.
     fn bring_unready_in_step(
         &mut self,
         now: Instant,
@@ -90,7 +90,7 @@ impl Core {
         let place = child.place.as_ref().map(|(_, place)| place);
         let Some(local) = &mut child.local else { return };
         let is_current = version == Some(local.spec);
-        // Of a first start there is no place yet.
+        // A first start has no placement yet.
         let is_placed = place.is_some_and(|place| Some(place.spec) == version);
         match local.stage {
             Stage::Starting => {
@@ -112,7 +112,7 @@ impl Core {
                 }
             }
             Stage::Losing(process) if is_current && mine => {
-                // The copy it was to end for is lost.
+                // The winning copy was lost, so this copy continues.
                 out.push(local.hand_off(id, process, Then::Again));
             }
             Stage::Losing(_) if is_current && is_placed => {
@@ -128,7 +128,7 @@ impl Core {
         }
     }
 
-    /// Notes since when a child lacks something the planner can give it.
+    /// Records since when the child has needed the planner.
     fn note_lack(&mut self, now: Instant, id: &Arc<str>) {
         let Some(child) = self.children.get(id) else { return };
         let lacks = match (&child.spec, &child.place) {

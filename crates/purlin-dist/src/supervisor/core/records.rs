@@ -1,4 +1,4 @@
-//! Specs and places: what others wrote into the replica, and what is written into it here.
+//! Applies replicated specs and placements to the core, and writes local placement decisions.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use crate::{
 /// How many removed children are remembered.
 const REMOVED_MAX: usize = 100_000;
 
-/// What the record of a place holds: the place, and what follows it.
+/// The contents of a placement record: the placement and its extra fields.
 type PlaceRecord = (Place, Option<Box<Outlook>>);
 
-/// What is written down.
+/// Records.
 impl Core {
-    /// The replica holds something else for the spec of `id`; `None` when it holds nothing.
+    /// Handles a change to the spec of `id` in the replica. `None` means that the spec is absent.
     pub fn spec_changed(
         &mut self,
         now: Instant,
@@ -33,7 +33,7 @@ impl Core {
             let known = self.children.get(id).filter(|child| child.provisional.is_none());
             let known = known.and_then(|child| child.spec.as_ref());
             if known.is_some_and(|(known, _)| *known > version) {
-                // It was written at the same time as what was known, which is removed: so is it.
+                // The known spec was removed, exposing an older concurrent write. Remove both.
                 self.drop_spec(now, id, None, out);
             }
             if self.take_spec(id, version, &spec, out) {
@@ -47,7 +47,8 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// The child `id` is removed, as of this version of its spec; whether a process of it is here.
+    /// Removes the child `id` up to this spec version. Returns whether it still has a local
+    /// process.
     pub fn removed(
         &mut self,
         now: Instant,
@@ -64,7 +65,7 @@ impl Core {
         self.children.get(id).is_some_and(|child| child.local.is_some())
     }
 
-    /// The replica holds something else for the place of `id`; `None` when it holds nothing.
+    /// Handles a change to the placement of `id` in the replica. `None` means that it is absent.
     pub fn place_changed(
         &mut self,
         now: Instant,
@@ -76,7 +77,7 @@ impl Core {
         self.place_read(now, id, place, out);
     }
 
-    /// As [`Core::place_changed`], with what follows the place in its record.
+    /// Like [`Core::place_changed`], but includes the record's extra fields.
     pub(crate) fn place_read(
         &mut self,
         now: Instant,
@@ -90,13 +91,15 @@ impl Core {
                 let is_told = child.unwritten || child.answered.is_some_and(|until| now < until);
                 match &child.place {
                     Some((known, _)) if *known == version => return,
-                    // What we know is on its way into the replica. If not, it was removed there,
-                    // by somebody who had not heard of this earlier one.
+                    // The known placement is newer and has yet to reach the replica. Without
+                    // `is_told`, it was removed by a node that had not seen this older one, which
+                    // then applies.
                     Some((known, _)) if *known > version && is_told => return,
                     _ => {}
                 }
                 child.outlook = outlook;
-                // The greater fence that the child was given here has crossed with a later word of its node.
+                // This node raised the child's fencing token, but a concurrent write by the child's
+                // node overwrote it. Raise it again.
                 let given = child.place.as_ref().map(|(_, known)| known).filter(|known| {
                     known.spec == place.spec
                         && known.fence > place.fence
@@ -111,8 +114,9 @@ impl Core {
             }
             None => {
                 let Some(child) = self.children.get_mut(id) else { return };
-                // An earlier place was removed, and the one we were told of is on its way. If it
-                // was removed as well, so was the spec, and without that it ends all the same.
+                // This removes an earlier placement, and the one from the RPC reply is still in
+                // transit. If that one was removed too, so was the spec, which ends the child
+                // anyway.
                 if child.spec.is_some() && child.answered.is_some_and(|until| now < until) {
                     return;
                 }
@@ -123,7 +127,7 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// A place that was decided here is in the replica, as this version.
+    /// Records that a locally decided placement was written to the replica as `version`.
     pub fn place_written(
         &mut self,
         now: Instant,
@@ -139,9 +143,9 @@ impl Core {
         self.reconcile(now, id, out);
     }
 
-    /// Whether `place`, which was decided here and could not be written so far, is still to be: not
-    /// if something else was decided since, nor if it was for a loss of a node that is back. Then
-    /// the child is where the replica says.
+    /// Whether a failed write of `place` should be retried. It should not if a later decision
+    /// replaced it, or if it was a failover from a node that has since returned. The replica's
+    /// placement then applies.
     pub(crate) fn still_decides(&mut self, id: &str, place: &Place) -> bool {
         let is_back = match (&place.cause, &place.state) {
             (Cause::NodeLost(node), PlaceState::Assigned { .. }) => {
@@ -161,7 +165,8 @@ impl Core {
         !is_back
     }
 
-    /// The replica holds the place of `id` that is known here; whether it does.
+    /// Notes that the replica has `version` of the placement. Returns whether that is the known
+    /// version.
     pub(crate) fn place_held(&mut self, id: &str, version: HlcTimestamp) -> bool {
         let Some(child) = self.children.get_mut(id) else { return false };
         let is_held = child.place.as_ref().is_some_and(|(known, _)| *known == version);
@@ -171,7 +176,7 @@ impl Core {
         is_held
     }
 
-    /// The node that was asked to start `id` says where it is; the replica may not know yet.
+    /// Applies a placement from the reply to a start request. The replica may not have it yet.
     pub fn place_answered(
         &mut self,
         now: Instant,
@@ -187,7 +192,7 @@ impl Core {
         self.reschedule(now, id);
     }
 
-    /// The node that had this child started says whether it is still to run, or says nothing.
+    /// Handles the requester's reply on whether the child should still run. `None` means no reply.
     pub fn knows(
         &mut self,
         now: Instant,
@@ -199,13 +204,13 @@ impl Core {
         let Some(child) = self.children.get(id) else { return };
         let is_asked = child.provisional.is_some();
         if is_known == Some(false) && is_asked && self.version(id) == Some(version) {
-            // It was removed before anybody else heard of it.
+            // The spec was removed before it was replicated.
             self.drop_spec(now, id, None, out);
             self.reconcile(now, id, out);
         }
     }
 
-    /// Takes in a spec, if it is later than what is known; whether what is known is it now.
+    /// Applies a spec if it is newer than the known one. Returns whether `version` is now current.
     pub(super) fn take_spec(
         &mut self,
         id: &Arc<str>,
@@ -214,7 +219,7 @@ impl Core {
         out: &mut Vec<Output>,
     ) -> bool {
         if self.removed.get(id).is_some_and(|(removed, _)| *removed >= version) {
-            // It was not here yet when it was removed.
+            // The removal arrived before the spec.
             out.push(Output::Remove(Arc::clone(id), version));
             return false;
         }
@@ -222,7 +227,8 @@ impl Core {
         match &child.spec {
             Some((known, _)) if *known > version => return false,
             Some((known, _)) if *known == version => return true,
-            // Two started the same at once: it is one child, under the later version.
+            // Two nodes started the same spec concurrently. Keep one child, under the later
+            // version.
             Some((before, known)) if **known == **spec => {
                 let before = *before;
                 child.spec = Some((version, Arc::clone(spec)));
@@ -233,7 +239,8 @@ impl Core {
                     place.spec = version;
                     let place = place.clone();
                     let outlook = child.outlook.clone();
-                    // Others have to hear it from whoever runs it, or plans for those who do not.
+                    // Republish the placement for the new version, as the child's node or the
+                    // planner.
                     if self.is_running(id) {
                         self.write_running(id, out);
                     } else if self.may_plan() {
@@ -263,7 +270,8 @@ impl Core {
         out: &mut Vec<Output>,
     ) {
         let Some(child) = self.children.get_mut(id) else { return };
-        // Of what was never in the replica it is not known that it was removed.
+        // Record no removal for a provisional spec: it never reached the replica, so its removal is
+        // not certain.
         let was_provisional = child.provisional.take().is_some();
         let Some((version, _)) = child.spec.take() else { return };
         out.push(event(id, What::Removed, child.place.as_ref().map(|(_, place)| place), cause));
@@ -297,7 +305,7 @@ impl Core {
         if place.state == PlaceState::Quarantined
             && before.as_ref().is_none_or(|(_, before)| before != place)
         {
-            // Its pause begins.
+            // Restart the quarantine timer.
             child.lacking = None;
         }
         let before = before.map(|(_, before)| before).filter(|it| it.spec == place.spec);
@@ -355,13 +363,13 @@ impl Core {
         let place = Place { spec, node, fence, restarts, state, cause };
         let child = self.children.of(id);
         (child.unwritten, child.outlook) = (true, None);
-        // As if it had been heard already; the version follows with the next word about it.
+        // Apply the placement now under the old version. `place_written` supplies the new version.
         let before = self.place_version(id).unwrap_or_else(|| HlcTimestamp::from_bytes([0; 16]));
         self.set_place(id, before, place.clone(), out);
         out.push(Output::Write(Arc::clone(id), place));
     }
 
-    /// Says more about the place that was just decided. It is written with it.
+    /// Sets the extra fields that are written with the placement that was just decided.
     pub(super) fn set_outlook(&mut self, id: &Arc<str>, outlook: Outlook) {
         self.children.of(id).outlook = Some(Box::new(outlook));
     }
@@ -379,8 +387,8 @@ impl Core {
         self.write_place(id, to, fence, restarts, PlaceState::Assigned { refused }, cause, out);
     }
 
-    /// A spec that came with a call is still in no replica here: it was removed, or whoever wrote it
-    /// has died with it, or is not reached.
+    /// Resolves a provisional spec that has not reached the replica in time. It was removed, or its
+    /// writer died before replicating it, or its writer is unreachable.
     pub(super) fn ask_about(&mut self, id: &Arc<str>, asker: NodeId, out: &mut Vec<Output>) {
         let Some((version, spec)) = self.children.get(id).and_then(|child| child.spec.as_ref())
         else {

@@ -1,10 +1,11 @@
-//! Supervisors of many nodes over real replica cores, under loss, cuts, kills, restarts, goodbyes,
-//! drains and views that are late or wrong, from one seed.
+//! Seeded simulation of many supervisors over real replica cores, with message loss, partitions,
+//! kills, restarts, graceful leaves, drains, and delayed or wrong membership views.
 //!
-//! Faults first, while every step checks what must never happen; then the network heals, and each
-//! child runs once, nothing that was removed runs, and what cannot be started is in quarantine. What
-//! could not be started because something that it needs was away runs again, quarantined or not.
-//! A failure prints its seed: `PURLIN_SIM_SEED=7 cargo test -p purlin-dist core::simulation`.
+//! Safety is checked at every step while faults are injected. After the network heals, each child
+//! must run exactly once, removed children must not run, and unstartable children must be
+//! quarantined. Children that failed because of an unavailable dependency must run again, even if
+//! they were quarantined. A failure prints its seed:
+//! `PURLIN_SIM_SEED=7 cargo test -p purlin-dist core::simulation`.
 
 use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};
@@ -25,14 +26,14 @@ use crate::{
     },
 };
 
-/// How long a start, a stop or the giving of a state takes at most.
+/// Maximum duration of a start, stop or handoff.
 const WORK: Duration = Duration::from_millis(80);
-/// How much of the story a failure tells.
+/// The number of trace lines printed on failure.
 const TOLD: usize = 25;
-/// How long an asker waits for another node.
+/// Timeout of a start request.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 
-/// Something on its way between nodes that is no record.
+/// An RPC message between nodes.
 #[derive(Debug, Clone)]
 enum Word {
     Start { id: Arc<str>, ask: StartHere, number: u64 },
@@ -40,7 +41,7 @@ enum Word {
     Removed { id: Arc<str>, version: HlcTimestamp },
 }
 
-/// Something that takes its time on a node.
+/// An asynchronous operation on a node.
 #[derive(Debug, Clone)]
 enum Task {
     Start {
@@ -55,23 +56,23 @@ enum Task {
         process: ProcessId,
         fence: Fence,
     },
-    /// The answer to a question is too late.
+    /// A start request times out.
     GiveUp(u64),
 }
 
 struct Process {
     id: Arc<str>,
     fence: Fence,
-    /// How often its state was handed on.
+    /// The number of handoffs that its state has been through.
     moves: u32,
-    /// How often it was too late with it.
+    /// The number of its handoffs that timed out.
     late: u32,
 }
 
-/// Who asked another node to start a child.
+/// A pending start request.
 struct Asked {
     id: Arc<str>,
-    /// Whether it is a child that moves; else one that is new.
+    /// Whether the request moves a child, as opposed to starting a new one.
     is_move: bool,
     version: HlcTimestamp,
 }
@@ -89,7 +90,7 @@ struct Node {
     processes: BTreeMap<ProcessId, Process>,
     next_process: u64,
     asked: BTreeMap<u64, Asked>,
-    /// Whom a start here is answered to.
+    /// The requesters waiting for each local start.
     answers: BTreeMap<Arc<str>, Vec<(NodeId, u64)>>,
 }
 
@@ -105,13 +106,13 @@ struct Happened {
     removed: u64,
     drained: u64,
     replaced: u64,
-    /// Starts that failed since what the child needs was away.
+    /// Starts that failed because a dependency was unavailable.
     unavailable: u64,
     /// Children that were started again after a quarantine.
     released: u64,
 }
 
-/// What is in the network: a record message, or a word.
+/// A message in the network: replication or RPC.
 enum Frame {
     Record(Vec<u8>),
     Word(Word),
@@ -128,13 +129,14 @@ struct World {
     loss: f64,
     /// By how many milliseconds the clock of each node is ahead.
     ahead: Vec<u64>,
-    /// Greatest fence any process of an id ever had.
+    /// The greatest fencing token that any process of each child has had.
     fences: BTreeMap<Arc<str>, Fence>,
     happened: Happened,
     trace: Vec<String>,
     next_child: u64,
     kills: bool,
-    /// Whether something is away that some children need: `needy` ones say so, `moody` ones panic.
+    /// Whether a dependency is unavailable. `needy` children then return an error, and `moody` ones
+    /// panic.
     outage: bool,
 }
 
@@ -194,7 +196,7 @@ impl World {
         }
     }
 
-    /// Says which kinds it can start: `picky` not on every node.
+    /// Publishes the host record of `n`. All nodes list `picky`, but only n0 can start it.
     fn announce(&mut self, n: usize) {
         let wall = self.wall(n);
         let since = self.nodes[n].hlc.now(wall).unwrap();
@@ -210,7 +212,7 @@ impl World {
         });
     }
 
-    /// What the clock of node `n` says; they differ by up to 2 s.
+    /// Returns the wall time of node `n`. Clocks differ by up to 2 s.
     fn wall(&self, n: usize) -> WallTime {
         let millis = u64::try_from(self.now.since_start().as_millis()).unwrap();
         WallTime::from_millis(1_000_000 + millis + self.ahead[n])
@@ -246,7 +248,7 @@ impl World {
             && !self.cut.contains(&(b, a))
     }
 
-    /// Lets views follow what is, a little late and not all at once.
+    /// Updates the membership views, with random delays unless `at_once` is set.
     fn perceive(&mut self, at_once: bool) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
@@ -346,7 +348,7 @@ impl World {
         Some((written.at, written.value.clone()))
     }
 
-    /// As the shell does when the replica holds something else under a key.
+    /// Passes a changed replica key to the core, as the shell does.
     fn take_in(&mut self, n: usize, key: &[u8]) {
         let key = RecordKey::from_bytes(key).expect("only records are written");
         let held = self.held(n, &key);
@@ -402,7 +404,8 @@ impl World {
         self.send_only(n, out);
     }
 
-    /// Own writes are known before they are handed over.
+    /// Sends replication messages but skips change notifications: the core already has its own
+    /// writes.
     fn send_only(&mut self, n: usize, out: Vec<sync::Output>) {
         for output in out {
             if let sync::Output::Send(to, message) = output {
@@ -467,7 +470,7 @@ impl World {
                 }
                 Output::Probe(..) => {}
                 Output::RequestMove(plan) => {
-                    // The request and its answer travel as fast as anything.
+                    // Move requests and their replies are modelled as instantaneous.
                     let from = self.find(&plan.from);
                     if let Some(m) = from.filter(|&m| m == n || self.reaches(n, m)) {
                         let id: Arc<str> = plan.id.as_str().into();
@@ -592,7 +595,7 @@ impl World {
                 self.step(n, |core, out| core.place_answered(now, &id, place, out));
             }
             Err(why) if why == "late" => {}
-            // Whoever asked for it is told that it was not started.
+            // The caller gets an error, so the child is removed.
             Err(_) => self.stop_child(n, &id, version),
         }
     }
@@ -642,7 +645,8 @@ impl World {
                 let late = self.rng.chance(0.1);
                 let given = match self.nodes[n].processes.get_mut(&process) {
                     None => Err(("gone".into(), false)),
-                    // One that always is goes on under a fence that it was not told.
+                    // Stay below the attempt limit, or the process would keep its stale fencing
+                    // token.
                     Some(it) if late && it.late + 1 < HAND_OFFS_MAX => {
                         it.late += 1;
                         Err(("late".into(), true))
@@ -694,7 +698,7 @@ impl World {
         let now = self.now;
         let known = Some((version, Arc::clone(&spec)));
         self.step(n, |core, out| core.spec_changed(now, &id, known, out));
-        // A kind that fails is started by the planner: a start by a user would be told.
+        // Let the planner start failing kinds. A direct start would return the error instead.
         if kind != "plain" {
             return;
         }
@@ -742,7 +746,7 @@ impl World {
                 let again = self.nodes[n].core.wake_at();
                 let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
                 let is_same = is_due && again == due.map(|(at, _)| at);
-                // What one waking has done may make something due at the same moment; not for ever.
+                // A wake-up may schedule another for the same instant, but not indefinitely.
                 repeats = if is_same { repeats + 1 } else { 0 };
                 assert!(
                     repeats < 10,
@@ -775,7 +779,7 @@ impl World {
                 let id = format!("c{}", self.next_child);
                 self.start_child(n, &id, "plain");
             }
-            // The same id from several nodes, with other arguments.
+            // Start the same id from several nodes with different arguments.
             5 => {
                 let id = format!("shared{}", self.rng.below(3));
                 self.start_child(n, &id, "plain");
@@ -793,7 +797,8 @@ impl World {
                 self.stop_child(n, &id, version);
             }
             9 | 10 if !self.nodes[n].processes.is_empty() => {
-                // A crash would quarantine what must not be, or for longer than the end waits.
+                // A crash could quarantine `needy` children, which the checks forbid, or `moody`
+                // ones beyond the convergence deadline.
                 let may_crash =
                     |it: &&Process| !it.id.contains("needy") && !it.id.contains("moody");
                 let processes = self.nodes[n].processes.iter();
@@ -846,7 +851,7 @@ impl World {
         self.nodes.iter().filter(|node| node.is_up && !node.draining).count() < 2
     }
 
-    /// A node dies or says goodbye; never the last one.
+    /// Kills a random node or makes it leave. Always keeps one node running.
     fn stop(&mut self, says_goodbye: bool) {
         if self.is_last() {
             return;
@@ -887,7 +892,7 @@ impl World {
             let is_over = self.nodes[n].core.here() == 0 && self.others_have_all_of(n);
             if is_over || self.rng.chance(0.02) {
                 self.happened.drained += u64::from(is_over);
-                // A node that leaves too early may take the greatest fence with it.
+                // A node that leaves early may not have replicated the greatest fencing token.
                 self.kills |= !is_over;
                 self.end(n, true);
             }
@@ -916,7 +921,7 @@ impl World {
         }
     }
 
-    /// What must hold at every moment.
+    /// Checks the safety invariants.
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
             let mut running: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
@@ -929,7 +934,7 @@ impl World {
         }
     }
 
-    /// What must hold in the end.
+    /// Checks that all nodes have converged.
     fn settled(&self) -> Result<(), String> {
         let first = &self.nodes[0];
         let specs: BTreeMap<Arc<str>, Arc<str>> = first
@@ -1097,7 +1102,7 @@ fn every_child_runs_once_in_the_end_and_what_was_removed_does_not() {
         unavailable,
         released,
     ];
-    // Each kind of trouble was there, or the rest proves nothing.
+    // The test is meaningful only if every kind of fault occurred.
     assert!(seeds < 40 || least.into_iter().min() > Some(0), "{all:?}");
 }
 

@@ -1,4 +1,4 @@
-//! How a child stands, derived from its records, its process here and the members.
+//! Derives a child's status from its records, its local process and the membership.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,8 @@ use crate::{
 };
 
 impl Core {
-    /// How the child `id` stands at `now`, which is `wall` by the wall clock; `None` if there is none.
+    /// Returns the status of the child `id` at monotonic time `now` and wall time `wall`, or `None`
+    /// if the child does not exist.
     #[must_use]
     pub fn status(&self, now: Instant, wall: WallTime, id: &str) -> Option<ChildStatus> {
         let (spec, place) = self.child(id)?;
@@ -32,7 +33,7 @@ impl Core {
         })
     }
 
-    /// As its process here has it.
+    /// Derives the status from the local process.
     fn status_here(&self, now: Instant, local: &Local) -> Option<ChildStatus> {
         let node = self.me.clone();
         Some(match (&local.stage, &local.needs) {
@@ -48,12 +49,12 @@ impl Core {
             (Stage::Leaving(_, to, _) | Stage::Delivering(to, _), _) => {
                 ChildStatus::Starting(to.clone())
             }
-            // What becomes of it is written elsewhere.
+            // The local process is stopping, so the placement determines the status.
             (Stage::Stopping(_) | Stage::Losing(_), _) => return None,
         })
     }
 
-    /// As its record of this age has it, and what became of its node since.
+    /// Derives the status from a placement written `age` ago and the current state of its node.
     fn status_there(
         &self,
         now: Instant,
@@ -104,7 +105,7 @@ impl Core {
         ChildStatus::Restarting { node, after, why: place.cause.reason() }
     }
 
-    /// Its status if no member may run it.
+    /// Returns the `NoNode` status if no member is eligible to run the child.
     fn without_node(&self, spec: &Spec) -> Option<ChildStatus> {
         let wish = &spec.options.wish;
         let mut candidates = self.candidates(&spec.kind).filter(|it| it.weight > 0).peekable();

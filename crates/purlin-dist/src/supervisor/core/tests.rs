@@ -13,7 +13,7 @@ fn node(name: &str) -> NodeId {
     NodeId::new(NodeName::parse(name).unwrap(), Incarnation(1))
 }
 
-/// A supervisor on n1 that knows a spec, and where n2 says that it runs it.
+/// Returns a core on n1 that has one spec, and an unapplied placement of that child on n2.
 fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Place)) {
     let hlc = Hlc::new(&node("n1"));
     let stamp = |at| hlc.now(WallTime::from_millis(at)).unwrap();
@@ -42,10 +42,10 @@ fn a_place_told_as_an_answer_is_not_forgotten_because_the_replica_is_behind() {
     let (mut core, id, _, place) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.place_answered(now, &id, place.clone(), &mut out);
-    // The removal of an earlier place of the same id comes late.
+    // The removal of an earlier placement of the same id arrives late.
     core.place_changed(now, &id, None, &mut out);
     assert_eq!(core.child("job").unwrap().1, Some(&place.1));
-    // In time the replica is right again.
+    // After the provisional period, the replica is authoritative again.
     core.place_changed(now + PROVISIONAL_FOR, &id, None, &mut out);
     assert_eq!(core.child("job").unwrap().1, None);
 }
@@ -64,7 +64,7 @@ fn a_start_that_was_outdone_while_it_was_under_way_goes_on_above_the_greater_fen
         fence.expect("it is started again")
     };
     let first = starts(&out);
-    // A copy that lost elsewhere had a greater one.
+    // A losing copy on another node had a greater fencing token.
     let outdone = Place {
         fence: Fence(first.0 + 5),
         state: PlaceState::Assigned { refused: Vec::new() },
@@ -84,7 +84,7 @@ fn a_place_that_was_removed_elsewhere_gives_way_to_the_earlier_one_that_is_left(
     let (mut core, id, version, (at, place)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let later = Place { node: node("n3"), fence: Fence(2), ..place.clone() };
-    // Two wrote at once: the replica holds the later place, until that alone is removed.
+    // Two concurrent writes: the replica shows the later placement until only that one is removed.
     core.place_changed(now, &id, Some((at, later)), &mut out);
     core.place_changed(now, &id, Some((version, place.clone())), &mut out);
     assert_eq!(core.child("job").unwrap().1, Some(&place));
@@ -98,7 +98,7 @@ fn a_place_told_as_an_answer_is_believed_for_a_while_against_what_the_replica_ho
     core.place_answered(now, &id, (at, place.clone()), &mut out);
     core.place_changed(now, &id, Some(earlier.clone()), &mut out);
     assert_eq!(core.child("job").unwrap().1, Some(&place));
-    // Whoever wrote it may have died with it: it has another look.
+    // The writer may have died before replicating the placement, so the core rereads the replica.
     out.clear();
     let until = now + PROVISIONAL_FOR;
     core.woke(until, &mut out);
@@ -107,7 +107,7 @@ fn a_place_told_as_an_answer_is_believed_for_a_while_against_what_the_replica_ho
     assert_eq!(core.child("job").unwrap().1, Some(&earlier.1));
 }
 
-/// As [`started`], but the child runs here, as process 7 and start 1, and n2 is a member.
+/// Like [`started`], but the child runs on n1 as process 7 with token 1, and n2 and n3 are members.
 fn runs_here() -> (Core, Arc<str>, Hlc, Place) {
     let (mut core, id, _, (at, mut place)) = started();
     place.node = node("n1");
@@ -148,7 +148,7 @@ fn state_given_by_a_copy_that_turns_out_to_be_the_loser_is_brought_to_the_one_th
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     assert!(core.move_here(now, &id, &node("n2"), &mut out));
-    // While it gives its state, the other side of a cut is heard of again.
+    // A placement from the other side of a partition arrives during the handoff.
     let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
     core.place_changed(now, &id, Some((at, other.clone())), &mut out);
@@ -173,7 +173,7 @@ fn state_that_its_new_node_did_not_take_is_brought_to_the_copy_there() {
     let at = |millis| hlc.now(WallTime::from_millis(millis)).unwrap();
     let process = PlaceState::Running(ProcessId(9));
     let there = Place { node: node("n2"), fence, cause, state: process, ..place.clone() };
-    // One that ran there already, since a cut.
+    // The destination already runs a copy that was started during a partition.
     let own = Place { cause: Cause::NodeLost(node("n1")), ..there.clone() };
     out.clear();
     core.delivered(now, &id, Ok((at(4), own)), &mut out);
@@ -182,7 +182,7 @@ fn state_that_its_new_node_did_not_take_is_brought_to_the_copy_there() {
     core.started(now, &id, fence, ProcessId(8), &mut out);
     assert!(loses(&out), "{out:?}");
 
-    // The one that was started from it: nothing is left here.
+    // If the destination started from the handed-off state, nothing remains on this node.
     let (mut core, id, ..) = runs_here();
     core.move_here(now, &id, &node("n2"), &mut out);
     core.handed(now, &id, Fence(1), Ok(given()), &mut out);
@@ -198,14 +198,14 @@ fn a_side_that_had_to_stop_starts_nothing_again_before_it_has_heard_what_the_oth
     core.gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
     core.ended(now, &id, ProcessId(7), &ExitReason::Normal, &mut out);
     assert_eq!(core.here(), 0);
-    // The cut heals: they are seen, and nothing has been heard of them.
+    // The partition heals: the other members are alive, but their records have not arrived.
     core.records_complete(now, false, &mut out);
     out.clear();
     core.gate_changed(now, Gate::Open, &mut out);
     core.woke(now, &mut out);
     let is_start = |it: &Output| matches!(it, Output::Start { .. });
     assert!(!out.iter().any(is_start), "{out:?}");
-    // One child was taken over meanwhile; it is not started here, and another one is.
+    // The first core's child was taken over and must not start. The second core's child restarts.
     let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
     let mut both = [core, runs_here().0];
@@ -251,7 +251,7 @@ fn a_copy_that_runs_does_not_end_for_one_whose_node_is_lost() {
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
     core.place_changed(now, &id, Some((at, there)), &mut out);
     assert!(!ends(&out), "{out:?}");
-    // It goes on, with what it knows, above the fence of the other.
+    // The local copy keeps its state and gets a fencing token above the other copy's.
     let mine = core.child("job").unwrap().1.unwrap().clone();
     assert!(mine.node == node("n1") && mine.fence > Fence(5), "{mine:?}");
     let at = hlc.now(WallTime::from_millis(5)).unwrap();
@@ -284,7 +284,7 @@ fn two_copies_run_on_while_it_is_not_known_whether_the_other_ones_node_is_lost()
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let state = PlaceState::Running(ProcessId(9));
-    // n9 has never been met, and n3 is down while the cut is not decided on.
+    // n9 is not in the member list, and n3 is down while the split policy is undecided.
     for (who, gate) in [("n9", Gate::Open), ("n3", Gate::Waiting)] {
         members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
         core.gate_changed(now, gate, &mut out);
@@ -294,7 +294,7 @@ fn two_copies_run_on_while_it_is_not_known_whether_the_other_ones_node_is_lost()
         core.place_changed(now, &id, Some((at, there)), &mut out);
         assert!(!ends(&out) && !hands_off(&out), "{out:?}");
     }
-    // It is back: this copy ends.
+    // n3 returns, so the local copy loses.
     let out = members(&mut core, [("n2", Standing::Present), ("n3", Standing::Present)]);
     assert!(out.iter().any(|it| matches!(it, Output::Lose { .. })), "{out:?}");
 }
@@ -322,7 +322,7 @@ fn what_nobody_else_can_hear_of_yet_is_not_begun() {
     let host = Host { since, kinds: ["exec".into()].into(), cost: None };
     core.host_changed(now, &node("n1"), Some(host));
     core.place_changed(now, &id, Some(place), &mut out);
-    // Its node is lost, and this one plans.
+    // The child's node is lost, and n1 is the planner.
     let mut out = members(&mut core, [("n1", Standing::Present), ("n2", Standing::Down)]);
     let given = out.iter().find_map(|it| match it {
         Output::Write(_, place) => Some(place.clone()),
@@ -331,15 +331,15 @@ fn what_nobody_else_can_hear_of_yet_is_not_begun() {
     let given = given.expect("it is given to somebody");
     assert_eq!(given.node, node("n1"));
     let is_start = |it: &Output| matches!(it, Output::Start { .. });
-    // The disk may refuse to say so.
+    // The placement write could still fail, so the child must not start yet.
     assert!(!out.iter().any(is_start), "{out:?}");
     let at = hlc.now(WallTime::from_millis(5)).unwrap();
     core.place_changed(now, &id, Some((at, given)), &mut out);
     assert!(out.iter().any(is_start), "{out:?}");
 }
 
-/// A child that n2 had this node start, which has not heard of it from anybody else, when it is
-/// time to wonder why.
+/// Starts a child at n2's request without replicating its spec, then advances to the end of the
+/// provisional period.
 fn unheard_of(n2: Standing) -> (Core, Arc<str>, HlcTimestamp, Vec<Output>) {
     let hlc = Hlc::new(&node("n2"));
     let version = hlc.now(WallTime::from_millis(1)).unwrap();
@@ -374,7 +374,7 @@ fn a_child_that_only_its_caller_knew_of_outlives_the_caller() {
     for (standing, is_adopted) in [
         (Standing::Superseded, true),
         (Standing::Left { drained: true }, true),
-        // It may be back.
+        // A down node may return.
         (Standing::Down, false),
     ] {
         let (_, _, _, out) = unheard_of(standing);
@@ -394,7 +394,7 @@ fn what_is_removed_altogether_is_gone_whatever_was_answered() {
     assert_eq!(core.count(), 0);
 }
 
-/// Gives the child of [`runs_here`] other options.
+/// Replaces the options of the child from [`runs_here`].
 fn set_options(core: &mut Core, options: ChildOptions) {
     let (_, spec) = core.children.get_mut("job").unwrap().spec.as_mut().unwrap();
     *spec = Arc::new(Spec { options: Arc::new(options), ..Spec::clone(spec) });
@@ -507,7 +507,7 @@ fn the_story_says_why_a_child_ended_and_not_why_it_was_started() {
     set_options(&mut core, ChildOptions { restart: Restart::Temporary, ..ChildOptions::default() });
     core.ended(now, &id, ProcessId(7), &ExitReason::failed("no luck"), &mut out);
     assert_eq!(why(&out, "removed").unwrap(), "its process ended: failed: no luck");
-    // Whoever removed it, it was not for the reason it was placed for.
+    // A removal must not report the placement's cause as its reason.
     let (mut core, id, ..) = runs_here();
     out.clear();
     core.spec_changed(now, &id, None, &mut out);
@@ -547,7 +547,7 @@ fn a_node_that_is_drained_hands_nothing_over_to_itself() {
     assert!(!out.iter().any(|it| matches!(it, Output::HandOff { .. })), "{out:?}");
 }
 
-/// What the sentence about the child says at `secs`.
+/// Returns the child's status text at `secs`.
 fn status(core: &Core, secs: u64) -> String {
     let now = Instant::ZERO + Duration::from_secs(secs);
     core.status(now, WallTime::from_millis(secs * 1_000), "job").expect("it is to run").to_string()
@@ -566,7 +566,7 @@ fn a_child_runs_only_as_long_as_its_node_is_a_member() {
         (Standing::Down, "n2 is down, starts on another node now"),
         (Standing::Left { drained: true }, "n2 has left, starts on another node in 2 s"),
     ] {
-        // Another node plans.
+        // Prevent this node from planning a failover.
         core.records_complete(Instant::ZERO, false, &mut Vec::new());
         members(&mut core, [("n1", Standing::Present), ("n2", standing)]);
         assert_eq!(status(&core, 0), text);
@@ -595,7 +595,7 @@ fn a_child_between_restarts_says_when_and_why() {
     assert_eq!(status(&core, 1), "starts again in 2 s: failed: exit status 1");
 }
 
-/// Writes what the core decided, as the shell does, and returns the rest.
+/// Completes the placement writes in `out`, as the shell does, and returns the other outputs.
 fn written(core: &mut Core, hlc: &Hlc, now: Instant, out: Vec<Output>) -> Vec<Output> {
     let (mut todo, mut rest) = (VecDeque::from(out), Vec::new());
     while let Some(output) = todo.pop_front() {
@@ -611,7 +611,7 @@ fn written(core: &mut Core, hlc: &Hlc, now: Instant, out: Vec<Output>) -> Vec<Ou
     rest
 }
 
-/// The fence of the next start, which is due within `most`, and when it is.
+/// Advances to the next start, which must occur within `most`. Returns its fencing token and time.
 fn next_start(core: &mut Core, hlc: &Hlc, now: Instant, most: Duration) -> (Fence, Instant) {
     let mut at = now;
     while at <= now + most {
@@ -676,7 +676,7 @@ fn a_child_that_panics_again_and_again_is_left_alone_for_longer_each_time() {
         core.ended(now, &id, process, &reason, &mut out);
         written(&mut core, &hlc, now, out);
     }
-    // It is mended, and runs for longer than failures are counted.
+    // The child recovers and runs for longer than the failure window.
     let (fence, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
     let mut out = Vec::new();
     core.started(at, &id, fence, ProcessId(100), &mut out);
@@ -697,7 +697,7 @@ fn a_quarantine_of_an_earlier_release_or_of_a_node_that_was_restarted_ends() {
         let cause = Cause::Ended("init ended: failed: no majority".into());
         let node = before.parse().unwrap();
         let place = Place { node, state: PlaceState::Quarantined, cause, ..place };
-        // As it was written: with nothing after the place.
+        // Encode it as an earlier release does, without the extra fields.
         let read = record::decode_place(&record::encode(&place)).unwrap();
         let at = hlc.now(WallTime::from_millis(20)).unwrap();
         core.place_read(Instant::ZERO, &id, Some((at, read)), &mut Vec::new());

@@ -1,4 +1,4 @@
-//! What is due by itself, and when.
+//! The core's timers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::supervisor::record::PlaceState;
 
-/// Time.
+/// Timers.
 impl Core {
     /// When [`Core::woke`] is due next, if ever.
     #[must_use]
@@ -26,7 +26,7 @@ impl Core {
         [timer, forget, level, next, search].into_iter().flatten().min()
     }
 
-    /// Time has passed.
+    /// Handles all timers that are due at `now`.
     pub fn woke(&mut self, now: Instant, out: &mut Vec<Output>) {
         while let Some((at, id)) = self.timers.first().cloned()
             && at <= now
@@ -49,7 +49,7 @@ impl Core {
         self.search_idle(now, out);
     }
 
-    /// When something is to be done about the child by itself.
+    /// Recomputes the child's next timer.
     pub(super) fn reschedule(&mut self, now: Instant, id: &Arc<str>) {
         let Some(child) = self.children.get(id) else { return };
         let mut due = child.provisional.as_ref().map(|it| it.until);
@@ -106,7 +106,7 @@ impl Core {
         if let Some(child) = self.children.get_mut(id)
             && child.answered.is_some_and(|until| until <= now)
         {
-            // It may never come: whoever wrote it may have died with it.
+            // The placement may never arrive if its writer died before replicating it.
             child.answered = None;
             out.push(Output::Look(Arc::clone(id)));
         }
@@ -126,7 +126,7 @@ impl Core {
                     let (fence, restarts) = (local.fence, local.restarts);
                     let cause = local.cause.clone();
                     let is_new = child.place.as_ref().is_none_or(|(_, place)| place.fence < fence);
-                    // Once: whoever asked still settles a failure.
+                    // Publish the slow start only once. The requester still handles a failure.
                     local.since = now + SLOW_START * 20;
                     if is_new {
                         let (me, refused) = (self.me.clone(), Vec::new());
@@ -146,7 +146,7 @@ impl Core {
         self.reschedule_later(now, id);
     }
 
-    /// As [`Core::reschedule`], but not for this very moment again.
+    /// Like [`Core::reschedule`], but postpones a timer that is already due, to avoid spinning.
     pub(super) fn reschedule_later(&mut self, now: Instant, id: &Arc<str>) {
         self.reschedule(now, id);
         let Some(child) = self.children.get_mut(id) else { return };

@@ -198,7 +198,7 @@ fn children_pinned_to_few_nodes_do_not_push_the_others_around() {
     let gpus = [node("n1"), node("n2")];
     assert!(moves.iter().all(|step| step.id.starts_with("web") || gpus.contains(&step.to)));
     children.make(&moves);
-    // The two have the 300 that only they can take, the others share the rest.
+    // The two GPU nodes hold the 300 pinned children, and the other nodes share the rest.
     for n in ["n3", "n4", "n5"] {
         assert!((90..=110).contains(&children.on(&node(n))), "{}", children.on(&node(n)));
     }
@@ -316,7 +316,7 @@ fn strategies() -> impl proptest::strategy::Strategy<Value = Strategy> {
     ]
 }
 
-/// Up to eight nodes with zones, weights and roles drawn.
+/// Generates up to seven nodes with random zones, weights and roles.
 fn clusters() -> impl proptest::strategy::Strategy<Value = Vec<Candidate>> {
     proptest::collection::vec((0..4_usize, 1..4_u32, any::<bool>()), 1..8).prop_map(|drawn| {
         let mut candidates = nodes(drawn.len());
@@ -408,7 +408,7 @@ proptest! {
             }
         }
         placer.set_candidates(after.clone()).unwrap();
-        // As long as a chain of affinities may be, and then some.
+        // More rounds than the longest possible affinity chain.
         for _ in 0..50 {
             let moves = children.moves(&placer, 10, usize::MAX);
             let ids: BTreeSet<_> = moves.iter().map(|step| &step.id).collect();
@@ -448,8 +448,7 @@ proptest! {
         prop_assert_eq!(most, copies.div_ceil(candidates.len()));
         let named: BTreeSet<_> = candidates.iter().filter_map(|c| c.zone.as_ref()).collect();
         let lone = candidates.iter().filter(|c| c.zone.is_none()).count();
-        // Each named zone, and each node that shares its fate with nobody, is used before any
-        // is used again.
+        // Each zone, and each node without a zone, is used once before any is used twice.
         if copies <= named.len() + lone {
             for (zone, count) in zones {
                 prop_assert!(zone.is_none() || count == 1, "{zone:?} has {count}");
@@ -468,7 +467,7 @@ proptest! {
         let mut placer = placer(strategy, before.clone());
         let mut children = Children::default();
         children.start(&mut placer, "c", count, &Wish::default());
-        // Those there were stay as they were; some come in addition.
+        // Keep the existing nodes unchanged and add new ones.
         let mut after = before;
         after.extend(joined.into_iter().skip(after.len()));
         placer.set_candidates(after.clone()).unwrap();

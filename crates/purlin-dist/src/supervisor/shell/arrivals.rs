@@ -1,4 +1,5 @@
-//! Whether the records of all members are here: before that, what seems to be missing is not.
+//! Tracks whether the records of all members have arrived. Until then, a missing record may only be
+//! in transit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,24 +13,24 @@ use purlin_replica::ReplicaSet;
 use super::{Hub, PAGE};
 use crate::supervisor::record::RecordKey;
 
-/// How long the records of a member are waited for before children that seem to be missing are
-/// started all the same: it may be one that others see and this node does not reach.
+/// How long to wait for a member's records before proceeding without them. The member may be
+/// reachable from other nodes but not from this one.
 const RECORDS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether the records of all members are here, and since when each is waited for.
+/// Whether all members' records have arrived, and since when each missing member has been awaited.
 #[derive(Default)]
 pub(super) struct Arrivals {
-    /// As the rooms were last told.
+    /// The value last passed to the supervisors.
     pub(super) is_complete: bool,
-    /// The view that this was found out for.
+    /// The epoch of the view for which this was computed.
     of: Epoch,
     present: BTreeSet<NodeId>,
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl Hub {
-    /// Finds out whether the records of all members are here, and tells the rooms when that changes.
-    /// `is_taken_in` tells whether all that has come is known to the rooms.
+    /// Checks whether all members' records have arrived, and notifies the supervisors of a change.
+    /// `is_taken_in` is whether all received records have been applied.
     pub(super) fn look_for_records(&self, is_taken_in: bool) {
         let now = self.clock.now();
         let view = self.cluster.view();
@@ -52,7 +53,7 @@ impl Hub {
                 .map(|node| (node.clone(), arrivals.since.get(node).copied().unwrap_or(now)))
                 .collect();
             let is_met = now >= self.alone_until || !present.is_empty();
-            // Nothing comes of a member that goes.
+            // A departing member adds no records, so completeness still holds.
             let is_taken_in =
                 is_taken_in || arrivals.is_complete && present.is_subset(&arrivals.present);
             let is_here = missing.values().all(|since| *since + RECORDS_WITHIN <= now);
@@ -71,7 +72,7 @@ impl Hub {
     }
 }
 
-/// Whether the records of an earlier life name hosts besides this one.
+/// Whether the records stored by an earlier incarnation list any other host.
 pub(super) fn remembers_others(records: &ReplicaSet, me: &NodeId) -> bool {
     let mut after: Option<Bytes> = None;
     loop {

@@ -1,4 +1,5 @@
-//! Whether this side of a cut may run children: its [`Split`], asked anew whenever something changed.
+//! Applies the split policy: re-evaluates [`Split`] on each change to decide whether this side of a
+//! partition may run children.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,22 +14,22 @@ use crate::{
     },
 };
 
-/// For how long a side of a cut leases the right to go on.
+/// The TTL of the lease that lets one side of a partition keep running.
 const SPLIT_LEASE: Duration = Duration::from_secs(30);
-/// How often a side that was stopped looks whether it may go on.
+/// How often a stopped side re-evaluates the policy.
 const STOPPED_AGAIN: Duration = Duration::from_millis(500);
-/// How soon after one look at a cut the next one follows.
+/// Minimum interval between evaluations while the verdict is undecided.
 const JUDGE_AGAIN: Duration = Duration::from_millis(20);
 
-/// Whether this side of a cut may run children.
+/// The split policy state of one supervisor.
 #[derive(Default)]
 pub(crate) struct Judge {
     split: Option<Split>,
-    /// When to look again.
+    /// When to re-evaluate the policy.
     pub(super) at: Option<Instant>,
     pub(crate) leases: Option<Arc<dyn Leases>>,
     lease: LeaseSight,
-    /// Until when what is known of the lease holds, on the continuous clock.
+    /// When `lease` becomes stale, on the continuous clock.
     lease_until: Option<Instant>,
     asks: bool,
 }
@@ -42,7 +43,7 @@ impl Judge {
 }
 
 impl Room {
-    /// Takes another policy.
+    /// Replaces the split configuration.
     pub(crate) fn judge_by(&self, config: SplitConfig) -> Result<(), SplitError> {
         let split = Split::new(config)?;
         let is_none = split.config().policy == Policy::None;
@@ -52,7 +53,7 @@ impl Room {
         Ok(())
     }
 
-    /// Looks whether this side may run children.
+    /// Evaluates the split policy and passes the result to the core.
     pub(crate) fn judge(&self, hub: &Hub) {
         let view = hub.cluster.view();
         let (gate, ask) = {
@@ -70,7 +71,7 @@ impl Room {
             let verdict = split.step(now, &sight);
             let (gate, at, ask) = match verdict {
                 Verdict::Keep { .. } => (Gate::Open, None, false),
-                // What was unstable settles without another word about it.
+                // Poll, because no event signals that an unstable view has become stable.
                 Verdict::Stop { why } => {
                     (Gate::Shut(why.to_string().into()), Some(now + STOPPED_AGAIN), false)
                 }
@@ -82,7 +83,7 @@ impl Room {
             judge.at = at.into_iter().chain(listen_at).min();
             let ask = ask && !judge.asks;
             judge.asks |= ask;
-            // The first of those who are here acquires it for its side, the others look.
+            // The first reachable node by name acquires the lease. The others query its holder.
             let is_first = sight.reached.first() == Some(&sight.me);
             (gate, ask.then(|| (judge.leases.clone(), is_first)))
         };

@@ -1,4 +1,4 @@
-//! Handing all children over when the node is drained.
+//! The drain hook that hands off all local children.
 
 use std::{
     sync::{Arc, Weak},
@@ -11,14 +11,13 @@ use purlin_core::Deadline;
 use super::{Hub, Room};
 use crate::supervisor::kind::Boxed;
 
-/// How much of a drain's time is left to what comes after the children.
+/// The part of the drain deadline reserved for later stages.
 const DRAIN_RESERVE: Duration = Duration::from_millis(500);
-/// How long a drain waits for a node that could take the children while there is none: longer than
-/// a node takes to come back, far shorter than somebody who pressed Ctrl-C on a whole cluster waits
-/// (guess).
+/// How long a drain waits while no node can take its children. Long enough for a node to return,
+/// and short enough for an operator who stops the whole cluster with Ctrl-C (guess).
 const NO_TAKER_FOR: Duration = Duration::from_secs(2);
 
-/// Hands all children over when the node is drained.
+/// Hands off all children when the node is drained.
 pub(super) struct HandOver(pub(super) Weak<Hub>);
 
 impl DrainHook for HandOver {

@@ -1,4 +1,4 @@
-//! The one task that takes in what other nodes said, how members stand, and time.
+//! The background task that handles remote writes, membership changes and timers.
 
 use std::{
     sync::{Weak, atomic::Ordering},
@@ -17,12 +17,12 @@ use crate::{
     supervisor::{core::Seen, placement::Candidate},
 };
 
-/// How often it is looked whether they have come.
+/// Polling interval while members' records are still arriving.
 const RECORDS_EVERY: Duration = Duration::from_millis(20);
-/// How often what the clock or the replica refused is tried again.
+/// Retry interval for writes that the clock or the replica rejected.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 
-/// Takes in what others wrote, how the members stand and time. Ends with the last handle.
+/// Handles remote writes, membership changes and timers until the last handle is dropped.
 pub(super) async fn follow(
     weak: Weak<Hub>,
     mut told: broadcast::Receiver<Told>,
@@ -36,7 +36,7 @@ pub(super) async fn follow(
         let Some(hub) = weak.upgrade() else { return };
         tokio::select! {
             biased;
-            // Members first: they are few, and much follows from them.
+            // Membership changes come first: they are rare and affect many decisions.
             view = views.changed() => hub.look(&view),
             heard = news(&mut told) => match heard {
                 Some(News::Keys(keys)) => keys.iter().for_each(|key| hub.hear(key)),
@@ -46,7 +46,7 @@ pub(super) async fn follow(
             () = hub.wake.notified() => {}
             () = tokio::time::sleep(pause) => {}
         }
-        // What has come but not been taken in is not here.
+        // Records count as arrived only once they have been applied.
         if told.is_empty() {
             hub.look_for_records(true);
         }
@@ -57,11 +57,11 @@ pub(super) async fn follow(
 impl Hub {
     fn look(&self, view: &View) {
         let members = seen(view);
-        // First: whoever is back has not said yet what became of its side's children.
+        // Update completeness first: a returning member's records have not arrived yet.
         self.look_for_records(false);
         for room in self.all() {
             let members = members.clone();
-            // Then: nothing is taken over by a view that stops this side.
+            // Apply the split policy before the members, so that a losing side starts no failover.
             room.judge(self);
             room.step(self, |core, now, out| core.members_changed(now, members, out));
         }
@@ -87,7 +87,7 @@ impl Hub {
 
     fn pause(&self) -> Duration {
         let now = self.clock.now();
-        // At most a second before looking whether anybody is left.
+        // Wake at least once per second to check whether all handles were dropped.
         let is_complete = self.arrivals.lock().is_complete;
         let mut pause = if is_complete { Duration::from_secs(1) } else { RECORDS_EVERY };
         for room in self.all() {
@@ -105,7 +105,7 @@ impl Hub {
         pause
     }
 
-    /// Has the following task look at the time again if something is due earlier than it thinks.
+    /// Wakes the background task if `at` is before its planned wake-up.
     pub(super) fn wake_by(&self, at: Option<Instant>) {
         let Some(at) = at else { return };
         let at = u64::try_from(at.since_start().as_nanos()).unwrap_or(u64::MAX);

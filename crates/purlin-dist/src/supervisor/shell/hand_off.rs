@@ -1,4 +1,4 @@
-//! Moving a child: its process gives its state, and another node starts the successor.
+//! Moves a child: exports its process's state and starts the successor on another node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,14 +14,13 @@ use crate::supervisor::{
     record::{self, Cause},
 };
 
-/// How long a node may take to start the successor of a process before it is asked again: nothing
-/// of the child runs meanwhile.
+/// Timeout of each attempt to start a successor. Short, because the child is not running meanwhile.
 const DELIVER_AGAIN: Duration = Duration::from_secs(5);
-/// How long a node whose answer is missing has to say what became of a start.
+/// How long to wait for the destination's placement record after a start with unknown outcome.
 const UNKNOWN_FOR: Duration = Duration::from_secs(1);
 
 impl Room {
-    /// Moves the child from here to there and waits until it is there; whether it was moved.
+    /// Moves a local child to `to` and waits for the move. Returns whether it succeeded.
     pub(crate) async fn move_here(
         self: &Arc<Self>,
         hub: &Arc<Hub>,
@@ -44,7 +43,7 @@ impl Room {
                 }
                 state.elsewhere.wait(id)
             };
-            // Its events tell, also those of a failure.
+            // Every event of the child wakes this waiter, including a failed handoff.
             changed.await.ok();
         }
     }
@@ -68,7 +67,7 @@ impl Room {
             let bytes_max = match then {
                 Then::Move { .. } => config.state_bytes_max,
                 Then::Sleep => config.state_bytes_max.min(record::ASLEEP_BYTES_MAX),
-                // It does not leave the node.
+                // The state stays on this node, so no limit applies.
                 Then::Again => usize::MAX,
             };
             (bytes_max, config.hand_off_within)
@@ -78,7 +77,7 @@ impl Room {
                 let given = kind.hand_off(process.clone(), bytes_max, within).await;
                 match given {
                     Ok(state) => {
-                        // What it owns is free by then.
+                        // Wait for the exit, so that the process's resources are released.
                         let within = self.stop_within();
                         if tokio::time::timeout(within, process.exited()).await.is_err() {
                             process.kill();
@@ -110,7 +109,7 @@ impl Room {
             let within = left.min(DELIVER_AGAIN);
             let outcome = hub.start_at(&self, &to, &id, ask.clone(), within).await;
             match &outcome {
-                // Asked twice it starts one process, and a question that got lost leaves none.
+                // Retry: the request is idempotent, and if it was lost the child runs nowhere.
                 Err(StartAtError::Call(error))
                     if error.outcome() == Outcome::Unknown && left > DELIVER_AGAIN => {}
                 _ => break outcome,
@@ -121,7 +120,7 @@ impl Room {
             Err(error) => {
                 let unknown = matches!(&error, StartAtError::Call(error) if error.outcome() == Outcome::Unknown);
                 if unknown {
-                    // It may run there: what its node wrote tells.
+                    // The successor may be running. Allow time for its placement to arrive.
                     tokio::time::sleep(UNKNOWN_FOR).await;
                 }
                 Err(Cause::words(&error))

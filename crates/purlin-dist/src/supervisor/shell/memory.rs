@@ -1,4 +1,4 @@
-//! Whether this node is short of memory.
+//! Detects memory pressure on this node.
 
 use std::{
     sync::{Weak, atomic::Ordering},
@@ -7,11 +7,11 @@ use std::{
 
 use super::{Hub, Room};
 
-/// How often that is looked at.
+/// Polling interval for memory usage.
 const EVERY: Duration = Duration::from_secs(1);
 
 impl Hub {
-    /// Takes in how much memory this node uses, until it has stopped.
+    /// Polls memory usage against `high` until the node stops.
     pub(crate) fn limit_memory(&self, high: u64, used: impl Fn() -> Option<u64> + Send + 'static) {
         let hub = Weak::clone(&self.weak);
         tokio::spawn(async move {

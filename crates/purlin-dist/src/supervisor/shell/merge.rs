@@ -1,4 +1,4 @@
-//! Two copies of a child ran since a cut: the user brings what one knows to the other, then it ends.
+//! Merges the losing copy of a child into the winner after a partition, then stops it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,30 +11,29 @@ use crate::{
     supervisor::{handle::Supervisor, record::PlaceState},
 };
 
-/// How long the node of the copy that stays may take to answer, and how long after that did not come
-/// it is asked again.
+/// Timeout of each probe of the winner's node. Probes are retried after `REACH_EVERY`.
 const REACH_WITHIN: Duration = Duration::from_secs(1);
 const REACH_EVERY: Duration = Duration::from_millis(100);
 
-/// A copy of a child that ends because another stays: two ran since a cut.
+/// The losing copy of a child that ran twice because of a partition.
 ///
-/// It is told once the node of the other answers, which is found by the child's address. Nothing of this copy is
-/// lost before: it runs on, and stays if that node turns out to be lost.
+/// The merge callback receives it once the winner's node is reachable. Use the child's address to
+/// call the winner. Until then the losing copy keeps running, and it survives if the winner's node
+/// is lost.
 #[derive(Debug, Clone)]
 pub struct LostCopy {
-    /// Which child.
+    /// The child's id.
     pub id: Arc<str>,
-    /// The copy that ends; it still runs.
+    /// The losing copy, which is still running.
     pub process: AnyProcess,
-    /// Where the other is, or is about to be.
+    /// The node that runs or is about to run the winning copy.
     pub winner: NodeId,
-    /// Its supervisor, on the node whose copy ends.
+    /// The supervisor on the loser's node.
     pub supervisor: Supervisor,
 }
 
 impl Room {
-    /// Has the user merge this copy into the one that stays, then ends it; unless it is to go on
-    /// after all, since the other is lost.
+    /// Runs the merge callback, then stops the losing copy, unless the winner was lost meanwhile.
     pub(super) async fn lose(
         self: Arc<Self>,
         hub: Arc<Hub>,
@@ -66,8 +65,8 @@ impl Room {
         }
     }
 
-    /// Waits until the node of the copy that stays answers: before that there is nobody to merge
-    /// with. Whether this copy is still to end then.
+    /// Waits until the winner's node replies, so that a merge can reach it. Returns whether the
+    /// local copy is still the loser.
     async fn reach_winner(&self, hub: &Hub, id: &Arc<str>, process: &AnyProcess) -> bool {
         loop {
             let (place, version) = {
@@ -81,7 +80,7 @@ impl Room {
             let (Some(place), Some(version)) = (place, version) else { return true };
             let what = (self.name.to_string(), id.to_string(), version);
             let is_reached = match place.state {
-                // Anybody may wake it.
+                // Any node can wake a sleeping winner.
                 PlaceState::Asleep(_) => true,
                 _ => {
                     let answer = hub.rpc.call(&place.node.name, KNOWS, &what, REACH_WITHIN).await;

@@ -1,14 +1,14 @@
-//! What a process lacks to do its work, said by itself.
+//! Lets a child's process report what it is waiting for.
 
 use std::{fmt, sync::Weak};
 
 use super::{Hub, Room};
 use crate::supervisor::{handle::Supervisor, record::Cause};
 
-/// Lets the processes of a supervisor's children on this node say what they lack to do their work, such as
-/// a lease. All nodes see it in [`ChildStatus::Waiting`](crate::supervisor::ChildStatus::Waiting).
+/// Lets a supervisor's local children report what they are waiting for, such as a lease. All nodes
+/// show the report as [`ChildStatus::Waiting`](crate::supervisor::ChildStatus::Waiting).
 ///
-/// It keeps no node alive. Cheap to clone.
+/// Does not keep the node alive. Cheap to clone.
 #[derive(Clone)]
 pub struct Needs {
     hub: Weak<Hub>,
@@ -22,8 +22,9 @@ impl fmt::Debug for Needs {
 }
 
 impl Needs {
-    /// Says what the child `id` lacks on this node: `a lease: held by n1`. `None` when it has all it needs.
-    /// Every change is written to all nodes: leave out what changes all the time.
+    /// Reports what the local child `id` is waiting for, such as `a lease: held by n1`, or `None`
+    /// once it is ready. Every change is replicated to all nodes, so omit details that change
+    /// often.
     pub fn set(&self, id: &str, what: Option<&str>) {
         let (Some(hub), Some(room)) = (self.hub.upgrade(), self.room.upgrade()) else { return };
         let (id, what) = (id.into(), what.map(|what| Cause::words(&what)));
@@ -32,7 +33,7 @@ impl Needs {
 }
 
 impl Supervisor {
-    /// Through this the children's processes on this node say what they lack to do their work.
+    /// Returns a handle through which local children report what they are waiting for.
     #[must_use]
     pub fn needs(&self) -> Needs {
         let (hub, room) = self.parts();

@@ -1,4 +1,4 @@
-//! The processes of children here: how they are started and stopped, and who hears of their ends.
+//! Starts, stops and monitors the processes of local children.
 
 use std::{
     sync::{Arc, Weak},
@@ -20,11 +20,11 @@ use crate::supervisor::{
     record::{RecordKey, Spec},
 };
 
-/// How often it is looked whether anything is left of a child that was removed, if nothing is told.
+/// Polling interval while waiting for a removed child to stop, in case no notification arrives.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 impl Room {
-    /// Starts the child here, or says where it is.
+    /// Starts the child on this node, or returns its existing placement.
     pub(crate) async fn start_here(
         self: &Arc<Self>,
         hub: &Arc<Hub>,
@@ -41,11 +41,11 @@ impl Room {
             let held = cell.as_ref().and_then(Cell::register);
             let is_written = held.is_some_and(|held| held.at >= ask.version);
             let asker = (!is_written).then_some(asker);
-            // A process that nobody can be told of would be started again elsewhere.
+            // If the placement cannot be written, another node would start a duplicate.
             let can_write = hub.records.now_after(ask.version);
             can_write.map_err(|error| Refusal::Unwritable(error.to_string()))?;
             let mut state = self.state.lock();
-            // Before the step: the start may be over when it returns.
+            // Register before the step, because the start may complete during it.
             let told = state.starting.wait(id);
             let mut out = Vec::new();
             let answer = state.core.start_here(hub.clock.now(), id, ask, asker, &mut out);
@@ -69,18 +69,18 @@ impl Room {
             }
         };
         if let Some(Output::Start { id, spec, fence, restarts, state }) = begun {
-            // By whoever waits for it, since a task more is a switch more.
+            // Run the start in the waiting task to save a task switch.
             let birth = self.birth(id, fence, restarts, state);
             let mut start = GoesOn::new(Arc::clone(self).start(Arc::clone(hub), spec, birth));
             if tokio::time::timeout(SLOW_START, &mut start).await.is_err() {
-                // Only of a slow start is anything due. To have the following task look at the time
-                // for each would wake a worker for it, and hold the start up at the lock. Of one
-                // whose waiter goes away it learns when it looks by itself, every second.
+                // Only a slow start needs a timer. Waking the background task for every start would
+                // wake a worker and contend for the lock. If this waiter is dropped, the background
+                // task finds the timer within a second.
                 hub.wake_by(self.state.lock().core.wake_at());
                 start.await;
             }
         }
-        // Gone only with the node.
+        // Fails only if the node is shutting down.
         told.await.unwrap_or(Err(NotStarted::Refused(Refusal::Draining)))
     }
 
@@ -100,7 +100,7 @@ impl Room {
             let cell = hub.records.get(&key);
             let held = cell.as_ref().and_then(Cell::register).map(|it| it.at);
             if let Some(held) = held.filter(|held| *held <= version) {
-                // Overwritten meanwhile: then it is another child.
+                // If the spec was overwritten meanwhile, it belongs to a new child and must stay.
                 hub.records.remove_if(key, held).ok();
             }
             self.step_in(hub, &mut state, |core, now, out| core.removed(now, id, version, out));
@@ -120,9 +120,9 @@ impl Room {
             ended_here = remains != Remains::Successor;
             match process {
                 Some(process) => drop(process.exited().await),
-                // The node forgets its children with itself.
+                // During shutdown, exits are no longer reported to the core.
                 None if hub.processes.is_shutting_down() => return ended_here,
-                // Not every step of a child is told.
+                // Poll, because not every stage change triggers a notification.
                 None => drop(tokio::time::timeout(LOOK_AGAIN, changed).await),
             }
         }
@@ -138,7 +138,7 @@ impl Room {
         Birth { supervisor: Arc::clone(&self.name), id, fence, restarts, state }
     }
 
-    /// Makes the process and tells the core.
+    /// Spawns the child's process and reports the result to the core.
     pub(super) async fn start(
         self: Arc<Self>,
         hub: Arc<Hub>,
@@ -150,7 +150,7 @@ impl Room {
         let started = match kind {
             None => Err(KindError::Unknown(spec.kind.to_string()).into()),
             Some(kind) => {
-                // In a task of its own: a panic of the user's is a failed start, not a lost one.
+                // The kind catches panics in user code and reports them as a failed start.
                 let processes = hub.processes.clone();
                 let args = spec.args.clone();
                 kind.start(&processes, &args, birth).await
@@ -168,8 +168,8 @@ impl Room {
                     state.settle_starting(&id);
                     state.elsewhere.tell(&id, &());
                 }
-                // Not under the lock: of a process that has ended, the end is told within this
-                // call.
+                // The lock must not be held: if the process has already exited, `watch` calls the
+                // sink synchronously.
                 let ends: Arc<dyn DownSink> = Arc::clone(&self.ends) as _;
                 process.watch(hub.processes.next_monitor(), ends).forever();
             }
@@ -192,7 +192,8 @@ impl Room {
     fn process_ended(&self, process: ProcessId, reason: &ExitReason) {
         let Some(hub) = self.hub.upgrade() else { return };
         if hub.processes.is_shutting_down() {
-            // It ends with its node, which says so; the child is no more over than it failed.
+            // The process exited because of the shutdown, which the membership reports. The child
+            // has neither finished nor failed.
             return;
         }
         let mut state = self.state.lock();
@@ -210,8 +211,8 @@ impl Room {
 }
 
 impl State {
-    /// Tells whoever waits for the outcome of a start here that is over without a place of its own:
-    /// the child was removed meanwhile, or placed elsewhere.
+    /// Replies to the waiters of a local start that ended without writing a placement, because the
+    /// child was removed or placed elsewhere.
     pub(super) fn settle_starting(&self, id: &str) {
         let waits = self.starting.is_awaited(id);
         if !waits || self.owed.contains_key(id) || self.core.is_starting(id) {
@@ -228,7 +229,7 @@ impl State {
 
 pub(super) async fn stop(process: AnyProcess, why: StopWhy, within: Duration) {
     match why {
-        // Nobody else will handle what waits.
+        // There is no successor, so handle the queued messages first.
         StopWhy::Removed => process.drain(),
         StopWhy::Replaced => process.stop(ExitReason::stopped("started anew from other arguments")),
         StopWhy::Split(why) => process.stop(ExitReason::stopped(why)),
@@ -240,7 +241,7 @@ pub(super) async fn stop(process: AnyProcess, why: StopWhy, within: Duration) {
     }
 }
 
-/// Hears of the ends of children's processes.
+/// Receives the exits of child processes.
 pub(super) struct EndsHere {
     pub(super) room: Weak<Room>,
 }

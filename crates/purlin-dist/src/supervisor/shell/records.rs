@@ -1,4 +1,4 @@
-//! Between the cores and the replica set: what is read from it, and what is written.
+//! Reads and writes the replica set on behalf of the cores.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -36,7 +36,7 @@ impl Hub {
         }
     }
 
-    /// Takes in that the replica set holds something else under `key`.
+    /// Passes the replica set's current value of `key` to its supervisor.
     pub(super) fn hear(&self, key: &[u8]) {
         let Some(key) = RecordKey::from_bytes(key) else {
             self.malformed.fetch_add(1, Ordering::Relaxed);
@@ -54,7 +54,7 @@ impl Hub {
 }
 
 impl Room {
-    /// Says to all nodes which kinds this one can start.
+    /// Publishes this node's host record, which lists the kinds that it can start.
     pub(crate) fn announce(&self, hub: &Hub, state: &mut State) -> Result<(), StateError> {
         let since = match &state.host {
             Some(host) => host.since,
@@ -72,8 +72,8 @@ impl Room {
         Ok(())
     }
 
-    /// Writes a place, unless a later one has come meanwhile, which is taken in instead: what was
-    /// decided without it may be wrong.
+    /// Writes a placement. If the replica has a newer one, applies that instead, because the
+    /// decision was based on stale data.
     pub(super) fn write(
         &self,
         hub: &Hub,
@@ -89,7 +89,7 @@ impl Room {
         loop {
             let cell = hub.records.get(&key);
             let held = cell.as_ref().and_then(Cell::register).map(|it| it.at);
-            // One that cannot be read is overwritten.
+            // Overwrite a newer record if it cannot be decoded.
             if held > state.core.place_version(id) && self.hear_in(hub, state, &record).is_ok() {
                 break;
             }
@@ -103,7 +103,7 @@ impl Room {
                     state.elsewhere.tell(id, &());
                     break;
                 }
-                // By what came since it was looked at.
+                // A concurrent write arrived after the read. Retry.
                 Err(StateError::Write(WriteError::Overwritten { .. })) => {}
                 Err(error) => {
                     tracing::warn!(supervisor = %self.name, %id, %error, "place is written later");
@@ -115,8 +115,8 @@ impl Room {
         more
     }
 
-    /// Writes again what could not be written, also about other nodes' children, of which nobody
-    /// else knows yet; unless something else was decided or heard since.
+    /// Retries failed placement writes, unless a later decision or record has superseded them. This
+    /// includes assignments to other nodes, which only this node knows about.
     pub(super) fn pay(&self, hub: &Hub) {
         let mut state = self.state.lock();
         for (id, place) in std::mem::take(&mut state.owed) {
@@ -133,14 +133,14 @@ impl Room {
         }
     }
 
-    /// Takes in what the replica set holds under `key`.
+    /// Passes the replica set's current value of `key` to the core.
     pub(super) fn hear(&self, hub: &Hub, key: &RecordKey) -> Result<(), record::RecordError> {
         let mut state = self.state.lock();
         self.hear_in(hub, &mut state, key)
     }
 
-    /// As [`Room::hear`], under the lock under which we write: nothing of ours is newer than what
-    /// is read.
+    /// Like [`Room::hear`], with the lock already held. Local writes take the same lock, so none
+    /// can be newer than the value read.
     pub(super) fn hear_in(
         &self,
         hub: &Hub,
@@ -182,7 +182,7 @@ impl Room {
                     core.woke(now, out);
                 });
                 if is_me && host.is_none() && state.host.is_some() {
-                    // Somebody thought we were gone.
+                    // Another node considered this node departed and removed its host record.
                     self.announce(hub, state).ok();
                 }
             }
@@ -209,11 +209,11 @@ impl Room {
     ) {
         let what = (self.name.to_string(), id.to_string(), version);
         let is_known = if asker == hub.me {
-            // It is asked about because it is in no replica here.
+            // This node wrote the spec, and its replica no longer has it, so it was removed.
             Some(false)
         } else {
             let answer = hub.rpc.call(&asker.name, KNOWS, &what, STOP_WITHIN).await;
-            // A later life of that node does not know.
+            // Ignore replies from a newer incarnation, which may never have had the spec.
             answer.ok().filter(|(who, _)| *who == asker).map(|(_, is_known)| is_known)
         };
         self.step(hub, |core, now, out| core.knows(now, &id, version, is_known, out));
@@ -238,7 +238,7 @@ impl Room {
                 let spec = Some((version, Arc::clone(spec)));
                 self.step_in(hub, state, |core, now, out| core.spec_changed(now, id, spec, out));
             }
-            // What was written is heard of; what could not be is tried again.
+            // A concurrent write arrives as a change. Any other failure is retried by the timer.
             Err(error) => tracing::debug!(%id, %error, "spec not written"),
         }
     }

@@ -1,4 +1,4 @@
-//! Work that outlives whoever began it.
+//! Work that outlives its caller.
 
 use std::{
     future::Future,
@@ -8,14 +8,14 @@ use std::{
 
 use crate::supervisor::kind::Boxed;
 
-/// Starts a task, unless the runtime is just ending, and we with it.
+/// Spawns a task, unless the runtime is shutting down.
 pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(task);
     }
 }
 
-/// Work that its first waiter does: if he goes away before its end, it goes on as a task.
+/// A future that runs inline, and continues as a spawned task if it is dropped before completion.
 pub(crate) struct GoesOn<T: Send + 'static>(Option<Boxed<'static, T>>);
 
 impl<T: Send + 'static> GoesOn<T> {
@@ -28,7 +28,7 @@ impl<T: Send + 'static> Future for GoesOn<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // Taken out while it runs: what panicked does not go on.
+        // Take the future out while polling, so that `Drop` does not respawn it after a panic.
         let mut work = self.0.take().expect("it is not over");
         let polled = work.as_mut().poll(cx);
         if polled.is_pending() {

@@ -1,4 +1,4 @@
-//! What the nodes ask each other: to start, stop and move a child, and whether one is still to run.
+//! Supervisor RPCs: start, stop and move a child, and check whether it should still run.
 
 use std::{
     fmt,
@@ -22,9 +22,9 @@ use crate::supervisor::{
     record::{Cause, Place},
 };
 
-/// How long a member has to say which version of a child it knows.
+/// Timeout for asking a member for its version of a child's spec.
 const VERSION_WITHIN: Duration = Duration::from_secs(1);
-/// From what size on a state travels on the channel for large things.
+/// State larger than this is sent on the bulk channel.
 const LARGE_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub(crate) enum NotStarted {
     Malformed(String),
 }
 
-/// Why a node was not found to have started a child.
+/// The reason why a start on a given node failed or was not confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StartAtError {
     #[error(transparent)]
@@ -64,15 +64,15 @@ pub(super) type Started = Result<(HlcTimestamp, Place), NotStarted>;
 const START: Method<WireStart, Started> = Method::new("supervisor.start");
 pub(crate) const STOP: Method<(String, String, HlcTimestamp), bool> =
     Method::new("supervisor.stop");
-/// Whether the child of this version is still to run, as the node that answers knows.
+/// Asks whether the called node has this version of the child's spec, or a later one.
 pub(super) const KNOWS: Method<(String, String, HlcTimestamp), (NodeId, bool)> =
     Method::new("supervisor.knows");
-/// The version of the child, as the node that answers knows it.
+/// Asks for the called node's version of the child's spec.
 const VERSION: Method<(String, String), Option<HlcTimestamp>> = Method::new("supervisor.version");
 pub(crate) const MOVE: Method<(String, String, NodeId), bool> = Method::new("supervisor.move");
 
 impl Hub {
-    /// Has `node` start the child.
+    /// Asks `node` to start the child.
     pub(crate) async fn start_at(
         self: &Arc<Self>,
         room: &Arc<Room>,
@@ -160,7 +160,7 @@ impl Hub {
     }
 
     async fn start_for(self: Arc<Self>, asker: &NodeId, wire: WireStart) -> Started {
-        // Away from the reader of the connection: what follows runs code of the user's.
+        // Yield, so that the user code below does not run in the connection's reader.
         tokio::task::yield_now().await;
         let malformed = |text: &dyn fmt::Display| NotStarted::Malformed(text.to_string());
         let room = self.room(&wire.supervisor).map_err(|error| malformed(&error))?;

@@ -25,7 +25,7 @@ fn sides(text: &str) -> Cut {
     Cut { sides: text.split('/').map(names).collect(), ..Cut::default() }
 }
 
-/// The nodes that go on under `config` in a cluster of `count`, as text.
+/// Lists the nodes that keep running under `config` in a cluster of `count` nodes.
 fn keepers(config: &SplitConfig, count: usize, cut: &Cut) -> String {
     let sides = simulate(config, &cluster(count), cut);
     let keeps = sides.iter().flat_map(|side| &side.nodes).filter(|(_, opinion)| opinion.keeps);
@@ -166,7 +166,7 @@ fn at(seconds: u64) -> Instant {
     Instant::from_start(Duration::from_secs(seconds))
 }
 
-/// What `n{me}` sees in a cluster of `count` of which it reaches `reached`.
+/// Returns the view of `n{me}`, which reaches `reached` in a cluster of `count` nodes.
 fn seen(me: usize, count: usize, reached: &str) -> Sight {
     Sight {
         me: name(me),
@@ -221,7 +221,7 @@ fn who_loses_the_others_one_by_one_stops_before_they_take_over() {
     many.step(at(0), &seen(2, 5, "n1,n2,n3,n4,n5"));
     let others = seen(2, 5, "n2,n3,n4,n5");
     many.step(at(10), &others);
-    // Nobody confirms what it suspects: the last of them is gone for it after 8 s.
+    // No node confirms n1's suspicions, so it takes 8 s to mark the last member down.
     few.step(at(11), &seen(1, 5, "n1,n3,n4,n5"));
     few.step(at(12), &seen(1, 5, "n1,n4,n5"));
     let verdict = few.step(at(13), &seen(1, 5, "n1,n5"));
@@ -238,13 +238,13 @@ fn who_hears_nobody_is_alone_whatever_its_view_says_unless_it_was_only_paused() 
     let heard = |seconds| Sight { heard_at: at(seconds), ..seen(1, 3, "n1,n2,n3") };
     assert!(is_keep(&split.step(at(10), &heard(10))));
     assert!(is_keep(&split.step(at(12), &heard(10))));
-    // It was paused, and hears the others before the time is up.
+    // The node was paused, and receives messages again before the deadline.
     assert!(!is_stop(&split.step(at(100), &heard(10))));
     assert!(is_keep(&split.step(at(101), &heard(101))));
-    // Now it is cut off, and its view says nothing of it yet.
+    // Now the node is isolated, but its view does not show that yet.
     let verdict = split.step(at(104), &heard(101));
     assert!(matches!(verdict, Verdict::Undecided { leaning: Opinion { keeps: false, .. }, .. }));
-    // What the view says then makes it no later.
+    // The later view change does not postpone the stop.
     let verdict = split.step(at(105), &Sight { heard_at: at(101), ..seen(1, 3, "n1") });
     assert!(!is_stop(&verdict));
     let verdict = split.step(at(107), &heard(101));
@@ -256,7 +256,7 @@ fn what_joins_during_a_cut_does_not_make_a_majority() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 5, "n1,n2,n3,n4,n5"));
     split.step(at(10), &seen(1, 5, "n1,n2"));
-    // Three more come to the smaller side, and are there for long.
+    // Three nodes join the minority side and stay for a long time.
     split.step(at(11), &seen(1, 8, "n1,n2,n6,n7,n8"));
     let verdict = split.step(at(100), &seen(1, 8, "n1,n2,n6,n7,n8"));
     assert_eq!(verdict, Verdict::Stop { why: Why::Votes { here: 2, of: 5 } });
@@ -309,7 +309,7 @@ fn a_view_that_is_whole_again_is_no_part_of_what_never_rests() {
         split.step(at(t), &seen(1, 3, ["n1,n2", "n1,n3"][(t % 2) as usize]));
     }
     assert!(is_keep(&split.step(at(30), &seen(1, 3, "n1,n2,n3"))));
-    // One that is lost two seconds later stops nobody at once.
+    // Losing a node two seconds later does not cause an immediate stop.
     assert!(!is_stop(&split.step(at(32), &seen(1, 3, "n1,n2"))));
 }
 
@@ -424,7 +424,7 @@ proptest! {
             let steps = (10_000..40_000_u64).step_by(500);
             for now in steps {
                 let one = one.step(ms(now), &a);
-                // The other notices later, and sees somebody come and go meanwhile.
+                // The other side detects the partition later, and its view fluctuates meanwhile.
                 let other = if now < 10_000 + skew {
                     other.step(ms(now), &seen(count, count, &whole))
                 } else if now < 10_000 + wobble {
