@@ -1,4 +1,4 @@
-//! What can be said on the command line, with help that teaches by example.
+//! The command-line arguments and their help texts, with examples.
 
 mod agreement;
 mod chaos;
@@ -28,7 +28,7 @@ pub(crate) use self::supervisor::{SimulateSplitArgs, SupervisorCommand};
 const EXIT_CODES: &str =
     "Exit codes: 0 done, 1 not done, 2 usage, 3 outcome unknown, 4 cannot reach a node.";
 
-/// Ties processes on many machines together: clusters, calls, publish and subscribe.
+/// Connects processes across many nodes: clusters, calls, publish and subscribe.
 #[derive(Debug, Parser)]
 #[command(
     name = "purlin",
@@ -56,11 +56,11 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The whole command line, in which no value is refused because it begins with a hyphen and a digit.
+/// Builds the command-line parser. Every argument that takes a value accepts a negative number.
 ///
-/// Single arguments that hold whatever users store say `allow_hyphen_values` in addition: they also take
-/// `-x` and `--x`, unless that is an option of the command. A repeated argument cannot do this, because it would
-/// take the options that follow it as values. Users write `--` before such values.
+/// Single-valued arguments that hold user data also set `allow_hyphen_values`, so they accept `-x`
+/// and `--x` unless that is an option of the command. A repeated argument cannot do this, because
+/// it would consume the options after it. Users write `--` before such values.
 pub(crate) fn command() -> clap::Command {
     with_negative_numbers(Cli::command())
 }
@@ -74,14 +74,14 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
         .mut_subcommands(with_negative_numbers)
 }
 
-/// Reads a command line, which begins with the program's name.
+/// Parses a command line whose first word is the program name.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let mut command = command();
     let matches = command.try_get_matches_from_mut(line)?;
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 
-/// Whether a command line that cannot be read asks for JSON, as far as one can tell.
+/// Guesses whether a command line that failed to parse requests JSON output.
 pub(crate) fn wants_json(line: impl IntoIterator<Item = OsString>) -> bool {
     let words: Vec<_> = line.into_iter().take_while(|word| word != "--").collect();
     words.iter().any(|word| word == "--output=json")
@@ -90,7 +90,7 @@ pub(crate) fn wants_json(line: impl IntoIterator<Item = OsString>) -> bool {
 
 #[derive(Debug, Args)]
 pub(crate) struct Global {
-    /// Node to ask: a URL, host:port, or the name of a node of the last `purlin up`
+    /// Node to contact: a URL, host:port, or the name of a node of the last `purlin up`
     #[arg(
         long,
         global = true,
@@ -108,8 +108,8 @@ pub(crate) struct Global {
         help_heading = "Global options"
     )]
     pub(crate) token_file: Option<PathBuf>,
-    /// Text for people or JSON for programs: listings as one document, what is followed as a document a
-    /// line, and failures as an object on standard error
+    /// Output format. With json, a listing is one document, a stream is one document per line, and
+    /// an error is an object on standard error
     #[arg(long, global = true, value_enum, default_value_t = OutputForm::Text, help_heading = "Global options")]
     pub(crate) output: OutputForm,
 }
@@ -145,7 +145,7 @@ Examples:
 Flags win over PURLIN_SECTION__KEY variables, those over the file. Ctrl-C or SIGTERM drains and
 leaves; a second one stops at once. `purlin config show` lists every key.")]
     Node(NodeArgs),
-    /// Print the state of the cluster and what is wrong with it
+    /// Print the state of the cluster and its alarms
     #[command(after_help = "\
 Examples:
   purlin status
@@ -176,7 +176,7 @@ Examples:
 
 Waits until the node has left. Needs the token.")]
     Drain(DrainArgs),
-    /// Print what happened in the cluster
+    /// Print cluster events
     #[command(after_help = "\
 Examples:
   purlin events                                  what the node still remembers
@@ -193,7 +193,7 @@ Examples:
 At most once: a message reaches the subscribers there are now. When a connection breaks while a
 batch is under way the exit code is 3 and the count says how many are known to be published.")]
     Pub(PubArgs),
-    /// Print what is published on matching topics
+    /// Print the messages published on matching topics
     #[command(after_help = "\
 Examples:
   purlin sub feed
@@ -203,43 +203,43 @@ Examples:
 
 Payloads go to standard output, one a line; notes about gaps go to standard error.")]
     Sub(SubArgs),
-    /// Read, add to and delete counters that every side of a cut may write
+    /// Read, add to and delete replicated counters (writable during a partition)
     #[command(subcommand)]
     Counter(CounterCommand),
-    /// Read and change sets that every side of a cut may write
+    /// Read and change replicated sets (writable during a partition)
     #[command(subcommand)]
     Set(SetCommand),
-    /// Read and change maps that every side of a cut may write
+    /// Read and change replicated maps (writable during a partition)
     #[command(subcommand)]
     Map(MapCommand),
-    /// Read and write single values that every side of a cut may write
+    /// Read and write replicated single values (writable during a partition)
     #[command(subcommand)]
     Register(RegisterCommand),
-    /// Turn switches on and off that every side of a cut may turn
+    /// Turn replicated switches on and off (writable during a partition)
     #[command(subcommand)]
     Switch(SwitchCommand),
-    /// Read and edit text that every side of a cut may edit
+    /// Read and edit replicated text (writable during a partition)
     #[command(subcommand)]
     Text(TextCommand),
-    /// See what is kept of all this, how it changes, and how far copies are behind
+    /// List replicated state, watch its changes, and show replica lag
     #[command(subcommand)]
     State(StateCommand),
-    /// Read and write values that are everywhere, in memory, and may end by themselves
+    /// Read and write in-memory values that replicate to all nodes and can expire
     #[command(subcommand)]
     Ephemeral(EphemeralCommand),
-    /// Find processes by name, on whichever node they are
+    /// Find processes by name, on any node
     #[command(subcommand)]
     Registry(RegistryCommand),
-    /// See who is in which group of processes
+    /// List and watch process groups and their members
     #[command(subcommand)]
     Groups(GroupsCommand),
-    /// See how groups that agree stand, who is in them and who leads, and look after their log
+    /// Inspect Raft groups, manage their members and leaders, and repair their log
     #[command(subcommand)]
     Raft(RaftCommand),
-    /// See who is present where, and be present
+    /// List, watch and track presences in topics
     #[command(subcommand)]
     Presence(PresenceCommand),
-    /// See what becomes of children that any node can run
+    /// Inspect and manage supervised children, which can run on any node
     #[command(subcommand)]
     Supervisor(SupervisorCommand),
     /// Keep a command running on some node of the cluster
@@ -263,14 +263,14 @@ each write PURLIN_FENCE and refuses a smaller one than it has seen: a program ma
 Variables: PURLIN_CHILD, PURLIN_FENCE, PURLIN_RESTARTS, PURLIN_NODE_NAME, PURLIN_NODE (its node's URL).
 Needs the token, and nodes with exec.enabled; those of `purlin up` have it.")]
     Run(RunArgs),
-    /// List the programs of the cluster with where they run
+    /// List the cluster's programs and the nodes they run on
     #[command(after_help = "\
 Examples:
   purlin ps
   purlin ps web
   purlin ps --output json | jq -r '.programs[] | select(.state != \"running\") | .name'")]
     Ps(PsArgs),
-    /// Print what a program writes, from whichever node it runs on
+    /// Print a program's output, from whichever node it runs on
     #[command(after_help = "\
 Examples:
   purlin logs web
@@ -281,7 +281,7 @@ Examples:
 What it wrote to standard error goes to standard error; so do lines about it, which begin with --.
 Each node keeps the last 1 MiB per program in memory, and up to 16 MiB in DATA_DIR/exec/NAME.log.")]
     Logs(LogsArgs),
-    /// Stop a program for good
+    /// Stop a program permanently
     #[command(after_help = "\
 Examples:
   purlin stop web
@@ -289,10 +289,10 @@ Examples:
 It gets its stop signal and, if it is still there after its grace, is killed with all it started. Waits for its
 end; the exit code is 3 if its node did not confirm that.")]
     Stop(StopArgs),
-    /// Read and write keys that all nodes agree on
+    /// Read and write keys in the strongly consistent key-value store
     #[command(subcommand)]
     Kv(KvCommand),
-    /// Run a command while a lock is held
+    /// Run a command while holding a lock
     #[command(after_help = "\
 Examples:
   purlin lock nightly -- ./backup.sh
@@ -308,7 +308,7 @@ The exit code is the command's own; 128 and the signal that ended it; 1 if the l
 It runs in another process group, and does not read from a terminal. A process that leaves the group
 (setsid) is on its own. Whoever has waited for ten minutes asks again, behind those who wait by then.")]
     Lock(LockArgs),
-    /// Run a command while elected, or print who leads
+    /// Run a command while leading an election, or print the leader
     #[command(after_help = "\
 Examples:
   purlin elect scheduler                         who leads, now and as it changes
@@ -317,10 +317,10 @@ Examples:
 
 As `purlin lock`: PURLIN_FENCE, renewal, exit code. To end the command is to resign.")]
     Elect(ElectArgs),
-    /// Keep values that may be forgotten at any time, and see what caches hold
+    /// Read and write cached values, which can be evicted at any time, and show cache statistics
     #[command(subcommand)]
     Cache(CacheCommand),
-    /// Decide who gets a feature, and see who decided what
+    /// Manage feature flags and show their audit history
     #[command(
         subcommand,
         after_help = "\
@@ -334,7 +334,7 @@ A feature from first try to everybody:
   purlin flag audit new-cart"
     )]
     Flag(FlagCommand),
-    /// Break a cluster of its own while clients use it, and check what they saw
+    /// Inject faults into a temporary cluster under load, and check the clients' history
     #[command(after_help = "\
 Examples:
   sudo purlin chaos                              a minute of everything
@@ -353,10 +353,10 @@ A line of the history: {\"client\": 3, \"op\": \"cas\", \"key\": ..., \"expected
 lock or fenced_write; outcome is done, not_done or unknown.
 Exit code 0: it holds. 1: it does not, or a node does not recover. 3: the checker could not decide.")]
     Chaos(ChaosArgs),
-    /// Look at and validate configuration without starting anything
+    /// Show and validate configuration without starting a node
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Make and read the certificates nodes show each other
+    /// Create and inspect the certificates that nodes use to authenticate each other
     #[command(
         subcommand,
         after_help = "\
@@ -373,14 +373,14 @@ Examples:
   purlin completions zsh  > ~/.zfunc/_purlin
   purlin completions fish > ~/.config/fish/completions/purlin.fish")]
     Completions {
-        /// Shell to complete in
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// How many nodes: n1, n2, ...
+    /// Number of nodes, named n1, n2, ...
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) nodes: u16,
     /// Directory of the cluster [default: the user's data directory]
@@ -392,7 +392,7 @@ pub(crate) struct UpArgs {
     /// Cluster port of n1 (TCP and UDP); n2 has the next, and so on
     #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) cluster_port: u16,
-    /// Start a node again when it dies
+    /// Restart a node when it crashes
     #[arg(long)]
     pub(crate) restart: bool,
     #[command(flatten)]
@@ -401,7 +401,7 @@ pub(crate) struct UpArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
-    /// Lines for people or objects for machines
+    /// Log format: text lines or JSON objects
     #[arg(long, value_enum, value_name = "FORM")]
     pub(crate) log_format: Option<LogForm>,
     /// off, error, warn, info, debug or trace; or a filter: info,purlin_net=debug
@@ -430,7 +430,7 @@ pub(crate) struct NodeArgs {
     pub(crate) config: ConfigArgs,
     #[command(flatten)]
     pub(crate) log: LogArgs,
-    /// Drain when standard input ends: `purlin up` holds the other end
+    /// Drain when standard input closes; `purlin up` holds the other end of the pipe
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
 }
@@ -468,7 +468,7 @@ pub(crate) struct ConfigArgs {
     /// node.roles, separated by commas
     #[arg(long, value_name = "ROLE,...")]
     pub(crate) roles: Option<String>,
-    /// Any other key
+    /// Set any other configuration key
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = key_value)]
     pub(crate) set: Vec<(String, String)>,
 }
@@ -481,7 +481,7 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct MembersArgs {
-    /// Keep showing, as it changes
+    /// Keep the list updated as membership changes
     #[arg(long)]
     pub(crate) watch: bool,
 }
@@ -490,7 +490,7 @@ pub(crate) struct MembersArgs {
 pub(crate) struct PingArgs {
     /// Member to ping
     pub(crate) member: String,
-    /// How often
+    /// Number of pings
     #[arg(long, default_value_t = 1)]
     pub(crate) count: u32,
 }
@@ -499,7 +499,7 @@ pub(crate) struct PingArgs {
 pub(crate) struct DrainArgs {
     /// Member to drain [default: the node given by --node]
     pub(crate) member: Option<String>,
-    /// Longest wait for accepted work [default: the node's node.drain_deadline]
+    /// Maximum wait for accepted work to finish [default: the node's node.drain_deadline]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) deadline: Option<std::time::Duration>,
 }
@@ -511,7 +511,7 @@ fn duration(text: &str) -> Result<std::time::Duration, String> {
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Keep printing as things happen
+    /// Keep printing new events
     #[arg(long, short)]
     pub(crate) follow: bool,
 }
@@ -520,7 +520,7 @@ pub(crate) struct EventsArgs {
 pub(crate) struct PubArgs {
     /// Topic, e.g. feed or logs/app
     pub(crate) topic: String,
-    /// The message; '-' or nothing publishes each line of standard input
+    /// The message; if '-' or omitted, each line of standard input is published
     #[arg(allow_hyphen_values = true)]
     pub(crate) text: Option<String>,
 }
@@ -532,19 +532,19 @@ pub(crate) struct SubArgs {
     /// Stop after this many messages
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// One JSON object a message, with topic and publisher; same as --output json
+    /// Print one JSON object per message, with topic and publisher; same as --output json
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Read everything a node would read and say what is wrong
+    /// Load the configuration and its files as a node would, and report problems
     #[command(
         after_help = "Examples:\n  purlin config check --config purlin.toml\n  purlin config check --data ./n2"
     )]
     Check(ConfigArgs),
-    /// Print every key with its value and who set it, as TOML
+    /// Print every key with its value and its source, as TOML
     #[command(
         after_help = "Examples:\n  purlin config show --data ./n2\n  purlin config show --name n1 --output json"
     )]
@@ -553,9 +553,9 @@ pub(crate) enum ConfigCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make a new authority: ca.pem and ca.key
+    /// Create a certificate authority: ca.pem and ca.key
     NewCa {
-        /// The cluster it is for
+        /// Cluster name
         #[arg(long, value_name = "NAME", default_value = "purlin")]
         cluster: String,
         /// Directory for the two files
@@ -566,17 +566,17 @@ pub(crate) enum CertCommand {
     Issue {
         /// The node's name
         name: String,
-        /// Directory of the authority
+        /// Directory of the certificate authority
         #[arg(long, value_name = "DIR", default_value = "ca")]
         ca: PathBuf,
         /// Directory for the two files [default: the node's name]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
-        /// For how many days it is valid [default: 365, or until the authority ends]
+        /// Validity in days [default: 365, or until the authority expires]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         days: Option<u32>,
     },
-    /// Issue the certificate of a node again, for the same private key
+    /// Renew a node's certificate, keeping its private key
     #[command(after_help = "\
 The new certificate replaces the old one in its file. A running node reads it within seconds.
 
@@ -586,23 +586,23 @@ Examples:
     Renew {
         /// The node's name
         name: String,
-        /// Directory of the authority
+        /// Directory of the certificate authority
         #[arg(long, value_name = "DIR", default_value = "ca")]
         ca: PathBuf,
         /// Directory of the certificate, node.pem [default: the node's name]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
-        /// For how many days it is valid [default: 365, or until the authority ends]
+        /// Validity in days [default: 365, or until the authority expires]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         days: Option<u32>,
     },
-    /// Make a gossip key
+    /// Generate a gossip key
     GossipKey {
         /// File for the key
         #[arg(long, value_name = "FILE", default_value = "gossip.key")]
         out: PathBuf,
     },
-    /// Print whom a certificate names and until when it is valid
+    /// Print a certificate's subject, names and validity period
     Show {
         /// PEM file
         file: PathBuf,
@@ -615,7 +615,7 @@ mod tests {
 
     use super::*;
 
-    /// The options and positionals of `command` that take a value, each with a line that gives it `-5`.
+    /// Builds one command line per value-taking option or positional of `command`, passing it `-5`.
     fn lines_with_negative_values(path: &[&str], command: &clap::Command) -> Vec<Vec<String>> {
         let takes_values = |arg: &&Arg| arg.get_action().takes_values();
         let mut positionals: Vec<_> =
@@ -636,7 +636,8 @@ mod tests {
         for line in lines_with_negative_values(path, command) {
             *checked += 1;
             if let Err(error) = parse(line.iter().map(OsString::from)) {
-                // A number may be out of bounds, and others may be missing; `-5` itself is never an option.
+                // Out-of-range values and missing arguments are acceptable errors, but `-5` must
+                // never be parsed as an option.
                 let kind = error.kind();
                 assert_ne!(kind, ErrorKind::UnknownArgument, "{line:?}: {error}");
                 assert!(!error.to_string().contains("a value is required"), "{line:?}: {error}");

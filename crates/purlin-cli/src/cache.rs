@@ -1,4 +1,5 @@
-//! `purlin cache`: values that may be forgotten at any time, on the nodes their cache says.
+//! `purlin cache`: reads and writes cached values, which can be evicted at any time. The kind of
+//! cache determines which nodes store them.
 
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ fn ttl_ms(ttl: Duration) -> String {
     format!("ttl_ms={}", ttl.as_millis())
 }
 
-/// Changes a value where it is kept, and prints what came of it.
+/// Applies an operation to a value on the node that stores it, and prints the result.
 async fn change(
     client: &Client,
     path: &str,

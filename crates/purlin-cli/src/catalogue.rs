@@ -1,4 +1,4 @@
-//! `purlin state`: what is kept of replicated state, how it changes, how far copies are behind.
+//! `purlin state`: lists replicated state, watches its changes and shows replica lag.
 
 use purlin_server::shapes::{CatalogueReport, NamedStateReport, StateChange, StateReport};
 
@@ -42,7 +42,7 @@ impl Page for CatalogueReport {
 }
 
 fn row(row: &NamedStateReport) -> Row {
-    // Some kinds keep no time, so nobody is the last: then all who wrote.
+    // Some kinds store no timestamp and so have no last writer. Show all writers instead.
     let last = row.origin.clone().unwrap_or_else(|| row.writers.join(", "));
     vec![
         (Tone::Strong, text_of(row.name.as_deref(), row.name_base64.as_deref())),
@@ -73,7 +73,7 @@ fn change_line(change: &StateChange, output: &Output) -> String {
     format!("{name} {} {kind}", output.toned(tone, &how))
 }
 
-/// What a change did, in a few words.
+/// Describes a change in a few words.
 fn how(change: &StateChange) -> String {
     let now = change.now.clone().unwrap_or_default();
     if let (Some(by), Some(count)) = (change.by, now.count) {

@@ -1,4 +1,4 @@
-//! `purlin cert`: the authority of a cluster, its nodes' certificates, and the gossip key.
+//! `purlin cert`: manages the cluster's certificate authority, node certificates and gossip key.
 
 use std::{
     fs,
@@ -90,7 +90,7 @@ fn authority(ca: &Path) -> Result<Authority, Failure> {
     })
 }
 
-/// How long a certificate is valid: as long as asked for, and never longer than its authority.
+/// Returns the validity period of a new certificate, which must not outlast its authority.
 fn valid_for(authority: &Authority, days: Option<u32>) -> Result<Duration, Failure> {
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let until = authority.valid_until();
@@ -199,7 +199,7 @@ mod tests {
         let days_left = || {
             let pem = fs::read_to_string(out.join("node.pem")).unwrap();
             let left = CertificateSummary::of_pem(&pem).unwrap().valid_for_millis(now());
-            // Some time has passed since.
+            // Add an hour to allow for the time elapsed since the certificate was issued.
             (left + 3_600_000) / (24 * 3_600_000)
         };
         let (name, to) = (|| "n1".to_owned(), || Some(out.clone()));

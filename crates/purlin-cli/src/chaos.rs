@@ -1,15 +1,15 @@
-//! `purlin chaos`: a cluster of its own that is hurt while clients use it, and a proof of what they saw.
+//! `purlin chaos`: injects faults into a temporary cluster and checks the clients' history.
 //!
-//! What promises of agreement are worth shows when nodes are killed, stopped and cut off in the middle of
-//! something. So this starts real nodes, does that to them by a plan from a seed, has clients read and write
-//! keys and take locks over HTTP meanwhile, and then looks for one order of everything that explains all
-//! answers. The history is a file of JSON lines, for checkers of others too.
+//! The command tests the consistency guarantees by killing, pausing and partitioning real nodes in
+//! the middle of operations, on a seeded schedule. Meanwhile clients read and write keys and take
+//! locks over HTTP. The recorded history is then checked for linearizability. It is a file of JSON
+//! lines, so external checkers can read it too.
 //!
-//! - `plan`: what goes wrong, and when; pure
-//! - `cluster`: the nodes, and how it is done to them
-//! - `clients`: what is asked meanwhile
-//! - `history`: what was heard, and whether it can be true
-//! - `network`, `site`: hosts in network namespaces and the files of nodes, shared with our tests
+//! - `plan`: the fault schedule (pure)
+//! - `cluster`: node processes and fault injection
+//! - `clients`: the workload
+//! - `history`: recording and checking operations
+//! - `network`, `site`: network namespaces and node files, shared with the integration tests
 
 mod clients;
 mod cluster;
@@ -51,27 +51,28 @@ use crate::{
 
 /// How long the cluster may take to start.
 const SERVES_WITHIN: Duration = Duration::from_secs(60);
-/// How long clients go on after everything was healed: what was left open ends, and is seen.
+/// How long clients keep running after the last heal, so that pending operations finish and their
+/// effects are observed.
 const QUIET_AT_THE_END: Duration = Duration::from_secs(2);
 
-/// What came of it, as `--output json` says it.
+/// The result of a run, as printed by `--output json`.
 #[derive(Debug, Serialize)]
 struct Report {
     /// `holds`, `violated`, `undecided`, `not_recovered` or `node_ended`.
     verdict: &'static str,
-    /// What was found, unless it holds.
+    /// The problem found, unless the verdict is `holds`.
     why: Option<String>,
-    /// Gives the same faults at the same times again.
+    /// The seed that reproduces the fault schedule.
     seed: u64,
-    /// How long things went wrong.
+    /// How long faults were injected.
     lasted_ms: u64,
-    /// What clients asked, by how it ended.
+    /// Client operations, counted by outcome.
     operations: Counts,
-    /// The longest time in which nothing at all was done.
+    /// The longest interval in which no operation had the outcome done.
     longest_silence_ms: u64,
-    /// How often each thing went wrong.
+    /// Injected faults, counted by kind.
     faults: BTreeMap<&'static str, u64>,
-    /// What the network dropped on purpose.
+    /// The number of packets dropped by injected faults.
     packets_dropped: u64,
     /// Where the history is, if it was kept.
     history: Option<PathBuf>,
@@ -87,14 +88,14 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
     let folder = files::new_private_dir(&std::env::temp_dir(), "purlin-chaos-")
         .map_err(|error| Failure::NotDone(format!("cannot make a folder: {error}")))?;
     let ran = run(args, seed, &folder, output).await;
-    // Without a node there is nothing to look at.
+    // After an error, the folder is worth keeping only if a node was set up in it.
     let is_telling = match &ran {
         Ok(report) => report.verdict != "holds",
         Err(_) => folder.join("n1").exists(),
     };
     let is_kept = args.keep || is_telling;
     if !is_kept {
-        // What is left of it is in a folder for such things.
+        // Ignore errors: any leftovers are in the system's temporary directory.
         fs::remove_dir_all(&folder).ok();
     }
     let mut report = ran.inspect_err(|_| {
@@ -108,7 +109,7 @@ pub(crate) async fn chaos(args: &ChaosArgs, output: &mut Output) -> Done {
     tell(&report, args, output)
 }
 
-/// Checks a history that there is.
+/// Checks an existing history file.
 fn check(path: &Path, output: &mut Output) -> Done {
     let (counts, verdict) = history::check(path)?;
     let (word, why) = words(verdict);
@@ -127,7 +128,7 @@ fn words(verdict: Verdict) -> (&'static str, Option<String>) {
     }
 }
 
-/// The last line, or the failure that stands for it.
+/// Prints the final line if the verdict is `holds`. Otherwise returns the matching failure.
 fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> Done {
     match (word, why) {
         ("undecided", Some(why)) => Err(Failure::Unknown(why)),
@@ -140,7 +141,7 @@ fn ended(word: &str, why: Option<String>, output: &mut Output, what: &str) -> Do
     }
 }
 
-/// Hosts for the nodes, small disks, and what can go wrong on them.
+/// The environment of a run: its network, whether nodes get small disks, and the kinds of fault.
 struct Ground {
     network: Option<Network>,
     with_disks: bool,
@@ -148,7 +149,7 @@ struct Ground {
 }
 
 impl Ground {
-    /// What was asked for, or, if nothing was, all that this machine has.
+    /// Sets up the requested kinds of fault, or by default all that this machine supports.
     fn find(args: &ChaosArgs, folder: &Path, output: &mut Output) -> Result<Self, Failure> {
         let is_asked = |kind| args.faults.contains(&kind);
         let is_wanted = |kind| args.faults.is_empty() || is_asked(kind);
@@ -166,7 +167,7 @@ impl Ground {
         };
         let mut network = None;
         if needs_network.iter().any(|kind| is_wanted(*kind)) {
-            // One more for the clients.
+            // The clients get an extra host.
             match Network::of(usize::from(args.nodes) + 1) {
                 Ok(made) => network = Some(made),
                 Err(why) => leave_out(&needs_network, &format!("no network of our own: {why}"))?,
@@ -213,7 +214,7 @@ async fn run(
             Ok(runtime) => runtime.block_on(clients.run(is_over)),
             Err(error) => Err(format!("cannot start clients: {error}")),
         };
-        // Nobody waits for it when this was interrupted.
+        // The receiver is dropped if the run was interrupted.
         told.send(served).ok();
     });
 
@@ -225,7 +226,7 @@ async fn run(
     };
     let node_ended = nemesis.ended;
     sleep(QUIET_AT_THE_END).await;
-    // It ends when its clients do, which look at this.
+    // Stop the clients. Their thread exits when they finish.
     over.send(true).ok();
     let served = tokio::select! {
         biased;
@@ -239,7 +240,7 @@ async fn run(
 
     let (operations, verdict) = history::check(&path)?;
     let (mut verdict, mut why) = words(verdict);
-    // A history that cannot be true says more than what else went wrong.
+    // A consistency violation takes precedence over other failures.
     if verdict != "violated" {
         if let Some(ended) = node_ended {
             (verdict, why) = ("node_ended", Some(ended));
@@ -269,16 +270,16 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Does to the nodes what the plan says.
+/// Injects the planned faults into the cluster.
 struct Nemesis<'a> {
     cluster: &'a mut Cluster,
     recorder: &'a Recorder,
-    /// The first node that ended although nobody killed it.
+    /// Describes the first node that exited unexpectedly.
     ended: Option<String>,
 }
 
 impl Nemesis<'_> {
-    /// For so long; everything is healed at the end. How often each thing went wrong.
+    /// Injects faults for `lasts` and leaves the cluster healed. Returns the fault counts by kind.
     async fn run(
         &mut self,
         mut plan: Plan,
@@ -308,7 +309,7 @@ impl Nemesis<'_> {
         Ok(faults)
     }
 
-    /// Waits until clients are served: before that there is nothing to break.
+    /// Waits until the first client operation is done. Faults before that would test nothing.
     async fn until_served(&mut self) -> Done {
         let until = Instant::now() + SERVES_WITHIN;
         while self.recorder.counts().done == 0 {

@@ -1,4 +1,4 @@
-//! Asking a node over HTTP, and keeping "no", "maybe" and "nobody there" apart.
+//! The HTTP client. It distinguishes three failures: not done, unknown outcome and unreachable.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     state,
 };
 
-/// A node that can be asked.
+/// The HTTP endpoint of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     /// `http://host:port`, no slash at the end.
@@ -27,7 +27,7 @@ pub(crate) struct Endpoint {
     pub(crate) token: Option<Secret>,
 }
 
-/// The nodes a command may ask, best first.
+/// An HTTP client for a list of nodes, in order of preference.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     http: reqwest::Client,
@@ -36,13 +36,13 @@ pub(crate) struct Client {
     patience: Patience,
 }
 
-/// How long a question that changes nothing waits for an answer.
+/// Timeouts for read-only requests.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
-    /// Before the next node is asked, too. A paused process still accepts connections, so connecting proves
-    /// nothing.
+    /// The wait before also trying the next node. A connect timeout is not enough, because a paused
+    /// process still accepts connections.
     next_after: Duration,
-    /// When all nodes were asked. A node without a majority takes a while to say so.
+    /// The wait after trying the last node. A node without a majority is slow to report that.
     last_within: Duration,
 }
 
@@ -54,15 +54,15 @@ impl Default for Patience {
 
 /// How long connecting may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a request that changes something may take before its outcome counts as unknown.
+/// How long a write may take before its outcome counts as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long to wait before a stream that ended is opened again, and how often while nobody answers:
-/// about half a minute for a node to come back.
+/// The delay before reopening a stream, and the number of retries while no node is reachable.
+/// Together they give a node about half a minute to restart.
 const REOPEN_AFTER: Duration = Duration::from_millis(250);
 const REOPEN_TRIES: u32 = 120;
 
 impl Client {
-    /// Chooses the nodes: `--node` or `PURLIN_NODE`, else the last `up`, else the usual port.
+    /// Chooses the nodes: `--node` or `PURLIN_NODE`, else the last `up`, else the default port.
     pub(crate) fn new(global: &Global) -> Result<Self, Failure> {
         let given = global.token_file.as_deref().map(read_token).transpose()?;
         let clusters = state::clusters();
@@ -76,7 +76,7 @@ impl Client {
                 .iter()
                 .find(|(_, node)| normal(&node.url) == normal(url))
                 .map(|(cluster, _)| cluster);
-            // A stale state file may name a token that is gone; reads work without one.
+            // A stale state file may name a deleted token file. Reads work without a token.
             given.clone().or_else(|| read_token(&cluster?.token_file).ok())
         };
         let urls: Vec<String> = match &global.node {
@@ -98,7 +98,7 @@ impl Client {
         Ok(Self { http: http()?, endpoints, chosen, patience: Patience::default() })
     }
 
-    /// A client of these nodes only.
+    /// Creates a client that contacts only `endpoints`.
     pub(crate) fn of(endpoints: Vec<Endpoint>) -> Result<Self, Failure> {
         Ok(Self { http: http()?, endpoints, chosen: true, patience: Patience::default() })
     }
@@ -107,12 +107,13 @@ impl Client {
         &self.endpoints
     }
 
-    /// Whether somebody named the node, as opposed to it being the likely one.
+    /// Whether the node was named explicitly instead of chosen by default.
     pub(crate) fn is_chosen(&self) -> bool {
         self.chosen
     }
 
-    /// The same client asking `url` instead, with the token only if `url` is known to share it.
+    /// Returns a client for `url` that reuses this client's token. The caller must know that `url`
+    /// shares that token: this function does not check it.
     pub(crate) fn at(&self, url: &str) -> Self {
         let token = self.endpoints.iter().find_map(|endpoint| endpoint.token.clone());
         Self {
@@ -139,8 +140,8 @@ impl Client {
         })
     }
 
-    /// Opens a stream on the first node that answers. One that ended is opened again: then a node has
-    /// time to come back.
+    /// Opens a stream on the first node that responds. When reopening (`is_again`), retries for a
+    /// while so that a node has time to restart.
     pub(crate) async fn stream(
         &self,
         path: &str,
@@ -169,12 +170,13 @@ impl Client {
     async fn open(&self, path: &str, last_id: Option<&str>) -> Result<Stream, Failure> {
         let mut headers = vec![("accept", "text/event-stream")];
         headers.extend(last_id.map(|id| ("last-event-id", id)));
-        // The stream itself may last for ever, so only its beginning is waited for.
+        // The stream may never end, so the timeout covers only the response headers.
         let (url, response) = self.first(path, &headers, RequestBuilder::send).await?;
         Ok(Stream::new(url, accepted(response).await?))
     }
 
-    /// Reads the bytes at `path` from the first node that answers; `None` when nothing is there.
+    /// Reads the bytes at `path` from the first node that responds. Returns `None` if the value is
+    /// absent.
     pub(crate) async fn find(&self, path: &str) -> Result<Option<bytes::Bytes>, Failure> {
         let read = |request: RequestBuilder| async move {
             let response = request.send().await?;
@@ -194,11 +196,11 @@ impl Client {
         })
     }
 
-    /// Puts a question that changes nothing to the nodes in turn, and returns the first answer with the URL
-    /// it came from.
+    /// Sends a read-only request to the nodes in turn. Returns the first response and its node's
+    /// URL.
     ///
-    /// A node that is slow is still waited for while the next is asked: without a majority a node answers late,
-    /// and that answer says more than the silence of the others.
+    /// A request to a slow node stays open while the next node is tried. A node without a majority
+    /// responds late, and its error is more useful than a report that the others are unreachable.
     async fn first<T, F>(
         &self,
         path: &str,
@@ -243,7 +245,7 @@ impl Client {
         Err(self.unreachable(&silent))
     }
 
-    /// As [`Client::send`], as a `POST`.
+    /// Calls [`Client::send`] with the method `POST`.
     pub(crate) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -252,9 +254,10 @@ impl Client {
         self.send(Method::POST, path, body).await
     }
 
-    /// Sends something that changes things, to the first node that can be connected to, once.
+    /// Sends a write once, to the first node that accepts a connection.
     ///
-    /// Only a refused connection moves on to the next node: anything later may have been done.
+    /// The next node is tried only if connecting fails. After any later failure the write may have
+    /// taken effect.
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -264,7 +267,7 @@ impl Client {
         self.send_within(method, path, body, WRITE_TIMEOUT).await
     }
 
-    /// As [`Client::send`], with an answer awaited for so long.
+    /// Like [`Client::send`], with the response timeout `within`.
     pub(crate) async fn send_within<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -283,7 +286,7 @@ impl Client {
         Err(self.unreachable(&silent))
     }
 
-    /// As [`Client::post`], to one node.
+    /// Like [`Client::post`], but contacts only `endpoint`.
     pub(crate) async fn post_to<T: DeserializeOwned>(
         &self,
         endpoint: &Endpoint,
@@ -343,16 +346,17 @@ impl Client {
     }
 }
 
-/// Bodies above this are sent piece by piece; the batches of `pub` are smaller.
+/// Larger bodies are streamed in chunks. The batches of `pub` are smaller than this.
 const WHOLE_BYTES_MAX: usize = 512 << 10;
 const PIECE_BYTES: usize = 64 << 10;
-/// How long a large body waits behind its head for a refusal.
+/// The delay between the headers and a large body, which gives the node time to refuse the request.
 const REFUSED_WITHIN: Duration = Duration::from_millis(10);
 
 /// Adds a body.
 ///
-/// A node that refuses a request answers early and closes the connection, and a write that fails then hides the
-/// answer. So a large body gives it a moment, and goes out in pieces with a look at what comes back between them.
+/// A node that refuses a request responds early and closes the connection. A write error would then
+/// hide the response. A large body is therefore delayed briefly and sent in chunks, yielding
+/// between them so that an early response can be read.
 fn with_body(request: RequestBuilder, body: bytes::Bytes) -> RequestBuilder {
     let length = body.len();
     if length <= WHOLE_BYTES_MAX {
@@ -372,7 +376,7 @@ fn with_body(request: RequestBuilder, body: bytes::Bytes) -> RequestBuilder {
 
 fn http() -> Result<reqwest::Client, Failure> {
     reqwest::Client::builder()
-        // A proxy between an operator and a loopback node is never meant.
+        // Ignore proxy settings: a loopback node must not be contacted through a proxy.
         .no_proxy()
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
@@ -380,7 +384,7 @@ fn http() -> Result<reqwest::Client, Failure> {
         .map_err(|error| Failure::NotDone(format!("cannot make an HTTP client: {error}")))
 }
 
-/// Turns a problem document into the failure it stands for.
+/// Returns a successful response unchanged, and converts a problem document into a failure.
 async fn accepted(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
@@ -403,7 +407,7 @@ async fn accepted(response: Response) -> Result<Response, Failure> {
     })
 }
 
-/// RFC 9457, the part people need.
+/// The fields of an RFC 9457 problem document that the CLI uses.
 #[derive(Debug, Default, Deserialize)]
 struct Problem {
     title: Option<String>,
@@ -412,7 +416,7 @@ struct Problem {
     outcome: Option<String>,
 }
 
-/// The innermost reason: what the operating system said, without the layers around it.
+/// Returns the text of the innermost error, usually from the operating system.
 fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
@@ -428,7 +432,7 @@ fn read_token(path: &Path) -> Result<Secret, Failure> {
     files::read_token(path).map_err(|why| Failure::NotDone(format!("token file: {why}")))
 }
 
-/// `host:port` and `http://host:port/` alike.
+/// Parses `host:port` or `http://host:port/` into a base URL.
 fn url(text: &str) -> Result<String, Failure> {
     let bad = |why: &str| {
         Failure::Usage(format!(
@@ -455,8 +459,8 @@ fn normal(url: &str) -> String {
     url.trim_end_matches('/').replace("//localhost:", "//127.0.0.1:")
 }
 
-/// `path` with its segments `.` and `..` as nodes read them: URL parsers take these two out, also when
-/// they are encoded, and the request would reach another object.
+/// Escapes the segments `.` and `..` of `path` in the form that nodes expect. URL parsers remove
+/// these segments even when percent-encoded, so the request would reach a different object.
 fn keep_dots(path: &str) -> String {
     let (path, query) = path.find('?').map_or((path, ""), |at| path.split_at(at));
     let kept = path.split('/').map(|segment| match segment {
@@ -466,7 +470,7 @@ fn keep_dots(path: &str) -> String {
     kept.collect::<Vec<_>>().join("/") + query
 }
 
-/// `text` as one segment of a path.
+/// Percent-encodes `text` as one path segment.
 pub(crate) fn segment(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -489,12 +493,13 @@ mod tests {
 
     use super::*;
 
-    /// An answer with this status and JSON document.
+    /// Builds an HTTP response with this status and JSON body.
     fn answer(status: &str, document: &str) -> String {
         format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{document}", document.len())
     }
 
-    /// A node that reads the beginning of each request, waits for a while, answers and closes the connection.
+    /// Starts a mock node that reads the start of each request, waits for `after`, responds and
+    /// closes the connection.
     async fn node(answer: String, after: Duration) -> Endpoint {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -520,7 +525,7 @@ mod tests {
         Client { patience, chosen: false, ..Client::of(endpoints).unwrap() }
     }
 
-    /// A port that refuses connections, kept from others as long as the socket lives.
+    /// Returns an endpoint that refuses connections, and the socket that keeps its port reserved.
     fn closed() -> (Endpoint, TcpSocket) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

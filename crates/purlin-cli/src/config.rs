@@ -12,14 +12,14 @@ use crate::{
     output::{Output, Tone},
 };
 
-/// What `args` and `log` point to: file, environment, flags.
+/// Collects the configuration sources: the file, the environment and the flags in `args` and `log`.
 pub(crate) fn sources(args: &ConfigArgs, log: Option<&LogArgs>) -> Sources {
     let mut sources = Sources::new().process_env();
     if let Some(file) = file(args) {
         sources = sources.file(file);
     }
     if let Some(dir) = &args.data {
-        // Also when --config names a file elsewhere: --data says where this node's things are.
+        // --data sets the data directory even if --config names a file elsewhere.
         let data = std::path::absolute(dir.join("data")).unwrap_or_else(|_| dir.join("data"));
         sources = sources.set("node.data_dir", data.display().to_string(), "--data");
     }
@@ -50,9 +50,10 @@ pub(crate) fn sources(args: &ConfigArgs, log: Option<&LogArgs>) -> Sources {
     sources
 }
 
-/// What the binary demands of a configuration beyond the library: a token and a log filter it can use.
+/// Runs the checks that the binary adds to the library's: the token and log filter must be valid.
 ///
-/// `config check` and `node` both pass this to [`Sources::check`], so that they refuse the same.
+/// `config check` and `node` both pass this to [`Sources::check`], so they reject the same
+/// configurations.
 pub(crate) fn demands(config: &Config) -> Vec<Problem> {
     let token = node::token(config).err().map(|why| config.problem("http.token_file", why));
     let filter = logging::filter(&config.log).err().map(|why| config.problem("log.level", why));
@@ -119,7 +120,7 @@ fn show(config: &Config, output: &mut Output) -> Done {
         }
         let setting = match &shown.value {
             Some(value) => format!("{} = {value}", shown.key.name),
-            // A comment, so that what is printed can be read back as it is.
+            // Print an unset key as a comment, so that the output is a valid configuration file.
             None => format!("# {} =", shown.key.name),
         };
         let remark = output.toned(Tone::Quiet, &format!("# {}: {}", shown.origin, shown.key.doc));
@@ -150,7 +151,7 @@ mod tests {
         })
     }
 
-    /// What reading the file says, and what logging the outcome would say.
+    /// Formats a result as it would appear in an error message or a log.
     fn told<T: Debug, E: Debug + ToString>(read: Result<T, E>) -> String {
         match read {
             Ok(value) => format!("{value:?}"),
@@ -169,7 +170,7 @@ mod tests {
         let readers: [(&str, Reader); 4] = [
             ("node.key", |dir| {
                 let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| dir.join(name));
-                // A key in the place of a certificate is a mistake that people make.
+                // Users commonly pass a key where a certificate is expected.
                 told(TlsIdentity::from_pem_files(&ca, &cert, &key))
                     + &told(TlsIdentity::from_pem_files(&key, &key, &key))
                     + &told(TlsIdentity::from_pem_files(&ca, &key, &key))
@@ -205,7 +206,7 @@ mod tests {
             let path = dir.path().join(name);
             let whole = fs::read_to_string(&path).unwrap();
             let text: String = whole.lines().filter(|line| !line.contains("-----")).collect();
-            // PKCS #8 has the kind of the key in front of its secret part and the public key behind it.
+            // In PKCS #8 the secret bytes lie between the algorithm identifier and the public key.
             let secret = if whole.contains("PRIVATE KEY") { &text[48..88] } else { &text[..] };
             for (number, damage) in damages.iter().enumerate() {
                 fs::write(&path, damage(&whole)).unwrap();

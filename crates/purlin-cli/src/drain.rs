@@ -1,4 +1,4 @@
-//! `purlin drain [NODE]`: let a node go, and wait until it has gone.
+//! `purlin drain [NODE]`: drains a node and waits until it has left.
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,13 @@ use crate::{
     output::Output,
 };
 
-/// How often the members are asked whether it has left.
+/// How often the member list is polled to see whether the node has left.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long after the deadline of the drain itself the rest of the cluster may take to hear of it.
+/// Extra time after the drain deadline for the other members to learn that the node has left.
 const MARGIN: Duration = Duration::from_secs(15);
-/// How long the process of a node that has left may take to end. It waits for open HTTP requests.
+/// How long a node's process may take to exit after leaving. It waits for open HTTP requests.
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
-/// How often is looked whether it has ended.
+/// How often to check whether the process has exited.
 const LOOK_FOR_END_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Serialize)]
@@ -28,7 +28,7 @@ struct Drained<'a> {
     incarnation: u64,
     state: &'a str,
     took_ms: u128,
-    /// Whether its process has ended too, so that its ports and its data directory are free.
+    /// Whether the node's process has also exited, freeing its ports and its data directory.
     process_ended: bool,
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     if !output.is_json() {
         output.note(&format!("{name} is draining"));
     }
-    // The default deadline is the node's own and at most an hour; whoever waits can press Ctrl-C.
+    // The node's default deadline is at most an hour. The user can stop waiting with Ctrl-C.
     let patience = args.deadline.unwrap_or(Duration::from_secs(3600)) + MARGIN;
     let state = wait_until_gone(client, &target, started, patience).await?;
     let process_ended = wait_until_ended(&node, address, target.incarnation).await;
@@ -95,17 +95,18 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     }
 }
 
-/// Waits until the process of `node` has ended, which frees its HTTP port. Returns false if the process keeps
-/// running: a service that embeds a node may continue after the node has left.
+/// Waits until the process of `node` has ended, which frees its HTTP port. Returns false if the
+/// process keeps running: a service that embeds a node may continue after the node has left.
 async fn wait_until_ended(node: &Client, address: &str, incarnation: u64) -> bool {
     let has_ended = async {
         while TcpStream::connect(address).await.is_ok() {
             let asked = node.get::<serde_json::Value>("/v1/node");
-            // No answer in time: the port is open and nobody serves it, so the end is near.
+            // A timeout means that the port is open but no longer served, so the process is about
+            // to exit.
             if let Ok(Ok(found)) = tokio::time::timeout(LOOK_EVERY, asked).await
                 && found["incarnation"].as_u64() != Some(incarnation)
             {
-                // A later process has the port.
+                // A new process has bound the port.
                 return;
             }
             tokio::time::sleep(LOOK_FOR_END_EVERY).await;
@@ -128,13 +129,13 @@ async fn wait_until_gone(
                     member.name == target.name && member.incarnation == target.incarnation
                 });
                 match now.map(|member| member.state.as_str()) {
-                    // Forgotten is past left.
+                    // A member that is no longer listed counts as left.
                     None | Some("left") => return Ok("left".to_owned()),
                     Some("down") => return Ok("down".to_owned()),
                     Some(state) => state.clone_into(&mut last),
                 }
             }
-            // The node asked may be the one that left, and with it the only one we know.
+            // The only known endpoint may be the node that left.
             Err(Failure::Unreachable(_)) if client.endpoints().len() == 1 => {
                 return Ok("left".to_owned());
             }

@@ -1,4 +1,4 @@
-//! `purlin ephemeral`: values that are everywhere, in memory, and may end by themselves.
+//! `purlin ephemeral`: in-memory values that replicate to all nodes and can expire.
 
 use purlin_server::shapes::{EntryReport, EphemeralChange, EphemeralReport};
 

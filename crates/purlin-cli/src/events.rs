@@ -1,4 +1,4 @@
-//! `purlin events [--follow]`: what happened.
+//! `purlin events [--follow]`: prints cluster events.
 
 use serde::Deserialize;
 
@@ -15,7 +15,7 @@ pub(crate) async fn events(client: &Client, args: &EventsArgs, output: &mut Outp
     let mut last_id: Option<String> = None;
     let mut last_url: Option<String> = None;
     loop {
-        // Ids are a node's own: they mean nothing to another.
+        // Event ids are local to a node, so another node cannot resume from them.
         let is_again = last_url.is_some();
         let mut stream = client.stream(path, last_id.as_deref(), is_again, output).await?;
         if last_url.as_ref().is_some_and(|url| *url != stream.url) {
@@ -77,7 +77,7 @@ fn print(event: &Event, output: &mut Output) -> Done {
     output.line(&format!("{time}  {kind}  {rest}"))
 }
 
-/// `HH:MM:SS` in UTC: the same on every machine whose logs are compared.
+/// Formats a Unix time as `HH:MM:SSZ`. UTC makes logs from different machines comparable.
 pub(crate) fn time_of_day(ms: u64) -> String {
     let seconds = ms / 1000 % 86_400;
     format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)

@@ -1,28 +1,29 @@
-//! How a command ends: four kinds of "no", each with its own exit code.
+//! Command failures and their exit codes: not done, usage, unknown outcome and unreachable.
 
 use std::{fmt, io, process::ExitCode};
 
-/// Why a command did not do what it was asked.
+/// The reason a command did not complete.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It was not done; nothing changed. Exit code 1.
+    /// The operation was not done, and nothing changed. Exit code 1.
     NotDone(String),
-    /// A node refused it, with a stable word for why; nothing changed. Exit code 1.
+    /// A node refused the operation with a stable error code, and nothing changed. Exit code 1.
     Refused {
         /// The `code` of the problem document.
         code: String,
-        /// What to tell people.
+        /// The message for the user.
         text: String,
     },
-    /// The command that was run ended so. Its exit code, silently: it said itself what was wrong.
+    /// Exit with this code and no message. The problem was already reported, for example by a child
+    /// process.
     Exited(u8),
-    /// The command line makes no sense. Exit code 2.
+    /// The command line is invalid. Exit code 2.
     Usage(String),
-    /// It may or may not have been done. Exit code 3.
+    /// The operation may or may not have taken effect. Exit code 3.
     Unknown(String),
-    /// No node could be asked. Exit code 4.
+    /// No node was reachable. Exit code 4.
     Unreachable(String),
-    /// Whoever read our output has seen enough. Exit code 0, silently.
+    /// The reader closed standard output. Exit code 0, with no message.
     OutputClosed,
 }
 
@@ -49,7 +50,7 @@ impl Failure {
         }
     }
 
-    /// What a program may compare: the word that the node gave, or the kind of failure.
+    /// Returns a stable code for scripts: the node's error code, or else the kind of failure.
     pub(crate) fn word(&self) -> &str {
         match self {
             Self::Refused { code, .. } => code,
@@ -60,7 +61,7 @@ impl Failure {
         }
     }
 
-    /// Whether it is known that nothing was done: `not_done` or `unknown`, as the API has it.
+    /// Returns the outcome as the HTTP API names it: `not_done` or `unknown`.
     pub(crate) fn outcome(&self) -> &'static str {
         if matches!(self, Self::Unknown(_)) { "unknown" } else { "not_done" }
     }
@@ -77,11 +78,11 @@ impl Failure {
     }
 }
 
-/// Errors of writing to standard output.
+/// Converts an error from writing to standard output.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // `purlin sub feed | head -1`: the reader is content, so are we.
+            // A closed pipe is normal, as in `purlin sub feed | head -1`.
             io::ErrorKind::BrokenPipe => Self::OutputClosed,
             _ => Self::NotDone(format!("cannot write output: {error}")),
         }

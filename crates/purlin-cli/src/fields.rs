@@ -1,15 +1,15 @@
-//! One name for one thing in the JSON of all commands.
+//! Makes JSON field names consistent across commands.
 //!
-//! Nodes call what finds an entry `key` in some answers and `name` in others, and when it was written
-//! `version` or `hlc`. The commands add the other name beside the one that is there, so that a program reads
-//! all listings alike; nothing is renamed or removed.
+//! Responses call an entry's identifier either `key` or `name`, and its write timestamp either
+//! `version` or `hlc`. The commands add the missing `key`, `name` or `version`, so that a program
+//! can read all listings the same way. No field is renamed or removed.
 
 use serde_json::{Map, Value};
 
-/// Fields whose value is an entry of its own. Other objects hold what users chose: their fields stay alone.
+/// Fields that hold a nested entry. Other object fields hold user data and are left unchanged.
 const ENTRIES: [&str; 4] = ["now", "before", "entry", "program"];
 
-/// Adds the missing names to `value` and to the entries in it.
+/// Adds the missing field aliases to `value` and to its nested entries.
 pub(crate) fn unify(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(unify),
@@ -20,7 +20,7 @@ pub(crate) fn unify(value: &mut Value) {
                 }
             }
             add(fields, "hlc", "version");
-            // An entry of a map that is one of many has both: they are different things then.
+            // An entry of a named map has both fields: `name` is the map and `key` is the entry.
             let [has_key, has_name] = ["key", "name"].map(|prefix| {
                 fields.keys().any(|field| field.strip_suffix("_base64").unwrap_or(field) == prefix)
             });
@@ -36,7 +36,7 @@ pub(crate) fn unify(value: &mut Value) {
     }
 }
 
-/// Repeats the text in field `from` as `to`, unless there is one.
+/// Copies the string field `from` to `to`, unless `to` exists.
 fn add(fields: &mut Map<String, Value>, from: &str, to: &str) {
     if let Some(text @ Value::String(_)) = fields.get(from).cloned() {
         fields.entry(to).or_insert(text);

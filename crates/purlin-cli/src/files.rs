@@ -1,4 +1,4 @@
-//! Reading text files as people save them; writing small files whole, and secrets for their owner alone.
+//! File helpers: decoding text files, writing small files atomically, and keeping secrets private.
 
 use std::{
     fmt,
@@ -10,17 +10,17 @@ use std::{
 
 use purlin::core::text;
 
-/// Reads a text file, whatever editor saved it.
+/// Reads a text file, allowing for differences between editors such as a byte order mark.
 ///
 /// # Errors
-/// A sentence with the path; never the content, which may be a secret.
+/// The message includes the path but never the content, which may be secret.
 pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     let cannot = |error: &dyn fmt::Display| format!("cannot read {}: {error}", path.display());
     let bytes = fs::read(path).map_err(|error| cannot(&error))?;
     text::decode(&bytes).map_err(|error| cannot(&error))
 }
 
-/// A text that must not get into a message or a log, so `Debug` does not show it.
+/// A string that must not appear in messages or logs. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(String);
 
@@ -29,7 +29,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The text, for whoever must present or store it.
+    /// Returns the secret, for code that must send or store it.
     pub(crate) fn reveal(&self) -> &str {
         &self.0
     }
@@ -44,7 +44,7 @@ impl fmt::Debug for Secret {
 /// Reads the token in the first line of a file.
 ///
 /// # Errors
-/// As [`read_text`]; also when that line is empty.
+/// Fails like [`read_text`], and also if the first line is empty.
 pub(crate) fn read_token(path: &Path) -> Result<Secret, String> {
     let text = read_text(path)?;
     let token = text.lines().next().unwrap_or_default().trim();
@@ -57,32 +57,32 @@ pub(crate) fn read_token(path: &Path) -> Result<Secret, String> {
 /// Who may read a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Its owner.
+    /// Only the owner.
     Private,
-    /// Everybody.
+    /// All users.
     Public,
 }
 
-/// Makes `path` and its parents, for the owner alone where they are new.
+/// Creates `path` and its parents. New directories get mode 0700.
 pub(crate) fn private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes a folder in `parent` that nobody had before, for the owner alone. Its name begins with `prefix`.
+/// Creates a new directory in `parent` with mode 0700. Its name is `prefix` plus a random suffix.
 pub(crate) fn new_private_dir(parent: &Path, prefix: &str) -> io::Result<PathBuf> {
     let path = parent.join(format!("{prefix}{}", random_hex::<8>()));
     DirBuilder::new().mode(0o700).create(&path)?;
     Ok(path)
 }
 
-/// Writes `content` to `path`: the old or the new file is there, never half of one.
+/// Writes `content` to `path` atomically: readers see the old file or the new one.
 pub(crate) fn write(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     let mode = match access {
         Access::Private => 0o600,
         Access::Public => 0o644,
     };
     let aside = path.with_added_extension("new");
-    // One left by a crash may have other rights.
+    // A temporary file left by a crash may have different permissions.
     match fs::remove_file(&aside) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -94,7 +94,7 @@ pub(crate) fn write(path: &Path, content: &[u8], access: Access) -> io::Result<(
     fs::rename(&aside, path)
 }
 
-/// `N` random bytes of the operating system as hexadecimal digits.
+/// Returns `N` random bytes in hexadecimal, from a generator seeded by the operating system.
 pub(crate) fn random_hex<const N: usize>() -> String {
     let mut rng = purlin::core::Rng::from_os();
     let mut text = String::with_capacity(2 * N);

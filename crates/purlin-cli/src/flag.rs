@@ -1,4 +1,4 @@
-//! `purlin flag`: who gets a feature, and who decided that.
+//! `purlin flag`: manages feature flags and shows their audit history.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +133,8 @@ async fn set(
     put(client, &path(name), &Value::Object(fields), output).await
 }
 
-/// Changes only what holds when no rule matches, and only if nobody changed the flag meanwhile.
+/// Changes only the rollout that applies when no rule matches. Fails if an existing flag is changed
+/// concurrently.
 async fn otherwise(
     client: &Client,
     name: &str,
@@ -183,7 +184,8 @@ async fn eval(client: &Client, name: &str, asker: &AskerRequest, output: &mut Ou
 async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
     let report = get(client, name).await?;
     let Some(changes) = report.audit else {
-        // Told apart from a flag nobody changed: the node keeps it from whoever brings no token.
+        // A missing history differs from an empty one: the node hides it from clients without the
+        // token.
         let why = report.audit_note.unwrap_or_else(|| "the node does not show it".to_owned());
         return Err(Failure::NotDone(why));
     };
@@ -204,7 +206,7 @@ async fn audit(client: &Client, name: &str, output: &mut Output) -> Done {
     table(&["WHEN", "WHO", "WHAT", "WHY"], &rows, output)
 }
 
-/// `2026-11-20 06:46:03Z`: the same on every machine whose notes are compared.
+/// Formats a Unix time like `2026-11-20 06:46:03Z`. UTC makes times comparable across machines.
 fn utc(ms: u64) -> String {
     let (days, second) = (ms / 86_400_000, ms / 1_000 % 86_400);
     // Days to a date in the Gregorian calendar, counted from 1 March of the year 0 (Hinnant,

@@ -1,10 +1,10 @@
-//! `purlin lock` and `purlin elect`: a command that runs as long as a lease does.
+//! `purlin lock` and `purlin elect`: run a command while holding a lease.
 //!
-//! The lease is counted here from before it was asked for, by this machine's own clock. When it cannot be
-//! renewed, the command is asked to end while there is still time, and killed before the group may give the
-//! lease to another. The `sentinel` sees to that when this process is killed or stopped itself. A machine
-//! that stands still in between cannot keep it: whatever must not be written to by two compares
-//! `PURLIN_FENCE`.
+//! The lease is timed on the local clock, from just before it was requested. If renewal fails, the
+//! command gets `SIGTERM` early and is killed before the Raft group can grant the lease to another
+//! holder. The `sentinel` process kills the command if this process is itself killed or stopped.
+//! Neither can help if the whole machine pauses, so a resource that needs a single writer must
+//! check the fencing token in `PURLIN_FENCE`.
 
 mod sentinel;
 
@@ -37,13 +37,13 @@ use crate::{
     watching::{self, Ids},
 };
 
-/// The longest one request waits in a queue. After that the claim goes to its end.
+/// The longest time one request waits in the queue. The next request joins the back of the queue.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// How much longer than it was to wait a request may take.
+/// The response timeout, in addition to the request's wait in the queue.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
-/// How long to wait after a refusal that may pass.
+/// The delay before retrying after a transient refusal.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
-/// How long giving back may take.
+/// The timeout for releasing a lease.
 const RELEASE_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) async fn lock(client: &Client, args: &LockArgs, output: &mut Output) -> Done {
@@ -78,10 +78,10 @@ fn leader_line(leader: &LeaderReport, output: &Output) -> String {
     format!("{} leads with token {token}{says}", output.toned(Tone::Good, owner))
 }
 
-/// A renewal under way: when it was asked for, and what came of it.
+/// A renewal in progress. It resolves to the time of the request and its result.
 type Renewing<'a> = Pin<Box<dyn Future<Output = (Instant, Result<(), Failure>)> + 'a>>;
 
-/// What is claimed, and where it is asked for.
+/// The lock or election to acquire, and the API path for it.
 struct Claim<'a> {
     client: &'a Client,
     path: String,
@@ -90,22 +90,22 @@ struct Claim<'a> {
     value: &'a [u8],
 }
 
-/// A lease that is held, by this machine's clock.
+/// A held lease, timed on the local clock.
 struct Lease {
     lease: String,
     token: u64,
     ttl: Duration,
-    /// Before it was last asked for.
+    /// The time just before the last successful acquisition or renewal was requested.
     asked: Instant,
 }
 
 impl Lease {
-    /// When to ask the command to end, if it was not renewed until then.
+    /// When to send `SIGTERM` to the command if the lease has not been renewed.
     fn soft(&self) -> Instant {
         self.asked + self.ttl.mul_f64(0.7)
     }
 
-    /// When the command must have ended. A tenth is left for clocks of different rates, and for dying.
+    /// When to kill the command. A tenth of the TTL remains for clock drift and process exit.
     fn hard(&self) -> Instant {
         self.asked + self.ttl.mul_f64(0.9)
     }
@@ -113,13 +113,13 @@ impl Lease {
 
 impl Claim<'_> {
     async fn run(&self, holding: &HoldingArgs, command: &[String], output: &mut Output) -> Done {
-        // From here on no signal is missed: the command must not outlive us.
+        // Install the signal handlers first: the command must not outlive this process.
         let mut signals = Signals::new()?;
         let acquired = async { self.acquire(holding, output).await };
         let lease = tokio::select! {
             biased;
             lease = acquired => lease?,
-            // The node withdraws the claim when it sees that nobody waits for the answer.
+            // The node withdraws the queued request when the client disconnects.
             () = signals.next() => return Err(Failure::NotDone("it was not waited for".to_owned())),
         };
         let lease_id = lease.lease.clone();
@@ -131,14 +131,15 @@ impl Claim<'_> {
 
     async fn acquire(&self, holding: &HoldingArgs, output: &mut Output) -> Result<Lease, Failure> {
         let owner = holding.owner.clone().unwrap_or_else(default_owner);
-        // Longer than there are instants: for ever.
+        // A wait that overflows `Instant` means no deadline.
         let until = holding.wait.and_then(|wait| Instant::now().checked_add(wait));
         let mut is_told = false;
         loop {
             let left = until.map_or(WAIT_MAX, |until| {
                 until.saturating_duration_since(Instant::now()).min(WAIT_MAX)
             });
-            // First without waiting, so that it can be said that there is something to wait for.
+            // The first attempt does not wait, so that the user can be shown why the command
+            // blocks.
             let wait = if is_told { left } else { Duration::ZERO };
             match self.ask(holding.ttl, wait, &owner).await {
                 Ok(lease) => return Ok(lease),
@@ -153,7 +154,7 @@ impl Claim<'_> {
                     }
                     is_told = true;
                 }
-                // What it may have got ends by itself, as nobody renews it.
+                // If a lease was granted, it is not renewed and expires on its own.
                 Err(Failure::Unknown(text)) => {
                     output.note(&text);
                     is_told = true;
@@ -182,7 +183,8 @@ impl Claim<'_> {
         if asked.elapsed() < ttl / 10 {
             return Ok(lease);
         }
-        // It was waited for: how much of the lease is left only its renewal can tell.
+        // The request took long, so the remaining lease time is unknown. Renew to get a known
+        // expiry.
         let asked = Instant::now();
         match self.renew_once(&lease.lease, ttl / 4).await {
             Ok(()) => Ok(Lease { asked, ..lease }),
@@ -202,7 +204,7 @@ impl Claim<'_> {
             match renewed.await {
                 Ok(_) => return Ok(()),
                 Err(failure) if is_over(&failure) => return Err(failure),
-                // Renewing twice does no harm.
+                // Renewal is safe to repeat, so try the next node.
                 Err(failure) => last = failure,
             }
         }
@@ -212,11 +214,11 @@ impl Claim<'_> {
     async fn release(&self, lease: &str) {
         let path = format!("{}?lease={}", self.path, segment(lease));
         let released = self.client.send::<ReleasedReport>(Method::DELETE, &path, Vec::new());
-        // Not released, it ends by itself.
+        // If the release fails, the lease expires on its own.
         drop(timeout(RELEASE_WITHIN, released).await);
     }
 
-    /// Runs the command until it ends; sees to it that it ends before the lease does.
+    /// Runs the command while renewing the lease. Kills the command before the lease can expire.
     async fn hold(
         &self,
         mut lease: Lease,
@@ -238,7 +240,7 @@ impl Claim<'_> {
             tokio::select! {
                 biased;
                 status = child.wait() => {
-                    // What it left behind ends with it.
+                    // Kill any processes that the command left in its group.
                     sentinel.signal(Signal::SIGKILL);
                     return status.map_err(Failure::not_done);
                 }
@@ -282,8 +284,8 @@ impl Claim<'_> {
         }
     }
 
-    /// Renews the lease once, after a pause. Two attempts that get no answer fit in before the command is
-    /// asked to end, and a third before it is killed.
+    /// Renews the lease once, after `pause`. The timeout allows two unanswered attempts before the
+    /// command gets `SIGTERM`, and a third before it is killed.
     fn renewing(&self, lease: &Lease, pause: Duration) -> Renewing<'_> {
         let (id, ttl) = (lease.lease.clone(), lease.ttl);
         Box::pin(async move {
@@ -296,8 +298,8 @@ impl Claim<'_> {
     fn spawn(&self, lease: &Lease, group: i32, command: &[String]) -> std::io::Result<Child> {
         let (program, args) = command.split_first().expect("clap asks for at least one");
         let mut command = std::process::Command::new(program);
-        // Not in our own process group, so that whatever it starts is ended with it. Such a group may not
-        // read from a terminal.
+        // Use the sentinel's process group, so that the command's descendants are killed with it. A
+        // background group cannot read from the terminal.
         command.args(args).process_group(group);
         command.env("PURLIN_FENCE", lease.token.to_string()).env("PURLIN_LEASE", &lease.lease);
         if std::io::stdin().is_terminal() {
@@ -327,7 +329,7 @@ fn default_owner() -> String {
     format!("{}/{}", host.trim(), std::process::id())
 }
 
-/// As shells say it: the command's own, or 128 and the signal that ended it.
+/// Returns the exit code as a shell does: the command's own code, or 128 plus the signal number.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)

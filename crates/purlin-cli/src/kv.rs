@@ -1,4 +1,4 @@
-//! `purlin kv`: keys and values that all nodes agree on.
+//! `purlin kv`: the strongly consistent key-value store.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use purlin_server::shapes::{
@@ -17,7 +17,7 @@ use crate::{
     watching::{self, Ids},
 };
 
-/// How much of a value a table shows.
+/// The maximum number of characters of a value shown in a table.
 const SHOWN_CHARS: usize = 60;
 
 pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output) -> Done {
@@ -114,7 +114,8 @@ async fn cas(client: &Client, key: &str, expected: &str, value: &str, output: &m
     }))
 }
 
-/// Such texts were once sent to a node, which refused them: scripts expect exit code 1.
+/// Turns a usage error into exit code 1. Earlier versions sent malformed transactions to a node,
+/// which refused them, and scripts expect that exit code.
 fn refused_by_nodes(failure: Failure) -> Failure {
     match failure {
         Failure::Usage(text) => Failure::NotDone(text),
@@ -142,7 +143,7 @@ fn value_text(entry: &KvEntry) -> String {
     text(entry.value.as_deref(), entry.value_base64.as_deref())
 }
 
-/// A value in one line.
+/// Formats a value on one line, truncating long text.
 pub(crate) fn text(value: Option<&str>, base64: Option<&str>) -> String {
     match (value, base64) {
         (Some(value), _) => {

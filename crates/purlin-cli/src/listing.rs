@@ -1,4 +1,4 @@
-//! Listings that come in pages.
+//! Paginated listings.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -15,10 +15,10 @@ pub(crate) type Row = Vec<(Tone, String)>;
 
 /// A page of a listing, as the API gives it.
 pub(crate) trait Page: DeserializeOwned {
-    /// Where the next page begins; `None` when there is none.
+    /// Returns the cursor of the next page, or `None` on the last page.
     fn next(&self) -> Option<&str>;
 
-    /// Whether there is more than this and no page to ask for.
+    /// Whether the listing was truncated and has no cursor for the rest.
     fn is_cut_short(&self) -> bool {
         false
     }
@@ -26,7 +26,8 @@ pub(crate) trait Page: DeserializeOwned {
     fn rows(&self) -> Vec<Row>;
 }
 
-/// Prints all pages of `path`, which ends in a query: under `head` as one table, or as one JSON document.
+/// Prints all pages of `path` as one table with the header `head`, or as one JSON document. `path`
+/// must end in a query string.
 pub(crate) async fn list<P: Page>(
     client: &Client,
     path: &str,
@@ -66,8 +67,8 @@ pub(crate) async fn list<P: Page>(
 
 /// Adds the rows of `page` to those of `document`.
 ///
-/// Other fields stay as the first page has them: a watch from its `revision` misses nothing. Whether there is
-/// more, the last page says.
+/// `next` and `truncated` come from the last page. Other fields keep the first page's values, so a
+/// watch that starts at the document's `revision` misses no change.
 fn append(document: &mut Value, page: Value) {
     let (Value::Object(document), Value::Object(page)) = (document, page) else { return };
     for (name, field) in page {

@@ -7,10 +7,10 @@ use tracing_subscriber::{EnvFilter, fmt, prelude::*};
 
 use crate::exit::{Done, Failure};
 
-/// The filter that `log.level` stands for.
+/// Builds the log filter from `log.level`.
 pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
-    // The consensus engine tells each message at `info`; what matters of it the node says itself. A filter
-    // that names it wins.
+    // openraft logs every message at `info`, and the node logs the important events itself. An
+    // `openraft` directive in `log.level` overrides this default.
     EnvFilter::try_new(format!("openraft=error,{}", log.level))
         .map_err(|error| format!("{:?} is not a level or filter: {error}", log.level))
 }

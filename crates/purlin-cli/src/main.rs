@@ -1,4 +1,4 @@
-//! The `purlin` binary: the library's node ready-made, and commands that ask running nodes.
+//! The `purlin` binary: a ready-made node, and client commands for running nodes.
 
 mod args;
 mod cache;
@@ -48,11 +48,11 @@ use self::{
 };
 
 fn main() -> ExitCode {
-    // Before anything else: a program that a node runs is guarded by this one, started again.
+    // Check this first: a node re-executes this binary as the guard of each program that it runs.
     if let Some(code) = purlin::dist::exec::guarded() {
         return code;
     }
-    // So is a command that runs under a lease.
+    // `lock` and `elect` likewise re-execute this binary as the sentinel of their command.
     if let Some(code) = holding::stood() {
         return code;
     }
@@ -65,7 +65,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            // Whatever was found out before the failure still counts.
+            // Output produced before the failure is still valid.
             drop(output.flush());
             output.failure(&failure);
             failure.code()
@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Answers a command line that makes no sense, or asks for help.
+/// Prints a usage error or the requested help, and returns the exit code.
 fn misused(error: &clap::Error) -> ExitCode {
     let is_error = error.use_stderr();
     if is_error && args::wants_json(std::env::args_os()) {
@@ -83,7 +83,7 @@ fn misused(error: &clap::Error) -> ExitCode {
         Output::new(OutputForm::Json).failure(&failure);
         return failure.code();
     }
-    // Its stream may be closed; there is nowhere left to say so.
+    // The output stream may be closed, and there is nowhere to report that.
     drop(error.print());
     if is_error { ExitCode::from(2) } else { ExitCode::SUCCESS }
 }
@@ -93,7 +93,7 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
         Command::Node(args) => node::run(args, output),
         Command::Config(command) => config::run(command, output),
         Command::Cert(command) => cert::run(command, output),
-        // It works on files, where no node runs.
+        // This command works on the files of a stopped node, so it needs no client.
         Command::Raft(RaftCommand::Log(command)) => raft::log(command, output),
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -174,7 +174,7 @@ fn run(cli: &Cli, output: &mut Output) -> Done {
     }
 }
 
-/// Commands wait for one thing at a time; a node has its own, larger runtime.
+/// Runs a client command on a single-threaded runtime. A node builds its own multi-threaded one.
 fn on_runtime(work: impl Future<Output = Done>) -> Done {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -11,9 +11,9 @@ use crate::{
     output::{Output, Tone, human_micros, table},
 };
 
-/// How often `--watch` looks again. Fast enough to see a suspicion pass by.
+/// The poll interval of `--watch`. It is short enough to show a member that is briefly suspect.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
-/// How long `--watch` waits for any node to answer again before it gives up.
+/// How many consecutive polls may find no reachable node before `--watch` gives up.
 const WATCH_PATIENCE: u32 = 60;
 
 /// `GET /v1/members`, the part the commands use.
@@ -49,7 +49,7 @@ impl Members {
         client.get("/v1/members").await
     }
 
-    /// The life of `name` that counts: the one in the cluster, else the last one.
+    /// Returns the alive or suspect incarnation of `name`, or else its latest incarnation.
     pub(crate) fn find(&self, name: &str) -> Option<&Member> {
         let is_present = |member: &&Member| matches!(member.state.as_str(), "alive" | "suspect");
         let lives = || self.members.iter().filter(|member| member.name == name);
@@ -62,13 +62,13 @@ impl Members {
 }
 
 impl Member {
-    /// The word to show: a draining member is alive, but that is not the news.
+    /// Returns the state to display. An alive member that is draining is shown as `draining`.
     pub(crate) fn standing(&self) -> &str {
         if self.draining && self.state == "alive" { "draining" } else { &self.state }
     }
 }
 
-/// What the server sends, unabridged, so that `--output json` never hides a field from a program.
+/// Fetches the member list as untyped JSON, so that `--output json` never drops a field.
 async fn raw(client: &Client) -> Result<serde_json::Value, Failure> {
     client.get("/v1/members").await
 }
@@ -95,8 +95,8 @@ async fn watch(client: &Client, output: &mut Output) -> Done {
                 let members: Members = serde_json::from_value(value.clone()).map_err(|error| {
                     Failure::NotDone(format!("cannot read the members: {error}"))
                 })?;
-                // The round-trip time changes with every look; that alone is worth a redraw only
-                // where a redraw replaces the old picture.
+                // The round-trip time changes with every poll. Redraw for that alone only on a
+                // terminal, where the new table replaces the old one.
                 if output.is_terminal() || shown.as_ref() != Some(&essence(&members)) {
                     if output.is_json() {
                         output.json(&value)?;

@@ -1,4 +1,4 @@
-//! `purlin registry` and `purlin groups`: processes by name, as a node of the cluster knows them.
+//! `purlin registry` and `purlin groups`: a node's view of process names and process groups.
 
 use std::collections::BTreeMap;
 
@@ -131,7 +131,7 @@ impl Page for GroupMembersReport {
     }
 }
 
-/// Metadata as `  key=value key=value`; nothing for none.
+/// Formats metadata as `  key=value key=value`, or as an empty string if there is none.
 pub(crate) fn words(metadata: &BTreeMap<String, String>) -> String {
     let words = metadata.iter().map(|(key, value)| format!(" {key}={value}"));
     let words: String = words.collect();

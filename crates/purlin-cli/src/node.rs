@@ -19,8 +19,8 @@ use crate::{
     output::Output,
 };
 
-/// The HTTP port, which only the end of this process frees: `purlin drain` takes that for the sign
-/// that all ports and the data directory are free.
+/// Keeps the HTTP port bound until this process exits. `purlin drain` treats the closed port as the
+/// sign that all ports and the data directory are free.
 static HTTP_PORT: OnceLock<OwnedFd> = OnceLock::new();
 
 pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> Done {
@@ -40,20 +40,20 @@ pub(crate) fn run(args: &NodeArgs, output: &mut Output) -> Done {
             ))
         })?;
     let done = runtime.block_on(serve(&config, args));
-    // Whatever still runs after the drain is not worth waiting for.
+    // Do not wait for tasks that are still running after the drain.
     runtime.shutdown_background();
     output.flush()?;
     done
 }
 
 async fn serve(config: &Config, args: &NodeArgs) -> Done {
-    // Whoever asks a node that is still starting to read its files again must not end it.
+    // Handle SIGHUP now, so that a reload request does not terminate a node that is still starting.
     let _starting = signal(SignalKind::hangup())
         .map_err(|error| Failure::NotDone(format!("cannot listen for signals: {error}")))?;
     if let Err(error) = purlin_server::install_metrics() {
         tracing::warn!(%error, "/metrics will have nothing to show");
     }
-    // The port first: a node that cannot serve must not appear in the cluster for a moment.
+    // Bind the HTTP port first: a node that cannot serve must not join the cluster, even briefly.
     let bound = purlin_server::bind(http(config)?).await.map_err(Failure::not_done)?;
     let port = bound.as_fd().try_clone_to_owned().map_err(Failure::not_done)?;
     HTTP_PORT.get_or_init(|| port);
@@ -104,7 +104,7 @@ fn http(config: &Config) -> Result<HttpConfig, Failure> {
 /// The token in `http.token_file`, if that is set.
 ///
 /// # Errors
-/// What is wrong with the file; the text in it is never repeated.
+/// Describes the problem with the file, without quoting its content.
 pub(crate) fn token(config: &Config) -> Result<Option<Token>, String> {
     let Some(path) = &config.http.token_file else { return Ok(None) };
     let text = files::read_token(path)?;
@@ -112,13 +112,13 @@ pub(crate) fn token(config: &Config) -> Result<Option<Token>, String> {
     Token::new(text.reveal()).map(Some).map_err(refused)
 }
 
-/// `purlin up` holds the other end of our standard input; when it is gone, nobody would ever stop
-/// this node.
+/// Drains the node when standard input closes. `purlin up` holds the other end of the pipe, so its
+/// nodes do not outlive it.
 fn drain_at_end_of_input(node: Node) {
     let (ended, end) = tokio::sync::oneshot::channel();
-    // A thread of its own: reading blocks, and tokio's would keep the runtime from stopping.
+    // Use a dedicated thread: a blocked read on tokio's pool would prevent runtime shutdown.
     std::thread::spawn(move || {
-        // Whatever arrives means nothing, and an error is an end too.
+        // Discard all input, and treat a read error as the end of input.
         drop(io::copy(&mut io::stdin().lock(), &mut io::sink()));
         ended.send(()).ok();
     });
@@ -130,7 +130,7 @@ fn drain_at_end_of_input(node: Node) {
     });
 }
 
-/// `DIR/pid`, there while the node runs.
+/// The file `DIR/pid`, which exists while the node runs.
 #[derive(Debug)]
 struct PidFile(PathBuf);
 
@@ -147,7 +147,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // A pid left behind names a process that is gone; readers check that anyway.
+        // A stale pid file is harmless: readers check whether the process exists.
         drop(fs::remove_file(&self.0));
     }
 }

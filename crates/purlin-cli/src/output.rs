@@ -1,7 +1,7 @@
-//! Standard output and standard error, for people at a terminal and for programs behind a pipe.
+//! Writes to standard output and standard error, for both terminals and pipes.
 //!
-//! Whatever is printed passes here, and what others wrote is cleaned here on its way to a terminal (see
-//! [`terminal`]).
+//! All command output passes through this module, which sanitizes untrusted text before it reaches
+//! a terminal (see [`terminal`]).
 
 use std::io::{self, BufWriter, IsTerminal, Stderr, Stdout, Write};
 
@@ -14,7 +14,7 @@ use crate::{
     terminal,
 };
 
-/// Where results and remarks go.
+/// Writes results to standard output, and notes and errors to standard error.
 #[derive(Debug)]
 pub(crate) struct Output {
     out: BufWriter<Sink>,
@@ -24,11 +24,11 @@ pub(crate) struct Output {
     err_colour: bool,
     /// Whether standard output is a terminal.
     to_terminal: bool,
-    /// Whether standard error is one.
+    /// Whether standard error is a terminal.
     err_to_terminal: bool,
 }
 
-/// What is written to.
+/// An output stream.
 #[derive(Debug)]
 enum Sink {
     Out(Stdout),
@@ -57,7 +57,7 @@ impl Write for Sink {
     }
 }
 
-/// What a word wants to convey; colour is only ever an addition to the word itself.
+/// The style of a piece of text. Colour never carries information that the text lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,
@@ -117,12 +117,12 @@ impl Output {
         self.to_terminal
     }
 
-    /// `text` as standard output may get it as a part of a line.
+    /// Sanitizes `text` for use within a line if standard output is a terminal.
     fn piece<'a>(&self, text: &'a str) -> std::borrow::Cow<'a, str> {
         if self.to_terminal { terminal::clean(text) } else { text.into() }
     }
 
-    /// `text` dressed in `tone` when standard output is a terminal that wants it.
+    /// Returns `text` styled with `tone` if standard output is a terminal with colour enabled.
     pub(crate) fn toned(&self, tone: Tone, text: &str) -> String {
         let text = self.piece(text);
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", tone.code()) } else { text.into_owned() }
@@ -146,24 +146,24 @@ impl Output {
         Ok(())
     }
 
-    /// What a program of the cluster wrote, to the stream it wrote it to.
+    /// Writes a supervised program's output to the same stream that the program used.
     pub(crate) fn program(&mut self, is_error: bool, bytes: &[u8]) -> Done {
         if !is_error {
             return self.stored(bytes);
         }
-        // In the order in which it was written, as far as two streams have one.
+        // Flush first, to preserve the order between the two streams as far as possible.
         self.out.flush()?;
         let written = if self.err_to_terminal {
             self.err.write_all(terminal::clean_line(&String::from_utf8_lossy(bytes)).as_bytes())
         } else {
             self.err.write_all(bytes)
         };
-        // Standard error may be closed; there is nowhere left to say so.
+        // Standard error may be closed, and there is nowhere to report that.
         drop(written);
         Ok(())
     }
 
-    /// Bytes as they are; a terminal gets them as text that does nothing to it.
+    /// Writes bytes unchanged, or as sanitized text on a terminal.
     fn stored(&mut self, bytes: &[u8]) -> Done {
         if self.to_terminal {
             return self.text(&String::from_utf8_lossy(bytes));
@@ -172,7 +172,7 @@ impl Output {
         Ok(())
     }
 
-    /// Bytes as they are; a line end follows only where a person reads.
+    /// Writes a stored value. Adds a missing final newline only on a terminal.
     pub(crate) fn value(&mut self, bytes: &[u8]) -> Done {
         self.stored(bytes)?;
         if self.to_terminal && !bytes.ends_with(b"\n") {
@@ -187,7 +187,7 @@ impl Output {
         Ok(())
     }
 
-    /// One JSON document, on one line.
+    /// Writes one JSON document on one line.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Done {
         if self.to_terminal {
             return self.json_text(&serde_json::to_string(value).map_err(io::Error::from)?);
@@ -197,14 +197,14 @@ impl Output {
         Ok(())
     }
 
-    /// As [`Output::json`], for an entry: with the field names that all commands have.
+    /// Like [`Output::json`], but adds the field aliases that all commands use for entries.
     pub(crate) fn json_entry(&mut self, value: &impl Serialize) -> Done {
         let mut value = serde_json::to_value(value).map_err(io::Error::from)?;
         crate::fields::unify(&mut value);
         self.json(&value)
     }
 
-    /// A JSON document that is text already, on one line.
+    /// Writes an already serialized JSON document on one line.
     pub(crate) fn json_text(&mut self, text: &str) -> Done {
         let text = if self.to_terminal { terminal::clean_json(text) } else { text.into() };
         self.out.write_all(text.as_bytes())?;
@@ -212,7 +212,7 @@ impl Output {
         Ok(())
     }
 
-    /// A JSON document that a node sent, with the field names that all commands have.
+    /// Writes a JSON document received from a node, adding the field aliases that all commands use.
     pub(crate) fn json_of_node(&mut self, text: &str) -> Done {
         let mut value: serde_json::Value = serde_json::from_str(text)
             .map_err(|error| Failure::NotDone(format!("the node sent no JSON: {error}")))?;
@@ -225,7 +225,7 @@ impl Output {
         Ok(())
     }
 
-    /// Clears the screen of a terminal; nothing elsewhere.
+    /// Clears the screen if standard output is a terminal.
     pub(crate) fn clear_screen(&mut self) -> Done {
         if self.to_terminal {
             self.out.write_all(b"\x1b[H\x1b[2J")?;
@@ -233,7 +233,8 @@ impl Output {
         Ok(())
     }
 
-    /// A remark for the person: never part of the result. With `--output json` it is `{"note": text}`.
+    /// Writes a note for the user to standard error. It is never part of the result. With
+    /// `--output json` it is `{"note": text}`.
     pub(crate) fn note(&mut self, text: &str) {
         if self.is_json() {
             return self.remark(&format!("{}\n", json!({ "note": text })));
@@ -244,8 +245,8 @@ impl Output {
         self.remark(&text);
     }
 
-    /// The sentence a failing command ends with. With `--output json` it is an object with the exit code and
-    /// a word for programs.
+    /// Writes the error message of a failed command. With `--output json` it is an object that also
+    /// holds the exit code and a stable error code.
     pub(crate) fn failure(&mut self, failure: &Failure) {
         let Some(text) = failure.text() else { return };
         if self.is_json() {
@@ -269,12 +270,12 @@ impl Output {
     fn remark(&mut self, text: &str) {
         let is_raw = self.is_json() && self.err_to_terminal;
         let text = if is_raw { terminal::clean_json(text) } else { text.into() };
-        // Standard error may be closed; there is nowhere left to say so.
+        // Standard error may be closed, and there is nowhere to report that.
         drop(self.err.write_all(text.as_bytes()));
     }
 }
 
-/// Lines up `rows` under `head`; the last column is not padded.
+/// Prints `rows` in aligned columns under `head`. The last column is not padded.
 pub(crate) fn table(head: &[&str], rows: &[Vec<(Tone, String)>], output: &mut Output) -> Done {
     let widths: Vec<usize> = head
         .iter()
@@ -309,7 +310,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<(Tone, String)>], output: &mut Ou
     Ok(())
 }
 
-/// `950 µs`, `12.3 ms`, `4.5 s`, `3 min`, `2 h`.
+/// Formats a duration like `950 µs`, `12.3 ms`, `4.5 s`, `3 min` or `2 h`.
 pub(crate) fn human_micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} µs"),
@@ -322,7 +323,7 @@ pub(crate) fn human_micros(micros: u64) -> String {
     }
 }
 
-/// `512 B`, `12.3 kB`, `4.5 MB`.
+/// Formats a size like `512 B`, `12.3 kB` or `4.5 MB`.
 pub(crate) fn human_bytes(bytes: u64) -> String {
     match bytes {
         0..1_000 => format!("{bytes} B"),
@@ -339,7 +340,7 @@ pub(crate) mod memory {
 
     use super::{Output, OutputForm, Sink};
 
-    /// What was written to an [`Output`] of a test.
+    /// The bytes captured from an [`Output`] in a test.
     #[derive(Debug, Default, Clone)]
     pub(crate) struct Written {
         out: Arc<Mutex<Vec<u8>>>,
@@ -356,7 +357,7 @@ pub(crate) mod memory {
         }
     }
 
-    /// An output that is kept, for a terminal without colours or for a pipe.
+    /// Creates an in-memory output that acts as a pipe or as a terminal without colours.
     pub(crate) fn output(form: OutputForm, to_terminal: bool) -> (Output, Written) {
         let written = Written::default();
         let output = Output {
@@ -378,7 +379,7 @@ mod tests {
 
     const HOSTILE: &str = "a\u{1b}[2Jb\u{1b}]52;c;eA==\u{7}\u{9b}1m";
 
-    /// Prints `HOSTILE` in every way there is.
+    /// Prints `HOSTILE` as every kind of output.
     fn print_all(output: &mut Output) {
         output.line(HOSTILE).unwrap();
         output.value(HOSTILE.as_bytes()).unwrap();

@@ -35,7 +35,7 @@ pub(crate) async fn ping(client: &Client, args: &PingArgs, output: &mut Output) 
                     human_micros(pong.rtt_us)
                 ))?;
             }
-            // One lost ping of several is a result, not the end.
+            // With several pings, report a lost one and continue.
             Err(
                 failure @ (Failure::Unknown(_) | Failure::NotDone(_) | Failure::Refused { .. }),
             ) if args.count > 1 => {

@@ -88,7 +88,7 @@ impl Page for PresenceReport {
     }
 }
 
-/// Renews a presence until somebody wants this to end, then ends it.
+/// Renews a presence until a termination signal arrives, then removes it.
 async fn track(
     client: &Client,
     renew: &str,
@@ -97,8 +97,8 @@ async fn track(
     lease: std::time::Duration,
     output: &mut Output,
 ) -> Done {
-    // Before anything is said: whoever reads that somebody is present may ask for the end at once,
-    // and whoever asks during a renewal is heard after it.
+    // Install the handlers before printing anything: a reader of the output may send a signal at
+    // once. A signal during a renewal is handled after that renewal.
     let mut stop = Signals::new()?;
     let mut kept_by = None;
     let mut missed = false;
@@ -109,7 +109,7 @@ async fn track(
                     output.json(&tracked)?;
                     output.flush()?;
                 }
-                // Another node keeps it when the first one is gone.
+                // Another node takes over the presence if the first becomes unreachable.
                 if kept_by.as_ref() != Some(&tracked.entry.node) || missed {
                     output.note(&format!(
                         "{} is present, kept by {}; Ctrl-C ends it",
@@ -118,7 +118,7 @@ async fn track(
                 }
                 (kept_by, missed) = (Some(tracked.entry.node), false);
             }
-            // Nobody can be reached for the moment: the lease may outlast it.
+            // Keep trying: the lease may outlast a brief outage.
             Err(failure @ (Failure::Unreachable(_) | Failure::Unknown(_))) if kept_by.is_some() => {
                 if !missed {
                     output.note(failure.text().unwrap_or_default());
@@ -133,7 +133,7 @@ async fn track(
                 let _: RemovedReport = client.send(Method::DELETE, end, Vec::new()).await?;
                 return Ok(());
             }
-            // Two may be lost before the lease is over.
+            // Allows two renewal attempts before the lease expires.
             () = tokio::time::sleep(lease / 3) => {}
         }
     }

@@ -20,9 +20,9 @@ use crate::{
     sse::Event,
 };
 
-/// How long the answer to a stop may take beyond the grace of what is stopped.
+/// The response timeout of a stop request, in addition to the child's grace period.
 const STOPPED_WITHIN: Duration = Duration::from_secs(60);
-/// The exit code of an unknown outcome, after a report that says so.
+/// The exit code for an unknown outcome, used when the JSON report has already been printed.
 const NOT_KNOWN_TO_HAVE_ENDED: u8 = 3;
 
 pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) -> Done {
@@ -52,7 +52,7 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
     let ProgramReport { name, node, fence, state, reason, .. } = &ran.program;
     let text = match (ran.ran.as_str(), node) {
         (_, None) if state == "over" => format!("{name} has run and is over"),
-        // Where it is may not have been heard here yet.
+        // The contacted node may not know the placement yet.
         ("already", None) => format!("{name} is there already: {state}"),
         (_, None) => format!("{name} is being started"),
         ("already", Some(node)) => match reason {
@@ -70,7 +70,8 @@ pub(crate) async fn run(client: &Client, args: &RunArgs, output: &mut Output) ->
     Ok(())
 }
 
-/// The directory we are in, if the node asked is on this machine: elsewhere it means nothing.
+/// Returns the current directory if the contacted node is on this machine. On another machine the
+/// path would be meaningless.
 fn here(client: &Client) -> Option<String> {
     let url = reqwest::Url::parse(&client.endpoints().first()?.url).ok()?;
     let host = url.host_str()?.trim_matches(['[', ']']);
@@ -114,7 +115,7 @@ fn row(program: &ProgramReport) -> Row {
     ]
 }
 
-/// What the state of a program or another child conveys.
+/// Returns the display style for the state of a program or another child.
 pub(crate) fn tone_of(state: &str) -> Tone {
     match state {
         "running" => Tone::Good,
@@ -129,13 +130,13 @@ pub(crate) async fn stop(client: &Client, args: &StopArgs, output: &mut Output) 
     stop_at(client, &path(&args.name), &args.name, grace, output).await
 }
 
-/// How long the program `name` may take to end; nothing if there is none.
+/// Returns the grace period of the program `name`, or zero if it cannot be looked up.
 pub(crate) async fn grace_of(client: &Client, name: &str) -> Duration {
     let program: Option<ProgramReport> = client.get(&path(name)).await.ok();
     program.and_then(|program| program.grace_ms).map(Duration::from_millis).unwrap_or_default()
 }
 
-/// Stops the program or another child at `path`, which is called `name` and may take `grace` to end.
+/// Stops the program or other child `name` at the API path `path`, allowing it `grace` to exit.
 pub(crate) async fn stop_at(
     client: &Client,
     path: &str,
@@ -172,19 +173,19 @@ pub(crate) async fn logs(client: &Client, args: &LogsArgs, output: &mut Output) 
     let mut printer =
         Printer { lines: WholeLines::new(output.is_terminal(), args.timestamps), last_id: None };
     let end = printer.print_all(client, &path, args.follow, output).await;
-    // What has begun is shown, however this ended.
+    // Print unfinished lines even after an error.
     printer.write(output, WholeLines::end)?;
     end
 }
 
-/// Prints output as it was written: what went to standard error goes there.
+/// Prints a program's output, keeping standard output and standard error separate.
 struct Printer {
     lines: WholeLines,
     last_id: Option<String>,
 }
 
 impl Printer {
-    /// Prints what the stream at `path` tells, until it says that this is all.
+    /// Prints the log stream at `path` until the node reports its end.
     async fn print_all(
         &mut self,
         client: &Client,
@@ -231,13 +232,13 @@ impl Printer {
             "source" => {
                 let source: LogSourceReport =
                     serde_json::from_str(&event.data).map_err(unreadable)?;
-                // Another run: it does not go on with the lines of the one before.
+                // A new run starts here, so end the unfinished lines of the previous run.
                 self.write(output, WholeLines::end)?;
                 output.note(&format!("output kept by {}", source.node));
             }
             "gap" => output.note(&format!("lines may be missing here: {}", event.data)),
             "end" => return serde_json::from_str(&event.data).map(Some).map_err(unreadable),
-            // Whatever a later release adds.
+            // Ignore event kinds added by later releases.
             _ => {}
         }
         Ok(None)

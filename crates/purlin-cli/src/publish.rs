@@ -1,8 +1,8 @@
-//! `purlin pub`: one message, or a line each from standard input.
+//! `purlin pub`: publishes one message, or each line of standard input.
 //!
-//! Lines travel in batches of whole lines, one batch at a time on one connection: order is kept,
-//! a slow producer's line leaves at once, a fast one's share a request, and when something breaks
-//! the count of what is known to be published is exact up to one batch.
+//! Whole lines are sent in batches, one batch at a time on one connection, which preserves their
+//! order. A slow producer's line is sent at once, and a fast producer's lines share a request.
+//! After a failure, the reported count of published lines is accurate to within one batch.
 
 use std::time::{Duration, Instant};
 
@@ -19,18 +19,19 @@ use crate::{
     output::{Output, human_bytes},
 };
 
-/// A batch is sent when it holds this much, or earlier when nothing more is waiting.
+/// A batch is sent when it reaches this size, or earlier if no more input is available.
 const BATCH_BYTES: usize = 256 << 10;
-/// The most a node may be told to take as one message.
+/// The highest message size limit that a node can be configured with.
 const MESSAGE_BYTES_LIMIT: usize = 64 << 20;
-/// Chunks read ahead while a batch is on its way.
+/// The number of chunks read ahead while a batch is in flight.
 const CHUNKS_AHEAD: usize = 8;
 const CHUNK_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Deserialize)]
 struct Published {
     published: u64,
-    /// Messages that did not go out to some other node: its backlog was full or its link broken.
+    /// Messages not forwarded to some other node, because its backlog was full or its link was
+    /// down.
     #[serde(default)]
     undelivered: u64,
 }
@@ -64,13 +65,14 @@ async fn publish_lines(client: &Client, path: &str, args: &PubArgs, output: &mut
     let mut total = Published { published: 0, undelivered: 0 };
     let mut bytes = 0_u64;
     let progress = progress();
-    // Finding a node is part of the first batch only: later batches stay with it, for their order.
+    // The first batch chooses the node. Later batches use the same node to preserve order.
     let mut node: Option<Client> = None;
     let outcome = loop {
         let batch = match lines.next_batch(&mut chunks).await {
             Ok(Next::Batch(batch)) => batch,
             Ok(Next::End) => break Ok(()),
-            // Most lines are far below any limit, so it is asked for only now.
+            // Most lines are far below any limit, so fetch the node's limit only when a line is
+            // long.
             Ok(Next::Long) if !is_limit_known => {
                 lines.bytes_max = match message_bytes_max(client).await {
                     Ok(limit) => limit,
@@ -117,12 +119,13 @@ async fn publish_lines(client: &Client, path: &str, args: &PubArgs, output: &mut
     }
 }
 
-/// The largest message that the nodes take.
+/// Fetches the nodes' message size limit.
 async fn message_bytes_max(client: &Client) -> Result<usize, Failure> {
     let config: ConfigReport = match client.get("/v1/config").await {
         Ok(config) => config,
         Err(failure @ Failure::Unreachable(_)) => return Err(failure),
-        // Whoever may publish need not be allowed to read the configuration. Then the node refuses the line.
+        // A publisher may lack permission to read the configuration. The node then enforces its
+        // limit.
         Err(_) => return Ok(MESSAGE_BYTES_LIMIT),
     };
     let limit = config.keys.iter().find(|key| key.key == "limits.message_bytes_max");
@@ -149,13 +152,13 @@ async fn first_batch(
     Err(Failure::Unreachable(format!("cannot reach a node: {}", last.unwrap_or_default())))
 }
 
-/// Adds to a failure what is known to have gone well before it.
+/// Adds the number of lines known to be published to a failure's message.
 fn with_count(failure: Failure, published: u64) -> Failure {
     let add = |text: String| format!("{text}; {published} lines before were published");
     match failure {
         Failure::Unknown(text) => Failure::Unknown(add(text)),
         Failure::Unreachable(text) if published == 0 => Failure::Unreachable(text),
-        // Nothing of this batch was sent, but the task as a whole was begun.
+        // This batch was not sent, but earlier batches may have been published.
         Failure::Unreachable(text) | Failure::NotDone(text) => Failure::NotDone(add(text)),
         Failure::Refused { code, text } => Failure::Refused { code, text: add(text) },
         other @ (Failure::Usage(_) | Failure::OutputClosed | Failure::Exited(_)) => other,
@@ -203,7 +206,7 @@ fn progress() -> ProgressBar {
 
 type Chunk = std::io::Result<Bytes>;
 
-/// Reads standard input from a task, so that reading goes on while a batch is on its way.
+/// Reads standard input in a separate task, so that reading continues while a batch is in flight.
 fn read_ahead() -> mpsc::Receiver<Chunk> {
     let (chunks, receiver) = mpsc::channel(CHUNKS_AHEAD);
     tokio::spawn(async move {
@@ -228,18 +231,18 @@ fn read_ahead() -> mpsc::Receiver<Chunk> {
 #[derive(Debug)]
 struct Lines {
     pending: BytesMut,
-    /// So many bytes at the beginning of `pending` hold no line end.
+    /// The length of the prefix of `pending` that is known to contain no newline.
     searched: usize,
     at_end: bool,
-    /// The longest line.
+    /// The maximum line length in bytes.
     bytes_max: usize,
 }
 
-/// What comes next.
+/// The result of reading the next batch.
 #[derive(Debug)]
 enum Next {
     Batch(Bytes),
-    /// The next line is longer than it may be; it is not read to its end.
+    /// The next line exceeds the limit. The rest of it is not read.
     Long,
     /// The input has ended, and all of its lines were returned.
     End,
@@ -260,7 +263,8 @@ impl Lines {
             }
             let new = &self.pending[self.searched..];
             let first_end = new.iter().position(|&byte| byte == b'\n');
-            // Only the first line can be long: a batch is cut as soon as it holds a line end.
+            // Only the first line can be too long: a batch is returned as soon as it contains a
+            // newline.
             if self.searched + first_end.unwrap_or(new.len()) > self.bytes_max {
                 return Ok(Next::Long);
             }

@@ -1,4 +1,4 @@
-//! `purlin raft`: groups that agree: how they stand, who is in them, who leads.
+//! `purlin raft`: inspects Raft groups and manages their members and leaders.
 
 mod log;
 
@@ -146,7 +146,7 @@ fn group_row(group: &RaftGroupReport) -> Row {
         (Tone::Quiet, group.leader.clone().unwrap_or_else(|| "-".to_owned())),
         (Tone::Quiet, index(group.committed_index)),
         (Tone::Quiet, index(group.applied_index)),
-        // Only the leader knows how far the others are.
+        // Only the leader knows the followers' progress.
         (Tone::Quiet, index(group.followers.iter().map(|it| it.lag).max())),
         (Tone::Quiet, group.leader_changes.to_string()),
     ]
@@ -156,7 +156,7 @@ fn named<'a>(report: &'a RaftGroupsReport, group: &str) -> Option<&'a RaftGroupR
     report.groups.iter().find(|it| it.name == group)
 }
 
-/// Says who the members are since they were changed, or would be.
+/// Prints the members after a membership change, or the planned members of a dry run.
 fn changed(members: &RaftMembersReport, output: &mut Output) -> Done {
     let row = |node: &String, votes| member_row(node, votes, &members.zones);
     let voters = members.voters.iter().map(|node| row(node, "yes"));
@@ -197,7 +197,7 @@ fn members(found: &RaftGroupReport, output: &mut Output) -> Done {
                 (index(it.matched_index), it.lag.to_string(), heard)
             }
             None if is_leader => (index(found.last_index), "0".to_owned(), "leads".to_owned()),
-            // Only the leader knows how far the others are.
+            // Only the leader knows the followers' progress.
             None => ("-".to_owned(), "-".to_owned(), "-".to_owned()),
         };
         let mut row = member_row(node, votes, &found.zones);

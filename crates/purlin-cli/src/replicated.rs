@@ -1,4 +1,5 @@
-//! `purlin counter | set | map | register | switch | text`: state that every side of a cut may write.
+//! `purlin counter | set | map | register | switch | text`: replicated state (CRDTs) that stays
+//! writable on every side of a partition.
 
 use std::io::Read as _;
 
@@ -19,7 +20,7 @@ use crate::{
     output::{Output, Tone},
 };
 
-/// How much of a value a table shows.
+/// The maximum number of characters of a value shown in a table.
 const SHOWN_CHARS: usize = 60;
 
 pub(crate) async fn counter(
@@ -47,7 +48,7 @@ pub(crate) async fn counter(
     output.line(&report.value.to_string())
 }
 
-/// The same path for a new value of that type.
+/// Adds the query parameter that selects the type of a new value, if `kind` is set.
 fn of_type(path: String, kind: Option<&str>) -> String {
     match kind {
         Some(kind) => format!("{path}?type={kind}"),
@@ -130,11 +131,12 @@ pub(crate) async fn map(client: &Client, command: &MapCommand, output: &mut Outp
     }
 }
 
-/// A key as it stands in a path: its slashes as they are, for they divide the keys of a nested map.
+/// Encodes a map key for a URL path. Slashes are kept, because they separate the keys of a nested
+/// map.
 fn key_path(key: &str) -> String {
     let keys = key.split('/').map(segment);
     if key.split('/').any(|key| key == "." || key == "..") {
-        // Clients would take these for directions.
+        // HTTP clients would resolve `.` and `..` as relative path segments.
         return segment(key);
     }
     keys.collect::<Vec<_>>().join("/")
@@ -170,13 +172,13 @@ fn entry_row(entry: &EntryReport) -> Row {
     ]
 }
 
-/// The key as a table shows it.
+/// Formats an entry's key for a table.
 pub(crate) fn key_text(entry: &EntryReport) -> String {
     let coded = || format!("base64:{}", entry.key_base64.as_deref().unwrap_or_default());
     entry.key.clone().unwrap_or_else(coded)
 }
 
-/// The value as a table shows it: one line of it.
+/// Formats an entry's value for a table, shortened to one line.
 pub(crate) fn value_text(entry: &EntryReport) -> String {
     let Some(text) = &entry.value else {
         let coded = entry.value_base64.as_deref().unwrap_or_default();
@@ -304,12 +306,13 @@ pub(crate) async fn write(
     }
 }
 
-/// The largest value, of any kind, and the longest text.
+/// The size limit for values of every kind, including texts.
 const VALUE_BYTES_MAX: usize = purlin::replica::VALUE_BYTES_MAX;
 /// The largest JSON document that a node reads as a request.
 const DOCUMENT_BYTES_MAX: usize = 2 << 20;
 
-/// The value given, or all of standard input. One that no node would take is refused before it is sent.
+/// Returns the given value, or else all of standard input. Rejects a value above the nodes' size
+/// limit before it is sent.
 pub(crate) fn value_of(given: Option<&str>) -> Result<Vec<u8>, Failure> {
     let value = match given {
         Some(text) if text != "-" => text.as_bytes().to_vec(),
@@ -319,7 +322,8 @@ pub(crate) fn value_of(given: Option<&str>) -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
-/// The JSON object given, or in standard input, whatever editor saved it; `what` it is called.
+/// Parses a JSON object from the given text or from standard input, tolerating a byte order mark.
+/// `what` names the object in error messages.
 pub(crate) fn object_of(
     what: &str,
     given: Option<&str>,
@@ -344,7 +348,7 @@ fn object_in(what: &str, bytes: &[u8]) -> Result<serde_json::Map<String, Value>,
     }
 }
 
-/// Reads all of `input`, but no more than a little beyond `bytes_max`.
+/// Reads all of `input`. Fails as soon as it exceeds `bytes_max`.
 fn read_input(input: impl std::io::Read, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     input
@@ -355,7 +359,7 @@ fn read_input(input: impl std::io::Read, bytes_max: usize) -> Result<Vec<u8>, Fa
     Ok(bytes)
 }
 
-/// Refuses what exceeds a limit of all nodes.
+/// Rejects a size above `bytes_max`, a limit that every node enforces.
 fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Done {
     if bytes <= bytes_max {
         return Ok(());
@@ -364,7 +368,7 @@ fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Done {
     Err(Failure::Refused { code: "too_large".to_owned(), text })
 }
 
-/// Deletes what is at `path`; to find nothing there is fine, and said.
+/// Deletes the value at `path`. If it is absent, prints a note and succeeds.
 pub(crate) async fn delete(client: &Client, path: &str, body: String, output: &mut Output) -> Done {
     let done: RemovedReport = client.send(Method::DELETE, path, body).await?;
     if output.is_json() {

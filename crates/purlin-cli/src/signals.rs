@@ -1,11 +1,11 @@
-//! When somebody wants this to end.
+//! Termination signals.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::Failure;
 
-/// Ctrl-C, SIGTERM and a closed terminal: all ask for the same. Heard from [`Signals::new`] on, also
-/// while nobody waits for the next.
+/// Listens for SIGINT, SIGTERM and SIGHUP, which all request termination. Signals are captured from
+/// [`Signals::new`] onwards, even while no caller is waiting.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -25,10 +25,10 @@ impl Signals {
         })
     }
 
-    /// Waits for the next.
+    /// Waits for the next signal.
     ///
     /// # Cancel safety
-    /// Loses none when dropped.
+    /// Safe: dropping the future loses no signal.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! Server-Sent Events, read from bytes as they come.
+//! An incremental parser for Server-Sent Events.
 
 use std::fmt;
 
@@ -6,10 +6,10 @@ use reqwest::Response;
 
 use crate::exit::Failure;
 
-/// One event.
+/// One server-sent event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Event {
-    /// `message` when the sender names none.
+    /// The event type. Defaults to `message`.
     pub(crate) kind: String,
     /// The data lines, joined with newlines.
     pub(crate) data: String,
@@ -20,7 +20,7 @@ pub(crate) struct Event {
 /// The events of one connection.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// The node that sends them.
+    /// The URL of the sending node.
     pub(crate) url: String,
     response: Response,
     parser: Parser,
@@ -31,7 +31,8 @@ impl Stream {
         Self { url, response, parser: Parser::default() }
     }
 
-    /// What came next, which may complete no event; `None` when the connection has ended.
+    /// Reads the next chunk and returns the events that it completes, possibly none. Returns `None`
+    /// when the connection has ended.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Event>>, Failure> {
         let Ok(Some(chunk)) = self.response.chunk().await else { return Ok(None) };
         let mut events = Vec::new();
@@ -40,10 +41,10 @@ impl Stream {
     }
 }
 
-/// Longest line accepted: what a 16 MiB payload can become in base64 within JSON, and some more.
+/// The line length limit: enough for a 16 MiB payload as base64 within JSON, plus a margin.
 const LINE_BYTES_MAX: usize = 64 << 20;
 
-/// Cuts a byte stream into events, wherever the chunks end.
+/// Splits a byte stream into events, regardless of chunk boundaries.
 #[derive(Debug, Default)]
 struct Parser {
     line: Vec<u8>,
@@ -65,7 +66,7 @@ impl fmt::Display for LineTooLong {
 impl Parser {
     /// Takes the next bytes and appends the events they complete to `events`.
     fn feed(&mut self, mut bytes: &[u8], events: &mut Vec<Event>) -> Result<(), LineTooLong> {
-        // "\r\n" may be cut between two chunks.
+        // "\r\n" may span two chunks.
         if self.after_carriage_return && bytes.first() == Some(&b'\n') {
             bytes = &bytes[1..];
         }

@@ -1,8 +1,8 @@
-//! The per-user file in which `up` leaves its URLs and token for the other commands.
+//! The per-user file in which `up` records its URLs and token file for the other commands.
 //!
-//! `$XDG_STATE_HOME/purlin/clusters.json`, or `~/.local/state/purlin/clusters.json`; readable by
-//! its owner alone, because it names the token file. Several clusters may run at once: the one
-//! started last is the default, and each token is only ever sent to the URLs it belongs to.
+//! The file is `$XDG_STATE_HOME/purlin/clusters.json` or `~/.local/state/purlin/clusters.json`.
+//! Only its owner can read it, because it names the token file. Several clusters may run at once.
+//! The one started last is the default, and each token is sent only to its own cluster's URLs.
 
 use std::{
     env, fs, io,
@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 /// One running `up`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LocalCluster {
-    /// Its directory.
+    /// The cluster's directory.
     pub(crate) dir: PathBuf,
     /// The process id of `up`.
     pub(crate) pid: u32,
-    /// File with the token of its nodes.
+    /// The file with the nodes' bearer token.
     pub(crate) token_file: PathBuf,
-    /// Its nodes, in order.
+    /// The cluster's nodes, in order.
     pub(crate) nodes: Vec<LocalNode>,
 }
 
@@ -38,18 +38,18 @@ struct StateFile {
     clusters: Vec<LocalCluster>,
 }
 
-/// Where the file is; `None` when the user has no home.
+/// Returns the path of the state file, or `None` if the user has no home directory.
 pub(crate) fn path() -> Option<PathBuf> {
     xdg("XDG_STATE_HOME", ".local/state").map(|dir| dir.join("purlin/clusters.json"))
 }
 
-/// Where `up` keeps its cluster when nobody says otherwise.
+/// Returns the default cluster directory of `up`.
 pub(crate) fn default_cluster_dir() -> Option<PathBuf> {
     xdg("XDG_DATA_HOME", ".local/share").map(|dir| dir.join("purlin/up"))
 }
 
 fn xdg(variable: &str, under_home: &str) -> Option<PathBuf> {
-    // The specification says that relative values are to be ignored.
+    // The XDG specification requires relative paths to be ignored.
     let set = env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     set.or_else(|| {
         env::var_os("HOME")
@@ -58,11 +58,11 @@ fn xdg(variable: &str, under_home: &str) -> Option<PathBuf> {
     })
 }
 
-/// The clusters that were announced and still run, the newest last. An absent or unreadable file
-/// means none: the commands work without it.
+/// Returns the recorded clusters that are still running, newest last. A missing or unreadable file
+/// yields none, because the commands work without it.
 pub(crate) fn clusters() -> Vec<LocalCluster> {
     let mut clusters = path().map(|path| read(&path).clusters).unwrap_or_default();
-    // One that was killed could not take its announcement back; its nodes went with it.
+    // A killed `up` cannot remove its entry, but its nodes stop with it.
     clusters.retain(|cluster| is_running(cluster.pid));
     clusters
 }
@@ -71,7 +71,7 @@ fn read(path: &Path) -> StateFile {
     fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// Announces `cluster`, replacing what was said about its directory or by processes now gone.
+/// Records `cluster`. Removes entries for the same directory and entries whose process has exited.
 pub(crate) fn announce(cluster: LocalCluster) -> io::Result<()> {
     update(|clusters| {
         clusters.retain(|other| other.dir != cluster.dir && is_running(other.pid));
@@ -79,7 +79,7 @@ pub(crate) fn announce(cluster: LocalCluster) -> io::Result<()> {
     })
 }
 
-/// Takes back what process `pid` announced.
+/// Removes the entries recorded by process `pid`.
 pub(crate) fn withdraw(pid: u32) -> io::Result<()> {
     update(|clusters| clusters.retain(|cluster| cluster.pid != pid))
 }
@@ -88,7 +88,7 @@ fn update(change: impl FnOnce(&mut Vec<LocalCluster>)) -> io::Result<()> {
     let Some(path) = path() else { return Ok(()) };
     let dir = path.parent().expect("the path ends in purlin/clusters.json");
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    // Two `up`s may start in the same moment.
+    // Take a lock, because two `up` processes may start at the same time.
     let lock = fs::OpenOptions::new()
         .create(true)
         .truncate(false)

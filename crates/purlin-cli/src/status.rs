@@ -1,4 +1,4 @@
-//! `purlin status`: how the cluster is, and what is wrong with it.
+//! `purlin status`: the state of the cluster and its alarms.
 
 use purlin_server::shapes::{AlarmReport, AlarmsReport, Severity};
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
     }
 }
 
-/// The alarms of the cluster. A node of an earlier release has none to tell.
+/// Fetches the cluster's alarms. Returns none if the node's release lacks the endpoint.
 async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure> {
     match client.get::<AlarmsReport>("/v1/alarms").await {
         Ok(report) => Ok(report.alarms),

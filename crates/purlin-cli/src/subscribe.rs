@@ -1,7 +1,7 @@
-//! `purlin sub PATTERN`: what is published, faithfully.
+//! `purlin sub PATTERN`: prints published messages.
 //!
-//! Payload bytes go out as they are, one message a line. What this end cannot know it says on
-//! standard error: that a connection was lost, and whether the node could take up where it was.
+//! Payloads are written unchanged, one message per line. Possible gaps are reported on standard
+//! error: a lost connection, and whether the node could resume the stream.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use crate::{
     sse::Event,
 };
 
-/// What happens after an event was looked at.
+/// Whether to continue after handling an event.
 enum Then {
     GoOn,
     /// The wanted number of messages was printed.
@@ -48,7 +48,8 @@ pub(crate) async fn subscribe(client: &Client, args: &SubArgs, output: &mut Outp
                     return subscription.output.flush();
                 }
             }
-            // Once per chunk: prompt when messages trickle, cheap when they pour.
+            // Flushing once per chunk gives low latency at low rates and low overhead at high
+            // rates.
             subscription.output.flush()?;
         }
         subscription.output.note(&format!("the connection to {} ended", stream.url));
@@ -84,7 +85,7 @@ impl Subscription<'_> {
                 }
                 Ok(Then::GoOn)
             }
-            // Whatever a later release adds.
+            // Ignore event kinds added by later releases.
             _ => Ok(Then::GoOn),
         }
     }

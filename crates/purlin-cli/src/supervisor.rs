@@ -1,4 +1,4 @@
-//! `purlin supervisor`: children that any node can run, where they are and what would move.
+//! `purlin supervisor`: shows and manages the placement of supervised children.
 
 mod simulate;
 
@@ -176,7 +176,7 @@ async fn rebalance(client: &Client, name: &str, output: &mut Output) -> Done {
     output.line(&format!("{moves}{waits}"))
 }
 
-/// The path of one child.
+/// Returns the API path of a child.
 fn path(name: &str, child: &str) -> String {
     format!("/v1/supervisors/{}/children/{}", segment(name), segment(child))
 }

@@ -1,17 +1,17 @@
-//! Text that others wrote, on a terminal.
+//! Sanitizes untrusted text for a terminal.
 //!
-//! A terminal obeys what it is sent: a stored value could clear the screen, rename the window or write to the
-//! clipboard of whoever lists it. Everything that goes to a terminal passes [`clean`] or [`clean_line`]; what
-//! goes to a file or another program stays as it was stored.
+//! A terminal executes escape sequences, so a stored value could clear the screen, rename the
+//! window or write to the user's clipboard. All text for a terminal passes through [`clean`] or
+//! [`clean_line`]. Output to a file or a pipe is unchanged.
 
 use std::{borrow::Cow, fmt::Write as _};
 
 use unicode_width::UnicodeWidthStr as _;
 
-/// What stands in the place of a character that is not shown.
+/// The replacement for an unsafe character.
 const REPLACEMENT: char = '\u{fffd}';
 
-/// A piece of a line: without control characters, line ends and colours.
+/// Sanitizes part of a line: removes colours and replaces control characters, including newlines.
 pub(crate) fn clean(text: &str) -> Cow<'_, str> {
     if !text.contains(is_harmful) {
         return Cow::Borrowed(text);
@@ -31,7 +31,7 @@ pub(crate) fn clean(text: &str) -> Cow<'_, str> {
     Cow::Owned(cleaned)
 }
 
-/// Whole lines: without control characters but tabs, line ends and colours.
+/// Sanitizes whole lines: replaces control characters, but keeps tabs, line endings and colours.
 pub(crate) fn clean_line(text: &str) -> Cow<'_, str> {
     let is_shown = |c| matches!(c, '\t' | '\n');
     if !text.contains(|c| is_harmful(c) && !is_shown(c)) {
@@ -57,7 +57,8 @@ pub(crate) fn clean_line(text: &str) -> Cow<'_, str> {
     Cow::Owned(cleaned)
 }
 
-/// A JSON document: the same document, with escapes for characters that JSON allows and a terminal obeys.
+/// Escapes the characters that JSON allows but a terminal interprets. The document's value is
+/// unchanged.
 pub(crate) fn clean_json(text: &str) -> Cow<'_, str> {
     let is_raw = |c: char| is_harmful(c) && c != '\n';
     if !text.contains(is_raw) {
@@ -79,7 +80,7 @@ pub(crate) fn width(text: &str) -> usize {
     text.width()
 }
 
-/// Control characters, and those that turn the direction of the text around them.
+/// Whether `c` is a control character or changes the direction of bidirectional text.
 fn is_harmful(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -88,7 +89,7 @@ fn first_bytes(text: &str) -> usize {
     text.chars().next().map_or(0, char::len_utf8)
 }
 
-/// The length of the escape sequence for colours (`ESC [ 1 ; 31 m`) that `text` begins with, else 0.
+/// Returns the length of the colour sequence (`ESC [ 1 ; 31 m`) at the start of `text`, or 0.
 fn colour_bytes(text: &str) -> usize {
     let Some(parameters) = text.strip_prefix("\u{1b}[") else { return 0 };
     let end = parameters.find(|c: char| !c.is_ascii_digit() && !matches!(c, ';' | ':'));
@@ -102,7 +103,8 @@ fn colour_bytes(text: &str) -> usize {
 mod tests {
     use super::*;
 
-    /// Clears the screen, writes to the clipboard, sets the title; the last with a C1 control character.
+    /// Sequences that clear the screen, write to the clipboard and set the title, then a sequence
+    /// with a C1 control character and an unfinished sequence.
     const HOSTILE: [&str; 5] =
         ["\u{1b}[2J", "\u{1b}]52;c;aGk=\u{7}", "\u{1b}]0;root\u{1b}\\", "\u{9b}2J", "\u{1b}[31"];
 

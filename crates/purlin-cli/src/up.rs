@@ -1,9 +1,8 @@
 //! `purlin up`: a local cluster, one operating-system process per node.
 //!
-//! Real processes, not tasks: a node can be killed, paused and restarted by hand, and what the
-//! others then do is what they do in production. This process only starts the nodes, tells the
-//! person what there is to try, says when a node dies, and passes on Ctrl-C. Nodes are tied to it
-//! by a pipe: should it be killed itself, they drain.
+//! Because nodes are real processes, the user can kill, pause and restart one, and the others react
+//! as in production. This process only starts the nodes, suggests commands to try, reports node
+//! exits and forwards Ctrl-C. It holds a pipe to each node, so the nodes drain if it is killed.
 
 mod child;
 mod layout;
@@ -35,13 +34,14 @@ use crate::{
 /// How long the nodes may take to find each other before `up` gives up.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// How often to see whether a dead node was brought back by hand.
+/// How often to check whether a crashed node was restarted manually.
 const LOOK_FOR_RETURN_EVERY: Duration = Duration::from_secs(1);
-/// Signals this close together are one: `timeout` signals a process and then its whole group.
+/// Signals within this interval count as one, because `timeout` signals a process and then its
+/// whole group.
 const ONE_REQUEST: Duration = Duration::from_millis(250);
 /// With `--restart`: a node that ends this soon after its start counts as failing.
 const FAILS_WITHIN: Duration = Duration::from_secs(5);
-/// With `--restart`: so many failures in a row and the node is left alone.
+/// With `--restart`: a node is no longer restarted after this many consecutive failures.
 const FAILURES_MAX: u32 = 5;
 
 pub(crate) async fn up(args: &UpArgs, output: &mut Output) -> Done {
@@ -99,7 +99,7 @@ fn announce(layout: &Layout, output: &mut Output) {
             .map(|node| LocalNode { name: node.name.clone(), url: node.url() })
             .collect(),
     };
-    // The cluster runs all the same; only the other commands will need --node.
+    // Not fatal: the cluster still runs, but other commands will need --node.
     if let Err(error) = state::announce(cluster) {
         output.note(&format!(
             "other commands will not find these nodes by themselves ({}: {error}); use --node and --token-file",
@@ -108,7 +108,7 @@ fn announce(layout: &Layout, output: &mut Output) {
     }
 }
 
-/// The nodes and their present processes.
+/// The nodes and their current processes.
 struct Running {
     nodes: Vec<Slot>,
     ended: mpsc::Sender<Ending>,
@@ -116,11 +116,11 @@ struct Running {
 
 struct Slot {
     files: NodeFiles,
-    /// The process started from here; `None` once it has ended.
+    /// The process that `up` started, or `None` once it has exited.
     process: Option<NodeProcess>,
     started: Instant,
     failures: u32,
-    /// It ended and nobody has seen it answer since.
+    /// Whether the node crashed and has not been seen alive since.
     missing: bool,
 }
 
@@ -182,7 +182,7 @@ impl Running {
         Ok(())
     }
 
-    /// Says what happens to the nodes until somebody wants everything to stop.
+    /// Reports node exits and restarts until a termination signal arrives or all nodes have left.
     async fn watch(
         &mut self,
         restart: bool,
@@ -235,7 +235,7 @@ impl Running {
         }
         output.line(&format!("{} died ({ending}); restarting it", ending.name))?;
         output.flush()?;
-        // Doubling, so that a node that cannot start does not burn a core with trying.
+        // Back off exponentially, so that a node that cannot start does not cause a busy loop.
         tokio::time::sleep(Duration::from_millis(100) * 2_u32.pow(slot.failures)).await;
         let files = slot.files.clone();
         let process = NodeProcess::spawn(&files, self.ended.clone())?;
@@ -253,7 +253,8 @@ impl Running {
             else {
                 continue;
             };
-            // Right after a death the others may not have noticed; only a running process is back.
+            // Just after a crash the node may still be listed as alive, so also require a running
+            // process.
             if slot.process.is_some() || slot.files.is_running() {
                 slot.missing = false;
                 output.line(&format!(
@@ -318,7 +319,7 @@ impl Running {
     }
 }
 
-/// What one node of the plan listens on.
+/// The name and ports planned for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Planned {
     name: String,
@@ -338,7 +339,7 @@ impl Layout {
     }
 }
 
-/// `path` without `.` and links where possible, so that what is printed works from anywhere.
+/// Makes `path` absolute if possible, so that printed commands work from any directory.
 fn absolute(path: &std::path::Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

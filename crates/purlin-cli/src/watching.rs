@@ -1,4 +1,4 @@
-//! Following a stream of changes through restarts of the node that is asked.
+//! Follows a stream of changes across restarts of the contacted node.
 
 use serde::de::DeserializeOwned;
 
@@ -9,18 +9,18 @@ use crate::{
     sse::Event,
 };
 
-/// What the ids of changes mean.
+/// Where a stream can be resumed from its event ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ids {
-    /// A place in the changes of the node that gave it, if it gives any.
+    /// Ids, if the stream has any, are valid only on the node that issued them.
     OfNode,
-    /// A place that every node knows: to go on elsewhere misses nothing.
+    /// Ids are valid on every node, so resuming on another node misses no change.
     OfCluster,
-    /// Nothing: each connection begins with how things are.
+    /// Ids are not used: each connection starts with the current state.
     None,
 }
 
-/// As [`follow`], with ids of the node that is asked.
+/// Calls [`follow`] for a stream whose ids are local to the contacted node.
 pub(crate) async fn watch<T: DeserializeOwned>(
     client: &Client,
     path: &str,
@@ -32,8 +32,8 @@ pub(crate) async fn watch<T: DeserializeOwned>(
     follow(client, path, what, Ids::OfNode, count, output, line).await
 }
 
-/// Prints the changes of `path`, up to `count`, each as `line` says it, or as JSON. Goes on where it
-/// was when a connection breaks, as far as `ids` allow.
+/// Prints up to `count` changes from `path`, formatted by `line` or as JSON. After a broken
+/// connection, resumes from the last change if `ids` allows it.
 pub(crate) async fn follow<T: DeserializeOwned>(
     client: &Client,
     path: &str,
@@ -51,8 +51,8 @@ pub(crate) async fn follow<T: DeserializeOwned>(
         let mut stream = client.stream(path, last_id, last.is_some(), output).await?;
         match &last {
             None => output.note(&format!("watching {what} on {}", stream.url)),
-            // A node that gave an id tells itself what it can no longer say; another, and one that
-            // gives none, begins anew.
+            // The node that issued the id reports any gap itself. On another node, or without an
+            // id, a node-local stream starts again.
             Some(last) if last.id.is_some() && last.url == stream.url => {}
             Some(last) if ids == Ids::OfCluster && last.id.is_some() => {}
             Some(_) if ids == Ids::None => {}
@@ -73,7 +73,7 @@ pub(crate) async fn follow<T: DeserializeOwned>(
             }
             output.flush()?;
         }
-        // A connection that brought nothing leaves the place where it was.
+        // If this connection delivered no id, keep the previous cursor where it is still valid.
         let is_known = |last: &Place| last.url == place.url || ids == Ids::OfCluster;
         let earlier = last.take().filter(is_known).and_then(|last| last.id);
         place.id = place.id.or(earlier);
@@ -82,14 +82,14 @@ pub(crate) async fn follow<T: DeserializeOwned>(
     Ok(())
 }
 
-/// How far one node's changes were read.
+/// A cursor in one node's stream of changes.
 struct Place {
     url: String,
     /// The id of the last change.
     id: Option<String>,
 }
 
-/// Prints a change; says whether it was one.
+/// Prints `event` if it is a change, and returns whether it was.
 fn print<T: DeserializeOwned>(
     event: &Event,
     output: &mut Output,
@@ -101,7 +101,8 @@ fn print<T: DeserializeOwned>(
             return Ok(false);
         }
         "ready" | "end" => return Ok(false),
-        // A change, by whatever name its stream has for it: `change`, `counts`, `child`.
+        // Every other kind is a change. Its name depends on the stream: `change`, `counts` or
+        // `child`.
         _ => {}
     }
     if output.is_json() {

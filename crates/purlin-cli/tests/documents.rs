@@ -1,10 +1,10 @@
-//! What README.md says about the binary, checked against the binary.
+//! Checks the commands in README.md against the binary's help.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Every `purlin …` in a code block of README.md names commands and flags that its help knows.
+/// Every `purlin …` in a code block of README.md uses only commands and flags listed in the help.
 #[test]
 fn every_command_in_the_readme_is_one_the_binary_knows() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
@@ -61,7 +61,7 @@ fn commands(text: &str) -> Vec<String> {
     found
 }
 
-/// What of a command its help does not know.
+/// Returns a message for each subcommand or flag of `command` that the help does not list.
 fn complaints(command: &str, help: impl Fn(&[&str]) -> String) -> Vec<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     let mut path: Vec<&str> = Vec::new();

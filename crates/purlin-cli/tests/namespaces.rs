@@ -1,7 +1,7 @@
 //! Partitions in a real kernel: nodes in network namespaces, packets dropped by nftables.
 //!
-//! Needs root. Elsewhere each test says on standard output that it was skipped and why;
-//! `cargo xtask test` repeats that in its summary.
+//! Requires root. Otherwise each test prints that it was skipped and why, and `cargo xtask test`
+//! repeats that in its summary.
 #![cfg(target_os = "linux")]
 #![expect(
     clippy::print_stdout,
@@ -29,7 +29,8 @@ use members::Sample;
 use network::Network;
 use writers::{Fate, Readable, Writer};
 
-/// Set by whoever knows that namespaces work here: then a test may not skip itself.
+/// If this environment variable is set, tests fail instead of skipping when namespaces are
+/// unavailable.
 const REQUIRED: &str = "PURLIN_NAMESPACES_REQUIRED";
 
 #[test]
@@ -54,7 +55,7 @@ fn a_cut_shows_on_both_sides_within_3_s_and_heals_by_itself_within_5_s() {
         Duration::from_secs(3),
         |latest| latest.iter().all(sees_the_cut),
     );
-    // Long enough for every back-off to have grown; nobody may waver or lose its own side.
+    // Wait long enough for every back-off to grow. No node may flap or mark its own side down.
     let meanwhile = cluster.observe(Duration::from_secs(10));
     for sample in &meanwhile.samples {
         assert!(sees_the_cut(sample), "{sample:?}");
@@ -69,7 +70,7 @@ fn a_cut_shows_on_both_sides_within_3_s_and_heals_by_itself_within_5_s() {
     println!("cut shown after {shown:?}, healed after {healed:?}");
 }
 
-/// Whether this node calls down whom the cut {n1, n2} | {n3} took from it.
+/// Whether the sampled node reports the other side of the partition {n1, n2} | {n3} as down.
 fn sees_the_cut(sample: &Sample) -> bool {
     match sample.host {
         3 => sample.calls_down(1) && sample.calls_down(2),
@@ -98,7 +99,7 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
     let script = "echo pid $$; sleep 1000";
     let run = ["run", "--singleton", "nightly", "--", "sh", "-c", script];
     wait_for("it runs", PATIENCE, cluster, || cluster.ask(1, &run));
-    // The host it is on, by its own number, and the number of its start.
+    // Returns the number of the host that runs the program, and the program's fencing token.
     let place = |host: usize| {
         let json = cluster.ask(host, &["--output", "json", "ps", "nightly"])?;
         let page: serde_json::Value = serde_json::from_str(&json).ok()?;
@@ -126,7 +127,8 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
     let dropped = cluster.network.heal();
     assert!(dropped > 0, "the cut dropped nothing, so it proved nothing");
     cluster.wait_until_all_alive(PATIENCE);
-    // It may have been started once more, to have a greater number than any copy of the cut.
+    // The program may have restarted to get a greater fencing token than any copy that ran during
+    // the partition.
     wait_for("all know one, and only it runs", PATIENCE, cluster, || {
         let at = place(1).filter(|(_, now)| *now >= later)?;
         let all_know = [2, 3].iter().all(|host| place(*host) == Some(at));
@@ -141,7 +143,7 @@ fn a_program_goes_on_where_most_nodes_are(cluster: &Cluster) {
     });
 }
 
-/// Looks until there is something to see.
+/// Polls `look` until it returns a value. Panics after `within`.
 fn wait_for<T>(
     what: &str,
     within: Duration,
@@ -208,8 +210,8 @@ fn passes(network: &Network, from: usize, to: usize) -> bool {
     receiver.join().expect("the receiver waits")
 }
 
-/// A minute of writing on three nodes of five while two are killed and restarted and a partition
-/// comes and goes; a fourth writer's node is cut off, killed, and loses its disk.
+/// Writes to three of five nodes for a minute, while two nodes are killed and restarted and a
+/// partition forms and heals. A fourth writer's node is isolated, killed, and loses its disk.
 #[test]
 fn what_was_acknowledged_survives_kills_and_a_partition() {
     let Some((_alone, mut cluster)) = nodes(5, "") else {
@@ -240,7 +242,7 @@ fn what_was_acknowledged_survives_kills_and_a_partition() {
     until(42);
     cluster.restart(4);
     until(47);
-    // Some time before the cut: an acknowledgement may overtake the news of its write.
+    // Set this before the partition, because a write can be acknowledged before it is replicated.
     doomed.expects(Fate::Doomed);
     until(48);
     cluster.network.cut(&[5], &[1, 2, 3, 4]);
@@ -271,8 +273,8 @@ fn what_was_acknowledged_survives_kills_and_a_partition() {
     }
 }
 
-/// Half a minute of everything that `purlin chaos` can do, from a seed that has it all early. What it exports
-/// is believed only because a forged line in it is found.
+/// Runs `purlin chaos` for about half a minute, with a seed that injects every kind of fault early.
+/// Then forges a line in the exported history to show that the checker detects violations.
 #[test]
 fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() {
     if network(1).is_none() {
@@ -299,7 +301,7 @@ fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() 
     assert!(!said.contains("packets dropped  0"), "the cuts dropped nothing: {said}");
     println!("{said}");
 
-    // Whoever has the file can check it again; and one answer that cannot be true is enough.
+    // The exported file can be checked again, and a single impossible read must fail the check.
     let (code, said) = purlin(&["--check", path]);
     assert_eq!(code, Some(0), "{said}");
     let text = std::fs::read_to_string(&history).expect("the history");
@@ -314,7 +316,7 @@ fn eight_clients_see_one_order_while_nodes_are_killed_paused_cut_off_and_full() 
     assert!(code == Some(1) && said.contains("not linearizable"), "{code:?}: {said}");
 }
 
-/// Waits until all five nodes read alike, and tells what and after how long.
+/// Waits until all five nodes return the same state. Returns that state and the time taken.
 fn all_alike(cluster: &Cluster, writers: [usize; 4], within: Duration) -> (Readable, Duration) {
     let started = Instant::now();
     loop {
@@ -347,8 +349,9 @@ fn three_nodes() -> Option<(MutexGuard<'static, ()>, Cluster)> {
     nodes(3, "")
 }
 
-/// Nodes that see each other, alone on this machine as far as this file goes: the promises are in
-/// seconds, and three clusters at once on two cores would measure the scheduler.
+/// Starts a cluster and returns it with a guard that keeps this file's other clusters from running.
+/// The tested deadlines are seconds, so concurrent clusters on two cores would measure the
+/// scheduler.
 fn nodes(count: usize, more: &str) -> Option<(MutexGuard<'static, ()>, Cluster)> {
     let alone = alone();
     let network = network(count)?;
@@ -360,11 +363,11 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A network of `hosts` hosts, or `None` with the reason printed when this machine has no namespaces
-/// for us.
+/// Creates a network of `hosts` hosts. If namespaces are unavailable, prints the reason and returns
+/// `None`.
 ///
 /// # Panics
-/// When namespaces are declared to work here and do not.
+/// If namespaces are unavailable although `PURLIN_NAMESPACES_REQUIRED` is set.
 fn network(hosts: usize) -> Option<Network> {
     match Network::of(hosts) {
         Ok(network) => Some(network),
@@ -378,7 +381,8 @@ fn network(hosts: usize) -> Option<Network> {
     }
 }
 
-/// Watches three nodes for as long as the network stays as bad as it has been since `cut`.
+/// Observes three nodes for `lasts` under the fault that began at `cut`, then heals the network.
+/// Asserts that no node was declared down.
 fn assert_nobody_falls(cluster: &Cluster, cut: Instant, lasts: Duration) {
     let history = cluster.observe(lasts);
     assert!(cluster.network.heal() > 0, "nothing was dropped, so nothing was proved");
@@ -389,7 +393,7 @@ fn assert_nobody_falls(cluster: &Cluster, cut: Instant, lasts: Duration) {
         history.told(cut),
         cluster.logs()
     );
-    // In a longer one a verdict could have come and gone.
+    // A longer gap between samples could hide a member that was briefly down.
     let gap = history.longest_gap();
     assert!(gap < Duration::from_secs(3), "a node was not heard for {gap:?}");
     cluster.wait_until_all_alive(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! Programs of the operating system as processes, guarded by the real binary.
+//! Tests of OS programs that run as Purlin processes, with the real binary as their guard.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 
@@ -34,7 +34,7 @@ use reached::Reached;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A node as far as programs need one.
+/// The parts of a node that are needed to run programs.
 struct Scene {
     processes: Processes,
     host: Arc<ExecHost>,
@@ -56,7 +56,7 @@ impl Scene {
         Self::with("n2", guard, None)
     }
 
-    /// The node `name`, whose singletons need a lease of `leases`.
+    /// Creates the node `name`, whose singletons must acquire a lease from `leases`.
     fn leased(name: &str, leases: Arc<dyn Leases>) -> Self {
         let turns = Turns::new(Fencing { leases, ttl: Duration::from_secs(3) });
         Self::with(name, GuardCommand::program(env!("CARGO_BIN_EXE_purlin")), Some(turns))
@@ -99,7 +99,7 @@ fn sh(script: &str) -> ExecSpec {
 }
 
 impl Program {
-    /// What was written so far, by `stream`.
+    /// Returns the lines written to `stream` so far.
     async fn said(&self, stream: LogStream) -> Vec<String> {
         let Some(log) = self.logs.get("job").await else { return Vec::new() };
         let page = log.after(0, usize::MAX);
@@ -114,7 +114,7 @@ impl Program {
         .await
     }
 
-    /// The number behind `word` in a line of its own.
+    /// Waits for a line that starts with `word` and returns the pid that follows it.
     async fn wait_for_pid(&self, word: &str) -> i32 {
         let line = self.wait_for_line(word).await;
         line[word.len()..].trim().parse().unwrap()
@@ -128,7 +128,7 @@ impl Program {
         tokio::time::timeout(PATIENCE, self.process.exited()).await.unwrap()
     }
 
-    /// The last thing the node noted.
+    /// Returns the last note that the node added to the program's log.
     async fn last_note(&self) -> String {
         self.said(LogStream::Note).await.pop().unwrap()
     }
@@ -147,7 +147,7 @@ async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMu
 }
 
 fn is_gone(pid: i32) -> bool {
-    // Whose parent was killed is reaped by the first process of the machine, if that does so.
+    // Count zombies as exited, because the init process may not reap orphans.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let is_dead = stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']));
     is_dead || kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH)
@@ -172,7 +172,7 @@ async fn a_program_is_told_who_it_is_and_its_output_and_status_are_kept() {
     let mut spec = sh(script);
     spec.env.insert("FRUIT".to_owned(), "two pears".to_owned());
     spec.cwd = Some("/usr".to_owned());
-    // The end may come before the start has been told of.
+    // The program may exit before its start is reported.
     let program = scene.try_start(spec).await.unwrap();
     let reason = program.end().await;
     until("the end is noted", || async {
@@ -194,7 +194,7 @@ async fn the_end_of_a_program_is_the_end_of_its_process_and_says_how() {
         ("exit 3", ExitReason::failed("exit status 3")),
         ("ulimit -c 0; kill -SEGV $$", ExitReason::failed("killed by SIGSEGV")),
     ] {
-        // Held back until somebody waits for its end.
+        // Delay the program's exit until a monitor is waiting for it.
         let dir = tempfile::tempdir().unwrap();
         let go = dir.path().join("go");
         let wait = format!("while [ ! -e {} ]; do sleep 0.02; done; {script}", go.display());
@@ -233,7 +233,7 @@ async fn asked_to_stop_it_gets_its_signal_and_its_last_words_are_kept() {
 
 #[tokio::test]
 async fn it_hears_a_signal_that_its_node_was_started_to_ignore() {
-    // As a node does that is started in the background of a script.
+    // A node started in the background of a shell script ignores SIGINT in the same way.
     let script = "echo $$; trap - INT; while :; do sleep 0.05; done";
     let ignoring = format!("trap '' INT; exec {} \"$@\"", env!("CARGO_BIN_EXE_purlin"));
     let dir = tempfile::tempdir().unwrap();
@@ -267,7 +267,7 @@ async fn one_that_ignores_its_signal_is_killed_with_all_it_started() {
     assert!(pids.iter().all(|pid| !is_gone(*pid)));
     program.process.stop(ExitReason::Shutdown);
     program.end().await;
-    // Not "soon": when the process has ended, they have.
+    // Do not wait: all descendants must have exited by the time the process ends.
     for pid in pids {
         assert!(is_gone(pid), "{pid}");
     }
@@ -309,7 +309,8 @@ async fn a_guard_that_is_killed_takes_the_program_along_and_the_process_says_so(
     .await;
 }
 
-/// As a service manager does that signals every process of a service, and a shell when its terminal closes.
+/// A service manager signals every process of a service, and so does a shell when its terminal
+/// closes.
 #[tokio::test]
 async fn a_guard_outlives_the_signals_that_ask_its_node_to_stop() {
     let scene = Scene::new();
@@ -327,7 +328,7 @@ async fn a_guard_outlives_the_signals_that_ask_its_node_to_stop() {
     assert_eq!(program.last_note().await, "ended: exit status 0");
 }
 
-/// The runtime does nothing meanwhile, as if the node were stopped, swapped out or paused.
+/// The test blocks the runtime, as if the node were stopped, swapped out or paused.
 #[tokio::test]
 async fn a_singleton_does_not_outlast_the_silence_of_its_node() {
     let scene = Scene::new();
@@ -337,7 +338,7 @@ async fn a_singleton_does_not_outlast_the_silence_of_its_node() {
     program.wait_for_line("ready").await;
     let pid = program.status().await.pid;
     for _ in 0..600 {
-        // A zombie until its guard has reaped it, which needs nothing of us.
+        // The guard kills and reaps the program without help from the blocked runtime.
         if is_gone(pid) {
             break;
         }
@@ -353,7 +354,7 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
     let leases = Arc::new(SoleLeases::new(Arc::new(SystemClock::new())));
     let reached = Reached::new(&leases);
     let [one, other] = [Scene::leased("n1", reached.clone()), Scene::leased("n2", leases)];
-    // Whom nobody asks to end in vain has a moment to end well.
+    // A program that handles SIGTERM gets a moment to exit cleanly.
     let script = "trap 'echo bye; exit 0' TERM; echo fence $PURLIN_FENCE; \
                   while :; do sleep 0.02; done";
     let mut spec = sh(script);
@@ -362,7 +363,7 @@ async fn a_singleton_ends_with_its_lease_before_another_node_starts_it_with_a_gr
     first.wait_for_line("fence 1").await;
     let status = first.status().await;
     assert_eq!(status.fence, 1);
-    // A second one waits for its turn, and has none as long as the first runs.
+    // The second copy waits for the lease and cannot get it while the first runs.
     let second = tokio::spawn(async move { other.try_start(spec).await.unwrap() });
     assert!(!is_gone(status.pid) && !second.is_finished());
     reached.cut(true);
@@ -397,7 +398,7 @@ async fn what_cannot_start_says_why_and_leaves_nothing() {
         spoil(&mut spec);
         let error = scene.try_start(spec).await.err().unwrap();
         assert!(error.to_string().contains(expected), "{error:?} does not say {expected:?}");
-        // For this node: another one may have what it takes.
+        // The failure applies only to this node: another node may be able to run the program.
         assert!(matches!(error, SpawnError::Init(ExitReason::Stopped(_))), "{error:?}");
     }
     let log = scene.host.logs.get("job").await.unwrap().after(0, usize::MAX);

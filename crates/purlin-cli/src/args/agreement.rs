@@ -1,4 +1,4 @@
-//! Commands about what all nodes agree on: keys, locks, elections.
+//! Arguments of the Raft-backed commands: `purlin kv`, `purlin lock` and `purlin elect`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ Examples:
     Get {
         /// The key
         key: String,
-        /// What the answer promises
+        /// Consistency level of the read
         #[arg(long, value_enum, default_value_t = ReadPromise::Linearizable)]
         read: ReadPromise,
     },
@@ -34,16 +34,17 @@ Exit code 3: it may have been done; read before writing again.")]
     Put {
         /// The key
         key: String,
-        /// The value; '-' or nothing takes standard input, byte for byte
+        /// The value; if '-' or omitted, standard input is read byte for byte
         #[arg(allow_hyphen_values = true)]
         value: Option<String>,
-        /// Remove it by itself after so long [default: never]
+        /// Expire the key after this time [default: never]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
-        /// Remove it when this lease ends: of a lock, an office or /v1/kv-leases [default: none]
+        /// Delete the key when this lease ends; leases come from a lock, an election or
+        /// /v1/kv-leases [default: none]
         #[arg(long, value_name = "LEASE", conflicts_with = "ttl")]
         lease: Option<u64>,
-        /// Only if this is the version there
+        /// Only if the key currently has this version
         #[arg(long, value_name = "VERSION", conflicts_with = "if_absent")]
         if_version: Option<u64>,
         /// Only if there is no value
@@ -57,11 +58,11 @@ Exit code 3: it may have been done; read before writing again.")]
     Delete {
         /// The key
         key: String,
-        /// Only if this is the version there
+        /// Only if the key currently has this version
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
     },
-    /// Write a value if another is there; prints its version
+    /// Write a value if the key holds the expected one; prints the new version
     #[command(after_help = "\
 Examples:
   purlin kv cas state idle busy
@@ -71,14 +72,15 @@ Exit code 1 if another value is there. An absent key has none: `put --if-absent`
     Cas {
         /// The key
         key: String,
-        /// The value that must be there
+        /// The expected current value
         #[arg(allow_hyphen_values = true)]
         expected: String,
         /// The value to write
         #[arg(allow_hyphen_values = true)]
         value: String,
     },
-    /// Run a transaction: conditions, and what to do if they hold and if not
+    /// Run a transaction: its `then` operations if all conditions hold, otherwise its `else`
+    /// operations
     #[command(after_help = "\
 Examples:
   purlin kv txn '{\"if\": [{\"key\": \"a\", \"version\": 3}],
@@ -90,17 +92,17 @@ Conditions: {\"key\": K, \"is\": \"=\", ...} with version, modified, value or ex
 {\"lock\": NAME, \"token\": N}, which holds as long as that grant does.
 Exit code 1 when a condition did not hold: then `else` was done.")]
     Txn {
-        /// The transaction as JSON; '-' or nothing takes standard input
+        /// The transaction as JSON; if '-' or omitted, standard input is read
         txn: Option<String>,
     },
     /// List keys with values and versions
     #[command(after_help = "Examples:\n  purlin kv ls config/\n  purlin kv ls --output json")]
     Ls {
-        /// Only keys that begin with this
+        /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
     },
-    /// Print changes as they happen, none left out
+    /// Print changes as they happen, without gaps
     #[command(after_help = "\
 Examples:
   purlin kv watch config/
@@ -109,26 +111,26 @@ Examples:
 
 When the node goes away, it goes on elsewhere from the revision it had come to.")]
     Watch {
-        /// Only keys that begin with this
+        /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
-        /// Begin behind this revision [default: now]
+        /// Start after this revision [default: now]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// End after so many changes
+        /// Stop after this many changes
         #[arg(long, value_name = "N")]
         count: Option<u64>,
     },
 }
 
-/// What a read promises.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ReadPromise {
-    /// Sees every write that was answered before
+    /// Sees every write acknowledged before the read began
     Linearizable,
-    /// The same while clocks run at nearly one rate, cheaper on the leader
+    /// Linearizable if clocks run at nearly the same rate; cheaper on the leader
     Lease,
-    /// What the node asked has
+    /// Reads the contacted node's local state, which may be stale
     Stale,
 }
 
@@ -148,23 +150,23 @@ pub(crate) struct LockArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) holding: HoldingArgs,
-    /// Together with others who want it shared
+    /// Acquire the lock in shared mode, which allows other shared holders
     #[arg(long)]
     pub(crate) shared: bool,
-    /// What to run while it is held
+    /// Command to run while holding the lock
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct HoldingArgs {
-    /// How long it is held when nobody renews it; the command is stopped before that
+    /// How long the lease lasts without renewal; the command is stopped before it expires
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10s")]
     pub(crate) ttl: Duration,
-    /// How long to wait for it; 0s: not at all [default: for ever]
+    /// Maximum wait for the lease; 0s does not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
-    /// What the holder calls itself [default: this host and process]
+    /// Name of the holder [default: host name and process id]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(crate) owner: Option<String>,
 }
@@ -175,13 +177,13 @@ pub(crate) struct ElectArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) holding: HoldingArgs,
-    /// What the leader says of itself to those who look
+    /// Value that the leader publishes to observers
     #[arg(long, value_name = "TEXT", default_value = "", allow_hyphen_values = true)]
     pub(crate) value: String,
-    /// Without a command: end after so many changes
+    /// Without a command: stop after this many changes
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// What to run while elected; without it, who leads is printed
+    /// Command to run while leader; if omitted, the leader is printed
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }

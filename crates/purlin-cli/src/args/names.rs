@@ -1,4 +1,4 @@
-//! Names and groups of processes, on the command line.
+//! Arguments of `purlin registry`, `purlin groups` and `purlin presence`.
 
 use std::time::Duration;
 
@@ -23,19 +23,19 @@ Examples:
   purlin registry ls --shared                    keys that several processes share
   purlin registry ls --local --node n2           names that only n2 knows")]
     Ls {
-        /// Only names that start with this
+        /// Only names with this prefix
         #[arg(default_value = "")]
         prefix: String,
         #[command(flatten)]
         scope: ScopeArgs,
-        /// Processes under keys that several may share, instead of unique names
+        /// List keys that several processes may share, instead of unique names
         #[arg(long)]
         shared: bool,
-        /// Names and keys that only the node asked knows
+        /// List names and keys that are local to the contacted node
         #[arg(long, conflicts_with_all = ["shared", "scope"])]
         local: bool,
     },
-    /// Say which process has a name; exit code 1 if none has
+    /// Print the process registered under a name; exit code 1 if there is none
     #[command(after_help = "Examples:\n  purlin registry whereis cart/42")]
     Whereis {
         /// The name
@@ -43,17 +43,17 @@ Examples:
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Print changes of names as they happen, with the reason of each
+    /// Print registry changes as they happen, each with its reason
     #[command(
         after_help = "Examples:\n  purlin registry watch\n  purlin registry watch cart/ --count 1"
     )]
     Watch {
-        /// Only names that start with this
+        /// Only names with this prefix
         #[arg(default_value = "")]
         prefix: String,
         #[command(flatten)]
         scope: ScopeArgs,
-        /// End after this many changes
+        /// Stop after this many changes
         #[arg(long)]
         count: Option<u64>,
     },
@@ -70,21 +70,21 @@ Examples:
     Ls {
         /// The group whose members to list
         group: Option<String>,
-        /// Only groups that start with this
+        /// Only groups with this prefix
         #[arg(long, default_value = "", conflicts_with = "group")]
         prefix: String,
         #[command(flatten)]
         scope: ScopeArgs,
     },
-    /// Print who joins and leaves groups as it happens, with the reason
+    /// Print group joins and leaves as they happen, each with its reason
     #[command(after_help = "Examples:\n  purlin groups watch room/")]
     Watch {
-        /// Only groups that start with this
+        /// Only groups with this prefix
         #[arg(default_value = "")]
         prefix: String,
         #[command(flatten)]
         scope: ScopeArgs,
-        /// End after this many changes
+        /// Stop after this many changes
         #[arg(long)]
         count: Option<u64>,
     },
@@ -92,7 +92,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PresenceCommand {
-    /// List topics in which somebody is present, or who is present in one
+    /// List the topics that have presences, or the presences of one topic
     #[command(after_help = "\
 Examples:
   purlin presence ls
@@ -101,11 +101,11 @@ Examples:
     Ls {
         /// The topic whose presences to list
         topic: Option<String>,
-        /// Only topics that start with this
+        /// Only topics with this prefix
         #[arg(long, default_value = "", conflicts_with = "topic")]
         prefix: String,
     },
-    /// Be present in a topic until Ctrl-C
+    /// Track a presence in a topic until Ctrl-C
     #[command(after_help = "\
 Examples:
   purlin presence track room/7 ada
@@ -115,39 +115,39 @@ Renews a lease while it runs. If it is killed, the presence ends when the lease 
     Track {
         /// The topic
         topic: String,
-        /// Who is present
+        /// The presence key, such as a user name
         #[arg(allow_hyphen_values = true)]
         key: String,
-        /// Something to say about it, as name=value; may be given several times
+        /// Metadata, as name=value; may be given several times
         #[arg(long, value_name = "NAME=VALUE", value_parser = pair, allow_hyphen_values = true)]
         meta: Vec<(String, String)>,
-        /// Tells apart several presences of one key
+        /// Session id, which distinguishes several presences of one key
         #[arg(long, default_value = "", allow_hyphen_values = true)]
         session: String,
-        /// How long it lasts when this command dies
+        /// How long the presence lasts without renewal, for example if this command is killed
         #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
         lease: Duration,
     },
-    /// Print how many are in each topic, and on which nodes, as it changes
+    /// Print presence counts per topic and node as they change
     #[command(
         after_help = "Examples:\n  purlin presence counts\n  purlin presence counts --prefix room/"
     )]
     Counts {
-        /// Only topics that start with this
+        /// Only topics with this prefix
         #[arg(long, default_value = "")]
         prefix: String,
-        /// End after it was told so many times
+        /// Stop after this many updates
         #[arg(long)]
         count: Option<u64>,
     },
-    /// Print who comes and goes in a topic, with the reason
+    /// Print joins, updates and leaves in a topic, each with its reason
     #[command(
         after_help = "Examples:\n  purlin presence watch room/7\n  purlin presence watch room/7 --count 1"
     )]
     Watch {
         /// The topic
         topic: String,
-        /// End after this many changes
+        /// Stop after this many changes
         #[arg(long)]
         count: Option<u64>,
     },

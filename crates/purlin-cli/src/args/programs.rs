@@ -1,4 +1,4 @@
-//! Programs of the cluster, on the command line.
+//! Arguments of `purlin run`, `ps`, `logs` and `stop`.
 
 use std::time::Duration;
 
@@ -8,38 +8,38 @@ use super::{duration, names::pair};
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// What it is called: letters, digits, '.', '_' and '-'
+    /// Program name: letters, digits, '.', '_' and '-'
     pub(crate) name: String,
-    /// The program and its arguments, behind --
+    /// The program and its arguments, after --
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
-    /// Two copies at once do harm: it runs only on a node that holds its lease, or, where nobody gives
-    /// leases (no raft.voters), on one that has moved within 5 s
+    /// For a program that must not run twice at once: it runs only on the node that holds its
+    /// lease. Without leases (no raft.voters), it is killed if its node stalls for 5 s
     #[arg(long)]
     pub(crate) singleton: bool,
-    /// A variable, as NAME=VALUE; may be given several times
+    /// An environment variable, as NAME=VALUE; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
     pub(crate) env: Vec<(String, String)>,
-    /// The directory it starts in, on whichever node [default: this one, if the node asked is on this
-    /// machine; else /]
+    /// Working directory on the node that runs the program [default: the current directory if the
+    /// contacted node is on this machine, else /]
     #[arg(long, value_name = "DIR")]
     pub(crate) cwd: Option<String>,
-    /// Whom it runs as, on nodes that run as root: USER or USER:GROUP [default: the node's user]
+    /// User to run as, on nodes that run as root: USER or USER:GROUP [default: the node's user]
     #[arg(long)]
     pub(crate) user: Option<String>,
-    /// What asks it to stop: TERM, INT, QUIT, HUP, USR1, USR2 or KILL
+    /// Signal that stops the program: TERM, INT, QUIT, HUP, USR1, USR2 or KILL
     #[arg(long, value_name = "SIGNAL", default_value = "TERM")]
     pub(crate) stop_signal: String,
-    /// How long it has then before it is killed; at most 1h
+    /// Time after the stop signal until the program is killed; at most 1h
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub(crate) grace: Duration,
-    /// When to start it again after it ended by itself
+    /// When to restart the program after it exits
     #[arg(long, value_enum, default_value_t = RestartWhen::Always)]
     pub(crate) restart: RestartWhen,
-    /// Most memory, such as 512MiB; at least 1MiB
+    /// Memory limit, such as 512MiB; at least 1MiB
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub(crate) memory_max: Option<u64>,
-    /// Most processors, such as 0.5; nodes need exec.cgroup for it
+    /// CPU limit in cores, such as 0.5; requires exec.cgroup on the nodes
     #[arg(long, value_name = "N")]
     pub(crate) cpus: Option<f64>,
     /// Only on nodes in this zone (node.zone)
@@ -54,21 +54,21 @@ pub(crate) struct RunArgs {
     /// Only on nodes with this label (node.labels), as NAME=VALUE; may be given several times
     #[arg(long, value_name = "NAME=VALUE", value_parser = pair, help_heading = "Where it runs")]
     pub(crate) label: Vec<(String, String)>,
-    /// On the node of this program, if that one runs and its node will do
+    /// On the same node as the named program, if that program runs and its node is eligible
     #[arg(long, value_name = "NAME", help_heading = "Where it runs")]
     pub(crate) with: Option<String>,
-    /// Not on a node that has another program with the same text here, while there is one without
+    /// Avoid nodes that run another program with the same --apart value, if possible
     #[arg(long, value_name = "TEXT", help_heading = "Where it runs")]
     pub(crate) apart: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RestartWhen {
-    /// It is a service
+    /// Restart after every exit, as a service needs
     Always,
-    /// When its status is not 0 or a signal ended it
+    /// Restart after a non-zero exit status or termination by a signal
     OnFailure,
-    /// It is begun once, and may finish when its node is drained
+    /// Start only once; a drain gives the program time to finish
     Never,
 }
 
@@ -84,22 +84,23 @@ impl RestartWhen {
 
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
-    /// Only names that start with this
+    /// Only names with this prefix
     #[arg(default_value = "")]
     pub(crate) prefix: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Which program
+    /// Program name
     pub(crate) name: String,
-    /// Keep printing, wherever it runs by then, until it was stopped and has ended
+    /// Keep printing, across moves between nodes, until the program is stopped and has exited
     #[arg(long, short)]
     pub(crate) follow: bool,
-    /// Begin with so many of the last lines [default: all that its node has in memory]
+    /// Start with this many of the last lines [default: all that its node has in memory]
     #[arg(long, short = 'n', value_name = "LINES")]
     pub(crate) tail: Option<u32>,
-    /// What this node has of it, for instance of before it moved [default: where it runs, or ran last]
+    /// Read the output stored on this node, for example from before the program moved [default: the
+    /// node where it runs or last ran]
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<String>,
     /// Show when each line was read, and by which node
@@ -109,11 +110,11 @@ pub(crate) struct LogsArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
-    /// Which program
+    /// Program name
     pub(crate) name: String,
 }
 
-/// `4096`, `64KiB`, `512MiB`, `1GiB`.
+/// Parses a size such as `4096`, `64KiB`, `512MiB` or `1GiB`.
 fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let factor = match text[digits.len()..].trim() {

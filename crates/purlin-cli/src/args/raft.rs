@@ -1,10 +1,10 @@
-//! Groups that agree, on the command line.
+//! Arguments of `purlin raft`.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 
-/// What `purlin raft` does.
+/// Subcommands of `purlin raft`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RaftCommand {
     /// List the groups with leader, term and lag
@@ -16,7 +16,7 @@ Examples:
 It is what the answering node sees; --node asks another. LAG is how many entries the member lacks that
 is furthest behind: only the leader knows.")]
     Groups,
-    /// List the members of a group, or say who they are to be
+    /// List or change the members of a group
     #[command(after_help = "\
 Examples:
   purlin raft members main
@@ -28,36 +28,36 @@ Examples:
 Several changes are made at once. A node must run with raft.voters set to be a member. A node that is down
 or drained, or whose disk is full, is not chosen.")]
     Members {
-        /// Which group
+        /// Group name
         group: String,
-        /// Exactly these vote from then on
+        /// The complete new set of voters
         #[arg(long, value_delimiter = ',', value_name = "NODE,...")]
         voters: Vec<String>,
-        /// Exactly these have the log without a vote
+        /// The complete new set of learners, which replicate the log but do not vote
         #[arg(long, value_delimiter = ',', value_name = "NODE,...", requires = "voters")]
         learners: Vec<String>,
-        /// So many vote from then on, as evenly over zones as can be
+        /// Choose this many voters, spread as evenly as possible over zones
         #[arg(long, value_name = "COUNT", conflicts_with_all = ["voters", "learners"])]
         spread: Option<usize>,
-        /// Only say who that would be
+        /// Print the voters that --spread would choose, and change nothing
         #[arg(long, requires = "spread")]
         dry_run: bool,
     },
-    /// Hand the leadership of a group to another voter
+    /// Transfer the leadership of a group to another voter
     #[command(after_help = "Examples:\n  purlin raft transfer main n2")]
     Transfer {
-        /// Which group
+        /// Group name
         group: String,
-        /// Who is to lead it
+        /// The new leader
         to: String,
     },
-    /// Go on with the machine of a group that a command halted, without that command
+    /// Resume a group's halted state machine, skipping the command that halted it
     #[command(after_help = "Examples:\n  purlin raft resume main")]
     Resume {
-        /// Which group
+        /// Group name
         group: String,
     },
-    /// Go on with one node's log when the majority of a group is lost for good
+    /// Recover a group from one node's log after its majority is permanently lost
     #[command(after_help = "\
 Examples:
   purlin --node http://survivor:7600 raft recover main
@@ -68,23 +68,23 @@ asked is the only member afterwards; add others with purlin raft members. Nobody
 come back cut off from it. Who comes back and meets it stops; the same command there throws its old
 log away, so that it can be made a member again.")]
     Recover {
-        /// Which group
+        /// Group name
         group: String,
-        /// Do it, and give up what is lost
+        /// Perform the recovery and accept the data loss
         #[arg(long)]
         yes_lose: bool,
     },
-    /// Take the node that is asked out of a group, with what it holds of it
+    /// Remove the contacted node from a group and delete that node's data for the group
     #[command(after_help = "\
 Examples:
   purlin --node http://n3:7600 raft leave tenant/7
 
 The others go on without it. The last one that votes cannot leave: it ends the group.")]
     Leave {
-        /// Which group
+        /// Group name
         group: String,
     },
-    /// End a group for good, with all that it holds
+    /// Delete a group and all its data permanently
     #[command(after_help = "\
 Examples:
   purlin raft end tenant/7 --yes-lose
@@ -93,21 +93,21 @@ Without --yes-lose it changes nothing. Every member drops the group's log and sn
 does when it comes back. The name cannot be used again while a member remembers it. The group main
 cannot be ended.")]
     End {
-        /// Which group
+        /// Group name
         group: String,
-        /// Do it, and give up all that the group holds
+        /// Confirm the loss of all data in the group
         #[arg(long)]
         yes_lose: bool,
     },
-    /// Look at the log of a node that does not start, and repair it
+    /// Verify and repair the Raft log of a node that fails to start
     #[command(subcommand)]
     Log(RaftLogCommand),
 }
 
-/// What `purlin raft log` does.
+/// Subcommands of `purlin raft log`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RaftLogCommand {
-    /// Read every record and say what there is of each group and what is damaged; changes nothing
+    /// Read every record and report each group's entries and any damage; changes nothing
     #[command(after_help = "\
 Examples:
   purlin raft log verify DATA_DIR/raft/log
@@ -118,7 +118,7 @@ The node must not run. Exit code 0: all of it checks. 1: something is damaged or
         /// Directory of the log
         dir: PathBuf,
     },
-    /// Make a damaged log open again by giving up what is lost
+    /// Make a damaged log usable again by discarding the unrecoverable entries
     #[command(after_help = "\
 Examples:
   purlin raft log repair DATA_DIR/raft/log
@@ -130,7 +130,7 @@ others count on, so it comes back as a new member: it votes when the others have
     Repair {
         /// Directory of the log
         dir: PathBuf,
-        /// Give up what is lost
+        /// Perform the repair and accept the data loss
         #[arg(long)]
         yes_lose: bool,
     },

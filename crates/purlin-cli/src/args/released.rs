@@ -1,4 +1,4 @@
-//! What scripts written for an earlier release pass on the command line is still accepted.
+//! Checks that the commands and arguments of earlier releases are still accepted.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-/// Every command and every argument, a line each: `kv put --ttl`, `kv put <KEY>`. Aliases count.
+/// Collects one line per command, argument and alias, such as `kv put --ttl` or `kv put <KEY>`.
 fn accepted(command: &Command, path: &str, into: &mut BTreeSet<String>) {
     for argument in command.get_arguments() {
         if let Some(long) = argument.get_long() {
@@ -36,7 +36,8 @@ fn accepted(command: &Command, path: &str, into: &mut BTreeSet<String>) {
     }
 }
 
-/// The list is that of the first release; add a line when a release adds something. None is removed.
+/// `released.txt` dates from the first release. Add a line when a release adds a command or an
+/// argument. Never remove a line.
 #[test]
 fn the_command_line_accepts_everything_that_a_release_accepted() {
     let mut now = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Commands about replicated state and flags.
+//! Arguments of the commands for replicated state, caches and feature flags.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CounterCommand {
-    /// Print a counter's value; one that nobody added to is 0
+    /// Print a counter's value, or 0 if it does not exist
     #[command(after_help = "Examples:\n  purlin counter get visits")]
     Get {
         /// The counter
@@ -25,20 +25,21 @@ Not repeatable blindly: when the exit code is 3, read the counter before adding 
     Add {
         /// The counter
         name: String,
-        /// What to add; may be negative, except for a grow_counter
+        /// Amount to add; may be negative, except for a grow_counter
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
-        /// What a new one is to be; grow_counter only grows [default: what it is, else counter]
+        /// Type of a new counter; grow_counter only grows [default: the existing type, else
+        /// counter]
         #[arg(long = "type", value_name = "TYPE", value_parser = ["counter", "grow_counter", "resettable_counter"])]
         kind: Option<String>,
     },
-    /// Set a resettable_counter back to zero; what others add meanwhile counts
+    /// Reset a resettable_counter to zero; concurrent additions are kept
     #[command(after_help = "Examples:\n  purlin counter reset since-lunch")]
     Reset {
         /// The counter
         name: String,
     },
-    /// Remove what was added, as far as the node asked has seen it
+    /// Delete a counter; additions that the contacted node has not yet received are kept
     #[command(after_help = "Examples:\n  purlin counter delete visits")]
     Delete {
         /// The counter
@@ -48,7 +49,7 @@ Not repeatable blindly: when the exit code is 3, read the counter before adding 
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetCommand {
-    /// Print the elements, one a line, in order
+    /// Print the elements in order, one per line
     #[command(after_help = "Examples:\n  purlin set ls tags\n  purlin set ls tags --output json")]
     Ls {
         /// The set
@@ -66,10 +67,10 @@ Nothing is ever removed from a grow_set.")]
     Add {
         /// The set
         name: String,
-        /// What to add
+        /// Elements to add
         #[arg(required = true)]
         elements: Vec<String>,
-        /// What a new one is to be [default: what it is, else set]
+        /// Type of a new set [default: the existing type, else set]
         #[arg(long = "type", value_name = "TYPE", value_parser = ["set", "grow_set", "remove_wins_set"])]
         kind: Option<String>,
     },
@@ -78,11 +79,11 @@ Nothing is ever removed from a grow_set.")]
     Remove {
         /// The set
         name: String,
-        /// What to remove
+        /// Elements to remove
         #[arg(required = true)]
         elements: Vec<String>,
     },
-    /// Say whether an element is in the set: exit code 0 if it is, 1 if not
+    /// Check whether an element is in the set: exit code 0 if it is, 1 if not
     #[command(after_help = "Examples:\n  purlin set has tags red && echo yes")]
     Has {
         /// The set
@@ -95,7 +96,7 @@ Nothing is ever removed from a grow_set.")]
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MapCommand {
-    /// Print the entries: key, value, who wrote it
+    /// Print the entries, each with its key, its value and the node that wrote it
     #[command(after_help = "Examples:\n  purlin map ls cart\n  purlin map ls cart --output json")]
     Ls {
         /// The map
@@ -122,19 +123,19 @@ In a nested_map slashes divide the keys of maps in maps; `map delete shop eu` re
         name: String,
         /// The key
         key: String,
-        /// The value; '-' or nothing takes standard input, byte for byte
+        /// The value; if '-' or omitted, standard input is read byte for byte
         #[arg(allow_hyphen_values = true)]
         value: Option<String>,
-        /// What a new one is to be [default: what it is, else map]
+        /// Type of a new map [default: the existing type, else map]
         #[arg(long = "type", value_name = "TYPE", value_parser = ["map", "nested_map"])]
         kind: Option<String>,
     },
-    /// Remove a key, or the whole map as far as the node asked has seen it
+    /// Delete a key or the whole map; affects only writes that the contacted node has received
     #[command(after_help = "Examples:\n  purlin map delete cart apples\n  purlin map delete cart")]
     Delete {
         /// The map
         name: String,
-        /// The key [default: all of them]
+        /// The key [default: all keys]
         key: Option<String>,
     },
 }
@@ -148,7 +149,7 @@ pub(crate) enum RegisterCommand {
     Get {
         /// The register
         name: String,
-        /// It keeps concurrent values: print all of them, one a line
+        /// Read a multi-value register: print all concurrent values, one per line
         #[arg(long)]
         multi: bool,
     },
@@ -163,19 +164,19 @@ somebody who saw both writes again.")]
     Put {
         /// The register
         name: String,
-        /// The value; '-' or nothing takes standard input, byte for byte
+        /// The value; if '-' or omitted, standard input is read byte for byte
         #[arg(allow_hyphen_values = true)]
         value: Option<String>,
         /// Keep concurrent values
         #[arg(long)]
         multi: bool,
     },
-    /// Remove the value, as far as the node asked has seen it
+    /// Delete the value; affects only writes that the contacted node has received
     #[command(after_help = "Examples:\n  purlin register delete motd")]
     Delete {
         /// The register
         name: String,
-        /// It keeps concurrent values
+        /// Delete a multi-value register, which keeps concurrent values
         #[arg(long)]
         multi: bool,
     },
@@ -183,13 +184,13 @@ somebody who saw both writes again.")]
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SwitchCommand {
-    /// Print `on` or `off`; one that nobody touched is off
+    /// Print `on` or `off`; a switch that was never set is off
     #[command(after_help = "Examples:\n  purlin switch get alarm")]
     Get {
         /// The switch
         name: String,
     },
-    /// Turn it on
+    /// Turn a switch on
     #[command(after_help = "\
 Examples:
   purlin switch on alarm
@@ -199,20 +200,20 @@ When one side of a cut turns it on and another off, on wins; in one of type disa
     On {
         /// The switch
         name: String,
-        /// What a new one is to be [default: what it is, else enable_wins]
+        /// Type of a new switch [default: the existing type, else enable_wins]
         #[arg(long = "type", value_name = "TYPE", value_parser = ["enable_wins", "disable_wins"])]
         kind: Option<String>,
     },
-    /// Turn it off
+    /// Turn a switch off
     #[command(after_help = "Examples:\n  purlin switch off alarm")]
     Off {
         /// The switch
         name: String,
-        /// What a new one is to be [default: what it is, else enable_wins]
+        /// Type of a new switch [default: the existing type, else enable_wins]
         #[arg(long = "type", value_name = "TYPE", value_parser = ["enable_wins", "disable_wins"])]
         kind: Option<String>,
     },
-    /// Remove it, as far as the node asked has seen it
+    /// Delete a switch; affects only writes that the contacted node has received
     #[command(after_help = "Examples:\n  purlin switch delete alarm")]
     Delete {
         /// The switch
@@ -225,22 +226,22 @@ pub(crate) enum TextCommand {
     /// Print a text
     #[command(after_help = "Examples:\n  purlin text get notes > notes.txt")]
     Get {
-        /// The text
+        /// Name of the text
         name: String,
     },
-    /// Make it read as given; what stays the same stays untouched, with what others write there
+    /// Replace a text's content; unchanged parts are kept, with any concurrent edits to them
     #[command(after_help = "\
 Examples:
   purlin text put notes 'milk, eggs'
   purlin text put notes - < notes.txt")]
     Put {
-        /// The text
+        /// Name of the text
         name: String,
-        /// What it shall read; '-' or nothing takes standard input
+        /// The new content; if '-' or omitted, standard input is read
         #[arg(allow_hyphen_values = true)]
         text: Option<String>,
     },
-    /// Insert at a place, or at the end; prints how many characters it has then
+    /// Insert at a position or at the end; prints the new length in characters
     #[command(after_help = "\
 Examples:
   purlin text insert notes ', bread'
@@ -248,55 +249,55 @@ Examples:
 
 Characters count from 0 in the text as the node asked has it.")]
     Insert {
-        /// The text
+        /// Name of the text
         name: String,
-        /// What to insert; '-' takes standard input
+        /// Text to insert; '-' reads standard input
         #[arg(allow_hyphen_values = true)]
         text: String,
-        /// Before which character [default: at the end]
+        /// Index of the character to insert before [default: at the end]
         #[arg(long)]
         at: Option<u64>,
-        /// How many characters from there on to take out
+        /// Number of characters to delete, starting at --at
         #[arg(long, default_value_t = 0, requires = "at")]
         delete: u64,
     },
-    /// Remove it, as far as the node asked has seen it
+    /// Delete a text; affects only edits that the contacted node has received
     #[command(after_help = "Examples:\n  purlin text delete notes")]
     Delete {
-        /// The text
+        /// Name of the text
         name: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StateCommand {
-    /// List names with kind, size, and who wrote last
+    /// List names with kind, size and last writer
     #[command(after_help = "Examples:\n  purlin state ls\n  purlin state ls shop/")]
     Ls {
-        /// Only names that begin with this
+        /// Only names with this prefix
         #[arg(default_value = "")]
         prefix: String,
-        /// Which copies
+        /// The replica set
         #[arg(long, value_parser = ["crdt", "ephemeral"], default_value = "crdt")]
         set: String,
     },
-    /// Print changes as they happen: what, how, and told by whom
+    /// Print changes as they happen, each with the node it was received from
     #[command(after_help = "\
 Examples:
   purlin state watch shop/
   purlin state watch --output json")]
     Watch {
-        /// Only names that begin with this
+        /// Only names with this prefix
         #[arg(default_value = "")]
         prefix: String,
-        /// Which copies
+        /// The replica set
         #[arg(long, value_parser = ["crdt", "ephemeral"], default_value = "crdt")]
         set: String,
         /// Stop after this many changes
         #[arg(long, value_name = "N")]
         count: Option<u64>,
     },
-    /// Show how far the other nodes' copies are behind
+    /// Show how far the other nodes' replicas are behind
     #[command(after_help = "Examples:\n  purlin state lag")]
     Lag,
 }
@@ -311,7 +312,7 @@ pub(crate) enum CacheCommand {
         /// The key
         key: String,
     },
-    /// Write a value; opens the cache with its default bounds if need be
+    /// Write a value; opens the cache with its default limits if necessary
     #[command(after_help = "\
 Examples:
   purlin cache put cart user/42 'three apples' --ttl 10m
@@ -322,13 +323,13 @@ Examples:
         cache: String,
         /// The key
         key: String,
-        /// The value; '-' or nothing takes standard input, byte for byte
+        /// The value; if '-' or omitted, standard input is read byte for byte
         #[arg(allow_hyphen_values = true)]
         value: Option<String>,
-        /// How long it counts [default: as the cache says]
+        /// Time to live [default: the cache's setting]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
-        /// What to open the cache as [default: partitioned]
+        /// Kind of cache to open [default: partitioned]
         #[arg(long, value_parser = ["local", "near", "partitioned", "replicated"])]
         kind: Option<String>,
         /// Only if there is no value
@@ -338,7 +339,7 @@ Examples:
         #[arg(long)]
         if_present: bool,
     },
-    /// Add to a number, nothing there being 0, and print the sum
+    /// Add to a number and print the sum; a missing key counts as 0
     #[command(after_help = "\
 Examples:
   purlin cache incr hits page/home
@@ -348,10 +349,10 @@ Examples:
         cache: String,
         /// The key
         key: String,
-        /// What to add
+        /// Amount to add
         #[arg(default_value_t = 1, allow_hyphen_values = true)]
         by: i64,
-        /// How long a number that begins counts [default: as the cache says]
+        /// Time to live if this creates the key [default: the cache's setting]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
     },
@@ -363,18 +364,18 @@ Examples:
         /// The key
         key: String,
     },
-    /// Let a value count for so long from now
+    /// Restart a value's time to live
     #[command(after_help = "Examples:\n  purlin cache touch cart user/42 --ttl 10m")]
     Touch {
         /// The cache
         cache: String,
         /// The key
         key: String,
-        /// How long it counts [default: as the cache says]
+        /// Time to live [default: the cache's setting]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
     },
-    /// Remove everything of a cache, on all nodes
+    /// Remove all entries of a cache, on all nodes
     #[command(after_help = "Examples:\n  purlin cache clear cart")]
     Clear {
         /// The cache
@@ -388,7 +389,7 @@ Examples:
         /// The key
         key: String,
     },
-    /// Show what the caches of a node hold and did
+    /// Show the size and statistics of a node's caches
     #[command(
         after_help = "Examples:\n  purlin cache stats\n  purlin cache stats cart\n  purlin cache stats --everywhere"
     )]
@@ -396,7 +397,7 @@ Examples:
         /// One cache [default: all]
         #[arg(conflicts_with = "everywhere")]
         cache: Option<String>,
-        /// Those of every member
+        /// Show the caches of every member
         #[arg(long)]
         everywhere: bool,
     },
@@ -410,7 +411,7 @@ pub(crate) enum EphemeralCommand {
         /// The key
         key: String,
     },
-    /// Write a value that may end by itself; prints its version
+    /// Write a value with an optional time to live; prints its version
     #[command(after_help = "\
 Examples:
   purlin ephemeral put session/7 ada --ttl 30s
@@ -422,13 +423,13 @@ succeed, and the later write holds.")]
     Put {
         /// The key
         key: String,
-        /// The value; '-' or nothing takes standard input, byte for byte
+        /// The value; if '-' or omitted, standard input is read byte for byte
         #[arg(allow_hyphen_values = true)]
         value: Option<String>,
-        /// How long it counts [default: until deleted]
+        /// Time to live [default: until deleted]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
-        /// Only if this is the version there
+        /// Only if the key currently has this version
         #[arg(long, value_name = "VERSION", conflicts_with = "if_absent")]
         if_version: Option<String>,
         /// Only if there is no value
@@ -440,14 +441,14 @@ succeed, and the later write holds.")]
     Delete {
         /// The key
         key: String,
-        /// Only if this is the version there
+        /// Only if the key currently has this version
         #[arg(long, value_name = "VERSION")]
         if_version: Option<String>,
     },
-    /// List keys with values, writers and how long they still count
+    /// List keys with values, writers and remaining time to live
     #[command(after_help = "Examples:\n  purlin ephemeral ls session/")]
     Ls {
-        /// Only keys that begin with this
+        /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
     },
@@ -457,7 +458,7 @@ Examples:
   purlin ephemeral watch session/
   purlin ephemeral watch --output json")]
     Watch {
-        /// Only keys that begin with this
+        /// Only keys with this prefix
         #[arg(default_value = "")]
         prefix: String,
         /// Stop after this many changes
@@ -466,10 +467,10 @@ Examples:
     },
 }
 
-/// Who changes a flag, and why: kept in its history.
+/// The author and reason of a flag change, recorded in the flag's audit history.
 #[derive(Debug, Args)]
 pub(crate) struct Signature {
-    /// Who changes it
+    /// Author of the change
     #[arg(
         long,
         env = "USER",
@@ -478,17 +479,17 @@ pub(crate) struct Signature {
         allow_hyphen_values = true
     )]
     pub(crate) who: String,
-    /// Why, for those who ask later
+    /// Reason for the change, recorded in the audit history
     #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     pub(crate) why: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FlagCommand {
-    /// List flags with how they stand and who changed them last
+    /// List flags with their state and the author of the last change
     #[command(after_help = "Examples:\n  purlin flag ls\n  purlin flag ls shop/")]
     Ls {
-        /// Only names that begin with this
+        /// Only names with this prefix
         #[arg(default_value = "")]
         prefix: String,
     },
@@ -498,7 +499,7 @@ pub(crate) enum FlagCommand {
         /// The flag
         name: String,
     },
-    /// Give a flag a whole definition
+    /// Set a flag's complete definition
     #[command(after_help = "\
 Examples:
   purlin flag set shop/new-cart '{\"otherwise\": {\"basis_points\": 2500}}' --why 'first quarter'
@@ -510,12 +511,12 @@ The kill switch stays as it is unless the definition says `killed`.")]
     Set {
         /// The flag
         name: String,
-        /// The definition as JSON; '-' takes standard input
+        /// The definition as JSON; '-' reads standard input
         definition: String,
         #[command(flatten)]
         signature: Signature,
     },
-    /// Turn it on for everybody no rule decides for; makes the flag if there is none
+    /// Turn a flag on for all actors that match no rule; creates the flag if necessary
     #[command(after_help = "Examples:\n  purlin flag on shop/new-cart --why 'launch day'")]
     On {
         /// The flag
@@ -523,7 +524,7 @@ The kill switch stays as it is unless the definition says `killed`.")]
         #[command(flatten)]
         signature: Signature,
     },
-    /// Turn it off for everybody no rule decides for; makes the flag if there is none
+    /// Turn a flag off for all actors that match no rule; creates the flag if necessary
     #[command(after_help = "Examples:\n  purlin flag off shop/new-cart --why 'not yet'")]
     Off {
         /// The flag
@@ -531,7 +532,7 @@ The kill switch stays as it is unless the definition says `killed`.")]
         #[command(flatten)]
         signature: Signature,
     },
-    /// Turn it on for a share of the actors, always the same ones
+    /// Turn a flag on for a percentage of actors, always the same ones
     #[command(after_help = "\
 Examples:
   purlin flag percent shop/new-cart 10 --why 'first tenth'
@@ -541,13 +542,13 @@ Whoever had it at 10 % has it at 20 % too: growing a share takes it from nobody.
     Percent {
         /// The flag
         name: String,
-        /// 0 to 100, down to hundredths
+        /// 0 to 100, with up to two decimals
         #[arg(value_parser = basis_points)]
         percent: u16,
         #[command(flatten)]
         signature: Signature,
     },
-    /// Turn it off for everybody at once, whatever its rules say
+    /// Set the kill switch: turn a flag off for all actors at once, regardless of its rules
     #[command(after_help = "Examples:\n  purlin flag kill shop/new-cart --why 'it loses carts'")]
     Kill {
         /// The flag
@@ -555,7 +556,7 @@ Whoever had it at 10 % has it at 20 % too: growing a share takes it from nobody.
         #[command(flatten)]
         signature: Signature,
     },
-    /// Take the kill switch off: its definition counts again
+    /// Clear the kill switch, so that the flag's definition applies again
     #[command(after_help = "Examples:\n  purlin flag unkill shop/new-cart --why 'fixed in 1.4.2'")]
     Unkill {
         /// The flag
@@ -563,7 +564,7 @@ Whoever had it at 10 % has it at 20 % too: growing a share takes it from nobody.
         #[command(flatten)]
         signature: Signature,
     },
-    /// Ask whether it is on for somebody, and why
+    /// Evaluate a flag for an actor and print the reason for the result
     #[command(after_help = "\
 Examples:
   purlin flag eval shop/new-cart --actor user-4711
@@ -573,23 +574,23 @@ Prints `on` or `off` and the reason; an unknown flag is off. The exit code is 0 
     Eval {
         /// The flag
         name: String,
-        /// Who asks, such as a user's id; without one, shares are off
+        /// The actor, such as a user id; without one, percentage rollouts evaluate to off
         #[arg(long, allow_hyphen_values = true)]
         actor: Option<String>,
         /// A group the actor is in; may be given several times
         #[arg(long = "group", value_name = "GROUP", allow_hyphen_values = true)]
         groups: Vec<String>,
-        /// Something known of the actor; may be given several times
+        /// An attribute of the actor; may be given several times
         #[arg(long = "attribute", value_name = "NAME=VALUE", value_parser = super::key_value, allow_hyphen_values = true)]
         attributes: Vec<(String, String)>,
     },
-    /// Print who changed it, when and why, the newest first
+    /// Print a flag's changes with author, time and reason, newest first
     #[command(after_help = "Examples:\n  purlin flag audit shop/new-cart")]
     Audit {
         /// The flag
         name: String,
     },
-    /// Remove it: off for everybody; its history stays
+    /// Delete a flag, which turns it off for all actors; its audit history is kept
     #[command(
         after_help = "Examples:\n  purlin flag delete shop/new-cart --why 'launched for good'"
     )]
@@ -601,7 +602,7 @@ Prints `on` or `off` and the reason; an unknown flag is off. The exit code is 0 
     },
 }
 
-/// `12.5` as 1250, without a detour over doubles.
+/// Parses a percentage into basis points (`12.5` is 1250) without floating-point arithmetic.
 fn basis_points(text: &str) -> Result<u16, String> {
     let bad = || format!("{text:?} is not a number from 0 to 100 with at most two decimals");
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));

@@ -1,10 +1,10 @@
-//! Supervisors whose children may run on any node, on the command line.
+//! Arguments of `purlin supervisor`.
 
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SupervisorCommand {
-    /// List supervisors, or the children of one: where each runs, and why there
+    /// List supervisors, or one supervisor's children with their placement and its reason
     #[command(after_help = "\
 Examples:
   purlin supervisor ls
@@ -13,38 +13,38 @@ Examples:
     Ls {
         /// The supervisor whose children to list
         name: Option<String>,
-        /// Only children whose id starts with this
+        /// Only children whose id has this prefix
         #[arg(long, default_value = "", requires = "name")]
         prefix: String,
     },
-    /// Show what would move to level the load and to satisfy all wishes; nothing is moved
+    /// Show the moves that would balance the load and satisfy placement constraints; moves nothing
     #[command(after_help = "Examples:\n  purlin supervisor plan rooms")]
     Plan {
         /// The supervisor
         name: String,
-        /// Show at most so many moves
+        /// Show at most this many moves
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
         limit: u32,
     },
-    /// Level the load now, at the configured rate
+    /// Rebalance the load now, at the configured rate
     #[command(after_help = "Examples:\n  purlin supervisor rebalance rooms\n\nNeeds the token.")]
     Rebalance {
         /// The supervisor
         name: String,
     },
-    /// Have moves that level the load wait, on all nodes; failover and drains go on
+    /// Pause rebalancing on all nodes; failover and drains continue
     #[command(after_help = "Examples:\n  purlin supervisor pause rooms\n\nNeeds the token.")]
     Pause {
         /// The supervisor
         name: String,
     },
-    /// Take a pause back
+    /// Resume rebalancing after a pause
     #[command(after_help = "Examples:\n  purlin supervisor resume rooms\n\nNeeds the token.")]
     Resume {
         /// The supervisor
         name: String,
     },
-    /// Start a child again that failed too often and was left alone
+    /// Restart a child that was quarantined after repeated failures
     #[command(after_help = "\
 Examples:
   purlin supervisor release rooms chess/7
@@ -54,10 +54,10 @@ Its failures are forgotten. Exit code 1 if it is not in quarantine. Needs the to
     Release {
         /// The supervisor
         name: String,
-        /// Which child
+        /// The child's id
         child: String,
     },
-    /// Stop a child for good, wherever it runs
+    /// Stop a child permanently, wherever it runs
     #[command(after_help = "\
 Examples:
   purlin supervisor stop rooms chess/7
@@ -67,10 +67,10 @@ end. Needs the token.")]
     Stop {
         /// The supervisor
         name: String,
-        /// Which child
+        /// The child's id
         child: String,
     },
-    /// Move a child to another node, and wait until it is there
+    /// Move a child to another node and wait for the move to finish
     #[command(after_help = "\
 Examples:
   purlin supervisor move rooms chess/7 n2
@@ -80,26 +80,26 @@ see purlin supervisor pause. Exit code 3 if it may still arrive. Needs the token
     Move {
         /// The supervisor
         name: String,
-        /// Which child
+        /// The child's id
         child: String,
-        /// The node it is to run on
+        /// The destination node
         to: String,
     },
-    /// Print what happens to children as it happens: starts, moves, copies that lose, and why
+    /// Print child events as they happen, with their causes: starts, moves and stopped duplicates
     #[command(
         after_help = "Examples:\n  purlin supervisor events rooms\n  purlin supervisor events rooms --recent 20 --count 20"
     )]
     Events {
         /// The supervisor
         name: String,
-        /// Begin with so many that are remembered
+        /// Start with up to this many recent events
         #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=10_000))]
         recent: u64,
-        /// End after so many
+        /// Stop after this many events
         #[arg(long)]
         count: Option<u64>,
     },
-    /// Show which side of a cut would go on under each policy, before anybody depends on one
+    /// Simulate a partition and show which side would keep running under each split policy
     #[command(after_help = "\
 Examples:
   purlin supervisor simulate-split --cut n3/*           the members there are now, n3 cut off
@@ -122,26 +122,26 @@ Nothing is cut: this only computes. A * stands for all members not named elsewhe
 
 #[derive(Debug, Args)]
 pub(crate) struct SimulateSplitArgs {
-    /// Sides that do not reach each other: members separated by commas, sides by slashes
+    /// Sides of the partition: members separated by commas, sides by slashes
     #[arg(long, value_name = "A,B/C", help_heading = "What breaks")]
     pub(crate) cut: Option<String>,
     /// Pairs that do not reach each other directly: A~B, separated by commas
     #[arg(long, value_name = "A~B,...", help_heading = "What breaks")]
     pub(crate) broken: Option<String>,
-    /// Members that die, separated by commas
+    /// Members that crash, separated by commas
     #[arg(long, value_name = "A,...", help_heading = "What breaks")]
     pub(crate) crash: Option<String>,
-    /// Members of an imagined cluster, the oldest first, such as n1..n5 [default: those of the
-    /// node asked]
+    /// Members of a hypothetical cluster, oldest first, such as n1..n5 [default: the contacted
+    /// node's members]
     #[arg(long, value_name = "A,...")]
     pub(crate) members: Option<String>,
-    /// Who counts, seen or not [default: all members]
+    /// Members that count as voters, whether reachable or not [default: all members]
     #[arg(long, value_name = "A,...", conflicts_with = "role")]
     pub(crate) voters: Option<String>,
-    /// Only members with this role count
+    /// Count only members with this role as voters
     #[arg(long, conflicts_with = "members")]
     pub(crate) role: Option<String>,
-    /// Policy, or all of them; may be given several times
+    /// Policy to simulate, or `all`; may be given several times
     #[arg(long, value_name = "POLICY", default_value = "all")]
     pub(crate) policy: Vec<String>,
 }

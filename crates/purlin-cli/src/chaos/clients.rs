@@ -1,5 +1,5 @@
-//! Clients over HTTP, as a service would have them: each does one thing at a time and goes to another node
-//! when one does not serve it.
+//! The HTTP workload. Like the clients of a real service, each client runs one operation at a time
+//! and switches to another node when a request fails.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,24 +14,24 @@ use tokio::{sync::watch, task::JoinSet, time::sleep};
 use super::history::{Op, Outcome, Record, Recorder};
 use crate::{client::segment, files::Secret};
 
-/// Keys in use at a time: few, so that clients meet.
+/// The number of keys in use at a time. It is small so that clients contend.
 const KEYS: u64 = 5;
-/// After so many operations on each, others are used: what a checker has to try grows with the
-/// operations of one key.
+/// Clients switch to fresh keys after this many operations per key, because the checker's search
+/// grows with the number of operations on one key.
 const OPERATIONS_PER_KEY: u64 = 500;
 const LOCKS: usize = 2;
-/// How long a connection may take to be made, and an answer to come.
+/// The connect timeout and the response timeout.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// The most a client waits between two things it does.
+/// The longest pause between two operations of a client.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
-/// How long a lock holds unless it is renewed, and how long it is waited for.
+/// The lease duration of a lock, and the longest wait to acquire it.
 const LOCK_TTL: Duration = Duration::from_secs(2);
 const LOCK_WAIT: Duration = Duration::from_millis(500);
-/// How soon every node must serve clients again when nothing is wrong any more.
+/// How soon every node must serve clients again after all faults are healed.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// What all clients share.
+/// The state shared by all clients.
 #[derive(Debug)]
 pub(crate) struct Clients {
     pub(crate) urls: Vec<String>,
@@ -41,15 +41,15 @@ pub(crate) struct Clients {
     pub(crate) recorder: Arc<Recorder>,
 }
 
-/// An answer, or why there is none.
+/// A response, or the outcome and reason of a failed request.
 type Answer<T> = Result<T, (Outcome, String)>;
 
 impl Clients {
-    /// Runs all clients until `is_over`. Then every node must serve again, and everything that was ever
-    /// written is read once more.
+    /// Runs all clients until `is_over` is true. Then checks that every node serves again, and
+    /// reads the keys of every round once more.
     ///
     /// # Errors
-    /// What does not serve.
+    /// Names the node that did not recover, the key that is unreadable, or a client's failure.
     pub(crate) async fn run(self, mut is_over: watch::Receiver<bool>) -> Result<(), String> {
         let http = reqwest::Client::builder().no_proxy().connect_timeout(CONNECT_WITHIN);
         let http = http.tcp_nodelay(true).timeout(ANSWER_WITHIN).build();
@@ -71,7 +71,7 @@ impl Clients {
                 }
             });
         }
-        // An error means that whoever would say so is gone.
+        // An error means that the sender was dropped.
         is_over.wait_for(|is_over| *is_over).await.ok();
         while let Some(done) = busy.join_next().await {
             done.map_err(|error| format!("a client has failed: {error}"))?;
@@ -79,7 +79,7 @@ impl Clients {
         client(0, rng).read_all().await
     }
 
-    /// Which keys are in use.
+    /// Returns the current round, which selects the keys in use.
     fn round(&self) -> u64 {
         self.recorder.counts().all() / (KEYS * OPERATIONS_PER_KEY)
     }
@@ -89,18 +89,18 @@ fn key(round: u64, number: u64) -> String {
     format!("chaos/{round}/{number}")
 }
 
-/// See the module.
+/// One sequential client of the workload.
 struct Client {
     all: Arc<Clients>,
     http: reqwest::Client,
     rng: Rng,
     number: usize,
-    /// Which node it asks.
+    /// The index of the node that receives this client's requests.
     at: usize,
     round: u64,
-    /// What it last saw of the keys of this round.
+    /// The last observed value of each key of this round.
     seen: BTreeMap<String, Option<String>>,
-    /// How many values it has written: each is another.
+    /// Counts the values written, to make each value unique.
     values: u64,
 }
 
@@ -144,7 +144,8 @@ impl Client {
         Record::new(self.number, op, key, format!("n{}", self.at + 1), self.now())
     }
 
-    /// Notes how it ended; the answer, if there is one.
+    /// Records the end time and outcome, and returns the response if there is one. Switches to
+    /// another node on failure.
     fn end<T>(&mut self, record: &mut Record, answer: Answer<T>) -> Option<T> {
         record.end_ns = self.now();
         match answer {
@@ -202,14 +203,14 @@ impl Client {
         if let Some(succeeded) = self.write_if(&mut record, condition, &key, &value).await {
             match succeeded {
                 true => drop(self.seen.insert(key, Some(value))),
-                // Another was here: look before the next try.
+                // Another client changed the key, so the remembered value is stale.
                 false => drop(self.seen.remove(&key)),
             }
         }
         self.all.recorder.note(&record);
     }
 
-    /// Writes a key if a condition holds; whether it did.
+    /// Writes a key if `condition` holds. Returns whether it held, or `None` if the request failed.
     async fn write_if(
         &mut self,
         record: &mut Record,
@@ -229,8 +230,8 @@ impl Client {
         Some(report.succeeded)
     }
 
-    /// Takes a lock, writes under it, and gives it back; or comes back late and writes once more, which
-    /// must be refused then.
+    /// Acquires a lock, writes with its fencing token, and releases it. Sometimes delays the second
+    /// write until the lease has expired. That write must be refused.
     async fn hold(&mut self) {
         let lock = format!("chaos-{}", self.rng.below(LOCKS));
         let mut record = self.begin(Op::Lock, &lock);
@@ -247,14 +248,14 @@ impl Client {
             return;
         };
         record.token = Some(grant.token);
-        // It may have waited for longer than it holds: how much is left only its renewal can tell.
+        // The wait may have exceeded the lease duration. Renew to get a known expiry time.
         let asked = self.all.recorder.now();
         let renew = format!("/v1/locks/{lock}/renew?lease={}", segment(&grant.lease));
         let renewed = self.send::<GrantReport>(Method::POST, &renew, Vec::new()).await;
         let until = asked + LOCK_TTL;
         record.end_ns = self.now();
         if renewed.is_err() || self.all.recorder.now() >= until {
-            // Granted, and never relied on.
+            // The lock was granted but never used, so no holding period is recorded.
             self.all.recorder.note(&record);
             return;
         }
@@ -265,7 +266,7 @@ impl Client {
         record.held_until_ns = Some(u64::try_from(held_until.as_nanos()).expect("as now"));
         self.write_fenced(&lock, grant.token).await;
         let release = format!("/v1/locks/{lock}?lease={}", segment(&grant.lease));
-        // Not given back, it ends by itself.
+        // If the release fails, the lease expires on its own.
         self.send::<Value>(Method::DELETE, &release, Vec::new()).await.ok();
         self.all.recorder.note(&record);
     }
@@ -281,7 +282,7 @@ impl Client {
         self.all.recorder.note(&record);
     }
 
-    /// Every node serves again, and has all that was written.
+    /// Waits until every node serves reads again, then reads the keys of every round.
     async fn read_all(mut self) -> Result<(), String> {
         let until = self.all.recorder.now() + RECOVERS_WITHIN;
         let last = self.all.round();
@@ -336,7 +337,7 @@ impl Client {
         response.json().await.map_err(|error| (Outcome::Unknown, error.to_string()))
     }
 
-    /// A refusal is its `code`.
+    /// Sends a request. If the node refuses it, the error text is the problem document's `code`.
     async fn request(
         &self,
         method: Method,
@@ -347,7 +348,7 @@ impl Client {
         let request =
             self.http.request(method, url).bearer_auth(self.all.token.reveal()).body(body);
         let response = request.send().await.map_err(|error| {
-            // Without a connection nothing was asked.
+            // If connecting failed, the request was never sent.
             let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
             let what =
                 if error.is_timeout() { "no answer in time" } else { "the connection broke" };

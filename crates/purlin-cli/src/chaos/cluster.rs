@@ -1,4 +1,4 @@
-//! The nodes that things happen to: processes, each on a host of its own where that is possible.
+//! The cluster under test: one process per node, each in its own network namespace if possible.
 
 use std::{
     fs::{self, File},
@@ -25,32 +25,33 @@ use crate::{
     state,
 };
 
-/// How large the disk of a node is: room for some segments of the log and for snapshots, and full soon.
+/// The size of a node's disk: enough for several log segments and snapshots, but quick to fill.
 const DISK_BYTES: u64 = 96 << 20;
-/// Where nodes listen when each has a host of its own.
+/// The ports that nodes use when each has its own network namespace.
 const CLUSTER_PORT: u16 = 7400;
 const HTTP_PORT: u16 = 4900;
-/// How many vote, as `purlin up` has it.
+/// The maximum number of voters, as in `purlin up`.
 const VOTERS_MAX: usize = 5;
-/// How much of a log is shown.
+/// The number of log lines shown for a node that exited unexpectedly.
 const LAST_LINES: usize = 12;
 
-/// See the module. What it made is removed when it is dropped, except the folder.
+/// The cluster under test. Dropping it removes its processes, disks and network, but not its
+/// folder.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     sites: Vec<Site>,
     nodes: Vec<Option<Child>>,
-    /// A small disk for each node, if there are any.
+    /// A small disk per node. Empty if disk faults are disabled.
     disks: Vec<Disk>,
     network: Option<Network>,
     binary: PathBuf,
-    /// How many packets the network has dropped on purpose.
+    /// The number of packets dropped by injected faults.
     pub(crate) packets_dropped: u64,
 }
 
 impl Cluster {
-    /// Starts `count` nodes in `folder`: on hosts of `network` if there is one, which has one more for the
-    /// clients, else on ports of this machine.
+    /// Starts `count` nodes in `folder`. They run on the hosts of `network`, which needs one extra
+    /// host for the clients. Without a network they use loopback ports.
     pub(crate) fn start(
         folder: &Path,
         count: usize,
@@ -70,7 +71,7 @@ impl Cluster {
             address: address.clone(),
             http: http.clone(),
             seeds: places.iter().map(|(address, _)| address.clone()).collect(),
-            // Snapshots often enough to be among what is broken.
+            // Take snapshots often, so that faults also interrupt them.
             more: format!(
                 "[raft]\nvoters = [{}]\nsnapshot_every = 2000\nkeep_behind = 500\n",
                 voters.join(", ")
@@ -103,13 +104,13 @@ impl Cluster {
         self.sites.iter().map(|site| format!("http://{}", site.http)).collect()
     }
 
-    /// What clients show.
+    /// Reads the bearer token for clients.
     pub(crate) fn token(&self) -> Result<Secret, Failure> {
         let path = self.sites[0].cluster.join("token");
         files::read_token(&path).map_err(Failure::NotDone)
     }
 
-    /// Runs `work` on a thread that reaches all nodes, whatever is cut between them.
+    /// Runs `work` on a thread that reaches all nodes, regardless of partitions between them.
     pub(crate) fn on_clients_host<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -120,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Lets something go wrong.
+    /// Injects `fault`.
     pub(crate) fn begin(&mut self, fault: &Fault) -> Result<(), Failure> {
         match fault {
             Fault::Kill(nodes) => nodes.iter().for_each(|node| self.kill(*node)),
@@ -144,7 +145,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends everything that is wrong, and starts what does not run.
+    /// Removes all faults and restarts the nodes that are not running.
     pub(crate) fn heal(&mut self) -> Result<(), Failure> {
         if let Some(network) = &self.network {
             self.packets_dropped += network.heal();
@@ -163,7 +164,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Nodes that ended although nobody killed them, each with the end of its log.
+    /// Describes each node that exited unexpectedly, with the tail of its log.
     pub(crate) fn ended(&mut self) -> Vec<String> {
         let mut ended = Vec::new();
         for (slot, site) in self.nodes.iter_mut().zip(&self.sites) {
@@ -195,10 +196,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9`.
+    /// Kills a node with `SIGKILL` and reaps it.
     fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.nodes[node - 1].take() {
-            // It may have ended in this very moment.
+            // Ignore errors: the process may have just exited.
             child.kill().ok();
             child.wait().ok();
         }
@@ -207,7 +208,7 @@ impl Cluster {
     fn signal(&self, node: usize, signal: Signal) {
         if let Some(child) = &self.nodes[node - 1] {
             let pid = i32::try_from(child.id()).expect("process ids are positive i32 by POSIX");
-            // It may have ended in this very moment.
+            // Ignore errors: the process may have just exited.
             kill(Pid::from_raw(pid), signal).ok();
         }
     }
@@ -221,7 +222,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Where each node listens: for the others, and for clients.
+/// Returns the cluster address and HTTP address of each node.
 fn places(count: usize, network: Option<&Network>) -> Result<Vec<(String, String)>, Failure> {
     if let Some(network) = network {
         let place = |node| {
@@ -230,7 +231,7 @@ fn places(count: usize, network: Option<&Network>) -> Result<Vec<(String, String
         };
         return Ok((1..=count).map(place).collect());
     }
-    // Held until all are found, so that none is found twice.
+    // Keep the sockets bound until all ports are chosen, so that no port is chosen twice.
     let ports = || -> io::Result<(TcpListener, UdpSocket, TcpListener)> {
         let cluster = TcpListener::bind("127.0.0.1:0")?;
         let datagrams = UdpSocket::bind(cluster.local_addr()?)?;
@@ -251,7 +252,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Makes one at `folder`, or says why this machine has none for us: it takes root.
+    /// Mounts a tmpfs at `folder`. Requires root.
     pub(crate) fn mount(folder: &Path, name: &str) -> Result<Self, String> {
         sweep();
         let refused = |error: io::Error| format!("cannot make {}: {error}", folder.display());
@@ -273,7 +274,7 @@ impl Disk {
         self.folder.join("ballast")
     }
 
-    /// Leaves no room on it.
+    /// Fills the disk completely.
     fn fill(&self) -> io::Result<()> {
         let mut file = File::create(self.ballast())?;
         let zeros = vec![0; 1 << 20];
@@ -281,7 +282,7 @@ impl Disk {
         while bytes > 0 {
             match file.write_all(&zeros[..bytes]) {
                 Ok(()) => {}
-                // What is left may have room for less.
+                // A smaller write may still fit.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => bytes /= 2,
                 Err(error) => return Err(error),
             }
@@ -308,7 +309,7 @@ fn unmount(folder: &Path) {
     Command::new("umount").arg("--lazy").arg(folder).output().ok();
 }
 
-/// Unmounts what earlier runs left behind that were killed before they could.
+/// Unmounts the disks of earlier runs that were killed before they could clean up.
 fn sweep() {
     let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {

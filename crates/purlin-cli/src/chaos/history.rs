@@ -1,5 +1,5 @@
-//! What clients asked and heard, as JSON lines: written while they do, and read back to be checked, by us
-//! or by a checker of somebody else.
+//! The history of client operations, as JSON lines. It is written during the run and then read by
+//! the built-in checker or an external one.
 
 use std::{
     fmt,
@@ -19,55 +19,57 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::Failure;
 
-/// What was asked.
+/// The kind of a client operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Op {
-    /// `value` is what was there; `null` for nothing.
+    /// Reads the key. `value` is the result, or `null` if the key is absent.
     Read,
     /// Writes `value`.
     Write,
     /// Removes the key.
     Delete,
-    /// Writes `value` if `expected` is there; `null` for nothing. `succeeded` says whether it was.
+    /// Writes `value` if the key holds `expected` (`null` means absent). `succeeded` is the result
+    /// of the comparison.
     Cas,
-    /// Takes the lock `key`, with `token`, held from the answer until `held_until_ns`.
+    /// Acquires the lock `key` with fencing token `token`. Held from `end_ns` to `held_until_ns`.
     Lock,
-    /// Writes `value` if `lock` is held with `token`. `succeeded` says whether it was.
+    /// Writes `value` if `lock` is held with `token`. `succeeded` is true if it was held.
     FencedWrite,
 }
 
-/// How it ended.
+/// The outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
-    /// It was answered.
+    /// The node acknowledged the operation.
     Done,
-    /// Nothing was done, and never will be.
+    /// The operation had no effect and never will.
     NotDone,
-    /// It may have been done, or still be.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One line. Times are nanoseconds since the history began, by one monotonic clock.
+/// One line of the history. Times are nanoseconds since its start, on a single monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Who asked, from 1 on; 0 are the reads at the end. A client does one thing at a time.
+    /// The client number, starting at 1. The final reads use 0. A client runs one operation at a
+    /// time.
     pub(crate) client: usize,
     pub(crate) op: Op,
     pub(crate) key: String,
     pub(crate) value: Option<String>,
     pub(crate) outcome: Outcome,
     pub(crate) start_ns: u64,
-    /// When it was answered, or given up.
+    /// When the response arrived or the client gave up.
     pub(crate) end_ns: u64,
-    /// Which node was asked.
+    /// The node that the request was sent to.
     pub(crate) node: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) expected: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) succeeded: Option<bool>,
-    /// The revision of the store that it made or saw.
+    /// The store revision that the operation created or observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) revision: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -76,13 +78,13 @@ pub(crate) struct Record {
     pub(crate) token: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) held_until_ns: Option<u64>,
-    /// Why it was not done, or is not known to be.
+    /// The reason, if the outcome is not done or unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
 }
 
 impl Record {
-    /// One that was answered as soon as it was asked, without saying anything.
+    /// Creates a record with the outcome done, zero duration and no result fields.
     pub(crate) fn new(client: usize, op: Op, key: &str, node: String, start_ns: u64) -> Self {
         Self {
             client,
@@ -104,7 +106,7 @@ impl Record {
     }
 }
 
-/// How many operations ended how.
+/// Operation counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
     pub(crate) done: u64,
@@ -139,7 +141,7 @@ struct Written {
     counts: Counts,
     last_done: Duration,
     longest_silence: Duration,
-    /// Why the file lacks something. Only the first is told.
+    /// The first write error. If set, the file is incomplete.
     failed: Option<io::Error>,
 }
 
@@ -151,7 +153,7 @@ impl Recorder {
         Ok(Self { began: Instant::now(), written: Mutex::new(written) })
     }
 
-    /// Since the history began.
+    /// Returns the time since the start of the history.
     pub(crate) fn now(&self) -> Duration {
         self.began.elapsed()
     }
@@ -175,12 +177,12 @@ impl Recorder {
         self.written.lock().counts
     }
 
-    /// The longest time in which nothing at all was done.
+    /// The longest interval in which no operation had the outcome done.
     pub(crate) fn longest_silence(&self) -> Duration {
         self.written.lock().longest_silence
     }
 
-    /// Sees to it that all of it is in the file.
+    /// Flushes the file, or returns the first write error.
     pub(crate) fn finish(&self) -> io::Result<()> {
         let mut written = self.written.lock();
         match written.failed.take() {
@@ -190,19 +192,20 @@ impl Recorder {
     }
 }
 
-/// What a history proves.
+/// The result of checking a history.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// One order explains all of it.
+    /// The history is linearizable and passes all other checks.
     Holds,
-    /// It cannot be true, for this reason.
+    /// The history violates a guarantee, for the given reason.
     Violated(String),
     /// The checker gave up.
     Undecided(String),
 }
 
-/// Reads a history and checks it: keys are linearizable, revisions never go back, no two hold a lock at
-/// once, tokens grow, and nothing older is accepted after something newer.
+/// Reads a history and checks it: keys are linearizable, revisions never decrease, no lock has two
+/// holders at once, fencing tokens increase, and no write is accepted after a write with a newer
+/// token.
 pub(crate) fn check(path: &Path) -> Result<(Counts, Verdict), Failure> {
     let unreadable = |error: io::Error| {
         Failure::NotDone(format!("cannot read history {}: {error}", path.display()))

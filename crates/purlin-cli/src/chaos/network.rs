@@ -1,9 +1,9 @@
 //! A small real network: one namespace per host, all on a bridge in a namespace of its own.
 //!
-//! `purlin chaos` runs its cluster on one, and so do the tests in `tests/namespaces.rs`.
+//! Used by `purlin chaos` and by the tests in `tests/namespaces.rs`.
 //!
-//! Faults are nftables rules on the *receiving* host: dropped on the way out, a datagram would come
-//! back to its sender as an error, which no real network does.
+//! Faults are nftables rules on the *receiving* host. Dropping a datagram on the sending host would
+//! return an error to the sender, which real packet loss does not do.
 
 use std::fs::File;
 use std::path::Path;
@@ -13,23 +13,22 @@ use std::thread;
 
 use nix::sched::{CloneFlags, setns};
 
-/// Hosts joined by a bridge; everything is removed when dropped, whatever the test did.
+/// Hosts joined by a bridge. Dropping this value removes all its namespaces.
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// Common beginning of the namespaces' names; carries our pid, so that leftovers of a killed
-    /// run can be told from those of a running one.
+    /// The prefix of the namespace names. It contains our pid, which distinguishes the leftovers of
+    /// a killed run from the namespaces of a running one.
     prefix: String,
     hosts: usize,
 }
 
 impl Network {
-    /// A network of `hosts` hosts, or the reason why this machine has none for us: it takes root, `ip` and
-    /// `nft`.
+    /// Creates a network of `hosts` hosts. Requires root, `ip` and `nft`.
     pub(crate) fn of(hosts: usize) -> Result<Self, String> {
         sweep();
         static NETWORKS: AtomicUsize = AtomicUsize::new(0);
         let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        // From here on its drop removes what was made, also half of it.
+        // Construct the value first, so that its `Drop` also cleans up a partly built network.
         let network = Self { prefix: format!("purlin-{}-{number}", process::id()), hosts };
         let hub = network.hub();
         command("ip", &["netns", "add", &hub])?;
@@ -61,22 +60,22 @@ impl Network {
         Ok(network)
     }
 
-    /// The address of a host; the first is 1.
+    /// Returns the IP address of a host. Hosts are numbered from 1.
     pub(crate) fn address(&self, host: usize) -> String {
         assert!((1..=self.hosts).contains(&host), "no host {host}");
-        // Namespaces are separate worlds, so every network may use the same range.
+        // Namespaces are isolated, so every network may use the same range.
         format!("10.77.0.{host}")
     }
 
     /// A command that will run on a host.
     pub(crate) fn command(&self, host: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
-        // `ip netns exec` becomes the program: the child's pid is the program's.
+        // `ip netns exec` execs the program, so the child's pid is the program's pid.
         command.args(["netns", "exec", &self.namespace(host), program]);
         command
     }
 
-    /// Runs `work` on a thread that sees the network as a host does.
+    /// Runs `work` on a new thread in the network namespace of `host`.
     pub(crate) fn on_host<T: Send + 'static>(
         &self,
         host: usize,
@@ -85,7 +84,7 @@ impl Network {
         let path = format!("/run/netns/{}", self.namespace(host));
         thread::spawn(move || {
             let namespace = File::open(&path).expect("the namespace exists as long as its network");
-            // A namespace belongs to a thread: this one alone moves, and ends with its work.
+            // `setns` affects only this thread, which exits when `work` returns.
             setns(namespace, CloneFlags::CLONE_NEWNET)
                 .expect("we made this namespace, so we may enter it");
             work()
@@ -108,7 +107,7 @@ impl Network {
         }
     }
 
-    /// Drops this share of all datagrams that arrive at a host, each by a throw of its own.
+    /// Drops each datagram that arrives at `host` independently, with probability `percent` %.
     pub(crate) fn lose_datagrams(&self, host: usize, percent: u32) {
         self.must_nft(
             host,
@@ -119,8 +118,8 @@ impl Network {
         );
     }
 
-    /// Ends all faults and tells how many packets they dropped: a fault that hit nothing proves
-    /// nothing.
+    /// Removes all faults and returns the number of packets they dropped, so that callers can check
+    /// that the faults had an effect.
     pub(crate) fn heal(&self) -> u64 {
         (1..=self.hosts)
             .map(|host| {
@@ -169,7 +168,7 @@ fn dropped(rules: &str) -> u64 {
         .sum()
 }
 
-/// Removes what earlier runs left behind that were killed before they could.
+/// Removes the namespaces of earlier runs that were killed before they could clean up.
 fn sweep() {
     let Ok(names) = command("ip", &["netns", "list"]) else {
         return;
@@ -187,19 +186,20 @@ fn sweep() {
     }
 }
 
-/// Removes a namespace, and first whatever still runs in it.
+/// Kills the processes in a namespace, then removes it.
 fn remove(name: &str) {
     if let Ok(pids) = command("ip", &["netns", "pids", name]) {
         for pid in pids.lines() {
-            // It may have ended between the two commands.
+            // The process may have exited between the two commands.
             command("kill", &["-9", pid.trim()]).ok();
         }
     }
-    // Half-built networks lack some; nothing useful can be done about another failure in a drop.
+    // Ignore errors: a partly built network lacks some namespaces, and `Drop` cannot handle other
+    // failures.
     command("ip", &["netns", "delete", name]).ok();
 }
 
-/// What a command printed, or what it complained about.
+/// Runs a command. Returns its standard output, or on failure its standard error.
 fn command(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new(program)
         .args(arguments)

@@ -1,29 +1,30 @@
-//! What goes wrong, and when: decided from a seed, before anything runs.
+//! The fault schedule, generated from a seed independently of how the cluster behaves.
 
 use std::time::Duration;
 
 use clap::ValueEnum;
 use purlin::core::Rng;
 
-/// The quiet in front of each step: long enough for an election, short enough to meet one.
+/// The range of the fault-free pause before each step. It is long enough for an election to finish,
+/// but short enough for the next fault to hit one sometimes.
 const QUIET: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(1500));
-/// How long a step lasts. Elections take tenths of a second, leases of the clients two seconds.
+/// The range of a step's duration. Elections take tenths of a second, and client leases last 2 s.
 const LASTS: (Duration, Duration) = (Duration::from_millis(1000), Duration::from_millis(4000));
-/// How often two things go wrong at once.
+/// The probability that a step draws a second, simultaneous fault.
 const TWICE: f64 = 0.25;
-/// Which share of all datagrams is lost.
+/// The range of the datagram loss rate, in percent.
 const LOST_PERCENT: (u32, u32) = (10, 50);
 
-/// What can go wrong.
+/// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Kind {
     /// Nodes are killed with `kill -9` and started again
     Kill,
-    /// A node is stopped with SIGSTOP and goes on
+    /// A node is paused with SIGSTOP and later resumed
     Pause,
-    /// The network is cut in two, both ways
+    /// The network is partitioned in two, in both directions
     Cut,
-    /// Nodes do not hear others that hear them
+    /// Packets between two sets of nodes are dropped in one direction only
     OneWay,
     /// A share of all datagrams is lost
     Loss,
@@ -44,7 +45,7 @@ impl Kind {
     }
 }
 
-/// One thing that goes wrong. Nodes are counted from 1.
+/// One fault to inject. Nodes are numbered from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Fault {
     Kill(Vec<usize>),
@@ -85,7 +86,7 @@ impl std::fmt::Display for Fault {
     }
 }
 
-/// Some quiet, then faults that begin and end together.
+/// A fault-free pause, followed by faults that begin and end together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) quiet: Duration,
@@ -93,19 +94,19 @@ pub(crate) struct Step {
     pub(crate) lasts: Duration,
 }
 
-/// An endless row of steps: the same for the same seed, number of nodes and kinds.
+/// An infinite sequence of steps, determined by the seed, the node count and the kinds of fault.
 #[derive(Debug)]
 pub(crate) struct Plan {
     rng: Rng,
     nodes: usize,
     kinds: Vec<Kind>,
-    /// Kinds are drawn like cards, so that each comes up before any comes again.
+    /// The kinds left to draw, shuffled. Each kind is drawn once before any repeats.
     deck: Vec<Kind>,
 }
 
 impl Plan {
     /// # Panics
-    /// Without a kind, or with fewer than two nodes.
+    /// If `kinds` is empty or there are fewer than two nodes.
     pub(crate) fn new(seed: u64, nodes: usize, kinds: Vec<Kind>) -> Self {
         assert!(!kinds.is_empty() && nodes >= 2, "{kinds:?} on {nodes} nodes");
         Self { rng: Rng::from_seed(seed), nodes, kinds, deck: Vec::new() }
@@ -115,7 +116,7 @@ impl Plan {
         let mut faults = vec![self.fault()];
         if self.rng.chance(TWICE) {
             let second = self.fault();
-            // Two of a kind could undo each other.
+            // Two faults of the same kind could undo each other.
             if second.kind() != faults[0].kind() {
                 faults.push(second);
             }
@@ -132,7 +133,7 @@ impl Plan {
         }
         match self.deck.pop().expect("there is a kind") {
             Kind::Kill => {
-                // All at once now and then: what is only in memory is gone then.
+                // Sometimes kill all nodes at once, which loses all state held only in memory.
                 let many = if self.rng.chance(0.2) { self.nodes } else { 1 };
                 Fault::Kill(self.some(many).0)
             }
@@ -156,7 +157,7 @@ impl Plan {
         }
     }
 
-    /// So many nodes, and the others.
+    /// Picks `many` nodes at random. Returns them and the remaining nodes.
     fn some(&mut self, many: usize) -> (Vec<usize>, Vec<usize>) {
         let mut nodes: Vec<usize> = (1..=self.nodes).collect();
         self.rng.shuffle(&mut nodes);

@@ -1,4 +1,4 @@
-//! One node of a cluster that is made to be hurt: its files and its process.
+//! The files and the process of one node in a fault-injection cluster.
 //!
 //! `purlin chaos` and the tests in `tests/namespaces.rs` both run such nodes.
 
@@ -10,25 +10,24 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Where a node is and what it is told.
+/// The location and configuration of a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
-    /// Its name.
     pub(crate) name: String,
-    /// The folder of the cluster; that of the node is in it, by its name.
+    /// The cluster's folder. The node uses the subfolder `name`.
     pub(crate) cluster: PathBuf,
     /// `host:port` for the other nodes.
     pub(crate) address: String,
     /// `host:port` for clients.
     pub(crate) http: String,
-    /// Whom it asks for the others.
+    /// The seed addresses through which the node joins.
     pub(crate) seeds: Vec<String>,
-    /// More sections of its configuration.
+    /// Extra TOML sections for the node's configuration.
     pub(crate) more: String,
 }
 
 impl Site {
-    /// Makes its folder, certificate and configuration. [`make_keys`] comes first.
+    /// Creates the node's folder, certificate and configuration. Call [`make_keys`] first.
     pub(crate) fn prepare(&self, binary: &Path) -> Result<(), String> {
         let folder = self.folder();
         if !folder.join("node.pem").exists() {
@@ -51,23 +50,23 @@ impl Site {
         fs::write(&path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 
-    /// Starts it: `command` is this binary, on the host where the node is to be. It drains when whoever
-    /// started it is gone.
+    /// Starts the node. `command` must run the `purlin` binary on the node's host. The node drains
+    /// when its parent process exits.
     pub(crate) fn spawn(&self, mut command: Command) -> io::Result<Child> {
         let log = OpenOptions::new().append(true).create(true).open(self.folder().join("log"))?;
         let errors = log.try_clone()?;
         command.args(["node", "--config"]).arg(self.folder().join("purlin.toml"));
         command.arg("--stop-with-stdin").stdin(Stdio::piped()).stdout(log).stderr(errors);
-        // A Ctrl-C at the terminal is not meant for it.
+        // A separate process group keeps the terminal's Ctrl-C from reaching the node.
         command.process_group(0).spawn()
     }
 
-    /// Its folder, with `purlin.toml`, `log` and `data`.
+    /// Returns the node's folder, which holds `purlin.toml`, `log` and `data`.
     pub(crate) fn folder(&self) -> PathBuf {
         self.cluster.join(&self.name)
     }
 
-    /// The end of its log.
+    /// Returns the last `lines` lines of the node's log.
     pub(crate) fn last_words(&self, lines: usize) -> String {
         let log = fs::read_to_string(self.folder().join("log")).unwrap_or_default();
         let all: Vec<&str> = log.lines().collect();
@@ -75,7 +74,8 @@ impl Site {
     }
 }
 
-/// An authority, a key for datagrams and a token in the folder of a cluster, as an operator makes them.
+/// Creates a certificate authority, a gossip key and a token file in `folder`, as an operator
+/// would.
 pub(crate) fn make_keys(binary: &Path, folder: &Path, token: &str) -> Result<(), String> {
     cert(binary, folder, &["new-ca", "--out", "ca"])?;
     cert(binary, folder, &["gossip-key", "--out", "gossip.key"])?;

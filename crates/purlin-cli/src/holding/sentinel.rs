@@ -1,14 +1,17 @@
-//! The process beside `purlin lock` that ends its command when `purlin lock` cannot.
+//! A watchdog process that kills the command of `purlin lock` when `purlin lock` cannot.
 //!
-//! Killed with `kill -9`, or stopped with Ctrl-Z, `purlin lock` ends nothing any more, and its command
-//! would run on while another gets the lock. So this program is started a second time, as the head of the
-//! process group that the command then joins, with one end of a socket over which it hears how long the
-//! lease still holds. When that time is up, or the other end is gone, it kills its group, and itself with
-//! it. As long as it lives the group's number is no other's, so it never hits a stranger; and no command is
-//! in the group before the sentinel is, so there is no moment at which nobody watches.
+//! If `purlin lock` is killed with `kill -9` or stopped with Ctrl-Z, its command could keep running
+//! while another holder gets the lock. This binary therefore runs a second time as a sentinel,
+//! which leads the process group that the command joins. The sentinel receives the remaining lease
+//! time over a socket. When that time expires or the socket closes, it kills the whole group,
+//! including itself.
 //!
-//! What remains: whoever kills both in the same moment leaves the command alone, and a process that has
-//! left the group (`setsid`) is not reached. Both are fenced by their token.
+//! The group id cannot be reused while the sentinel runs, so the signal never hits an unrelated
+//! process. The sentinel starts before the command, so the command is never unguarded.
+//!
+//! Two cases are not covered. The command survives if `purlin lock` and the sentinel are killed at
+//! the same moment, and a process that leaves the group (`setsid`) is not killed. The fencing token
+//! protects against both.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -32,19 +35,19 @@ use tokio::{
 
 const SENTINEL: &str = "__lease-sentinel";
 
-/// Does a sentinel's work if this process was started as one, and returns what to exit with.
+/// Runs the sentinel and returns its exit code, if this process was started as a sentinel.
 ///
-/// It comes before arguments are read and a runtime is made.
+/// Call this before parsing arguments or creating a runtime.
 pub(crate) fn stood() -> Option<ExitCode> {
     (std::env::args_os().nth(1)? == SENTINEL).then(stand)
 }
 
 fn stand() -> ExitCode {
-    // Started by hand, in somebody else's group, there is nothing to do.
+    // A sentinel that does not lead its process group was started manually. Leave that group alone.
     if getpgrp() != getpid() {
         return ExitCode::FAILURE;
     }
-    // What the command is asked to end with reaches the whole group.
+    // Block signals, because those meant for the command are sent to the whole group.
     if SigSet::all().thread_block().is_ok() {
         listen().unwrap_or_default();
     }
@@ -52,7 +55,7 @@ fn stand() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Returns when the lease is over, or nobody speaks any more.
+/// Returns when the lease expires or the holder closes the socket.
 fn listen() -> io::Result<()> {
     let mut holder = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     loop {
@@ -63,7 +66,7 @@ fn listen() -> io::Result<()> {
     }
 }
 
-/// A sentinel, and the group of which it is the head.
+/// A sentinel process and the process group that it leads.
 pub(super) struct Sentinel {
     child: Child,
     group: Pid,
@@ -71,7 +74,7 @@ pub(super) struct Sentinel {
 }
 
 impl Sentinel {
-    /// Starts one for a lease that holds until `until`.
+    /// Starts a sentinel for a lease that is valid until `until`.
     pub(super) fn start(until: Instant) -> io::Result<Self> {
         let (tie, theirs) = UnixStream::pair()?;
         tie.set_nonblocking(true)?;
@@ -81,7 +84,7 @@ impl Sentinel {
             .env_clear()
             .current_dir("/")
             .stdin(Stdio::from(OwnedFd::from(theirs)))
-            // Whoever reads what the command says waits for its end, not for ours.
+            // Do not inherit the output pipes: their readers should wait only for the command.
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
@@ -93,38 +96,39 @@ impl Sentinel {
         Ok(sentinel)
     }
 
-    /// The group that the command is to join.
+    /// Returns the id of the process group that the command must join.
     pub(super) fn group(&self) -> i32 {
         self.group.as_raw()
     }
 
-    /// The lease holds until `until`, as far as is known now.
+    /// Sends the sentinel the lease's new deadline.
     pub(super) fn holds_until(&mut self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now()).as_millis();
         let left = u64::try_from(left).unwrap_or(u64::MAX);
-        // One that is gone is seen to be gone; one that somebody has stopped hears later.
+        // Ignore errors: `ended` detects a sentinel that has exited, and a stopped sentinel reads
+        // the deadline when it resumes.
         self.tie.write_all(&left.to_be_bytes()).unwrap_or_default();
     }
 
-    /// Sends `signal` to the command and whatever else is in the group. Not for one of which both the
-    /// sentinel and the command were waited for: the group's number may be another's then.
+    /// Sends `signal` to the whole process group. Do not call this after both the sentinel and the
+    /// command were reaped, because the group id may then have been reused.
     pub(super) fn signal(&self, signal: Signal) {
-        // One that has just ended needs no signal.
+        // Ignore errors: the process may have just exited.
         killpg(self.group, signal).unwrap_or_default();
     }
 
-    /// Waits until it has ended, which nobody asked it to.
+    /// Waits until the sentinel exits, which is unexpected while the command runs.
     ///
     /// # Cancel safety
-    /// Safe: it only looks.
+    /// Safe: dropping the future has no effect on the sentinel.
     pub(super) async fn ended(&mut self) {
-        // What it ended with does not matter; an error means that it cannot be waited for.
+        // The exit status is irrelevant. An error means that the process cannot be waited for.
         drop(self.child.wait().await);
     }
 }
 
-/// Whatever the file at our path is by now, this is what runs: an upgrade in place replaces the file, and
-/// a lock may be waited for long.
+/// Returns a path to the running executable that works even if its file was replaced. An in-place
+/// upgrade can replace the file during a long wait for a lock.
 fn own_program() -> io::Result<std::path::PathBuf> {
     let own = Path::new("/proc/self/exe");
     if own.exists() { Ok(own.to_owned()) } else { std::env::current_exe() }

@@ -1,39 +1,39 @@
-//! Puts the lines of a program's two streams together again, however they arrived.
+//! Reassembles whole lines from the interleaved fragments of a program's two output streams.
 //!
-//! A node tells a long line in pieces, and also one that has not ended for a second. Meanwhile the other
-//! stream may have brought lines. Here each stream keeps its unfinished line until its end comes. Only a
-//! terminal is shown it before, since it may be a prompt.
+//! A node sends a line in fragments if it is long or stays unfinished for a second. Lines of the
+//! other stream can arrive in between, so each stream buffers its unfinished line until it ends.
+//! Only a terminal shows an unfinished line early, because it may be a prompt.
 
 use std::{collections::BTreeMap, mem};
 
 use purlin_server::shapes::LogLineReport;
 
-/// Longest unfinished line that is kept, in bytes. What is longer is written as it comes.
+/// The buffer limit for an unfinished line, in bytes. A longer line is written in parts.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
-/// What to write next, and whether it belongs on standard error.
+/// A pending write: whether it goes to standard error, and its text.
 pub(super) type Write = (bool, String);
 
-/// The lines of one program.
+/// Reassembles the lines of one program.
 #[derive(Debug)]
 pub(super) struct WholeLines {
-    /// Whether people read along.
+    /// Whether the output goes to a terminal.
     is_terminal: bool,
     /// Whether each line begins with its time and node.
     timestamps: bool,
-    /// By stream, in the order of their names.
+    /// The unfinished line of each stream, ordered by stream name.
     unfinished: BTreeMap<String, Unfinished>,
-    /// The stream whose unfinished line was written last: what comes next follows it directly.
+    /// The stream whose unfinished line was written last, with no newline after it yet.
     open: Option<String>,
 }
 
-/// A line whose end has not come.
+/// A line whose end has not arrived yet.
 #[derive(Debug, Default)]
 struct Unfinished {
     text: String,
-    /// How much of it is written already, if it is the open one.
+    /// The number of bytes of `text` already written, if this line's stream is `open`.
     written: usize,
-    /// Whether its beginning was too long to be kept.
+    /// Whether the start of the line exceeded the buffer limit and was already written.
     is_cut: bool,
 }
 
@@ -42,7 +42,7 @@ impl WholeLines {
         Self { is_terminal, timestamps, unfinished: BTreeMap::new(), open: None }
     }
 
-    /// Takes a line or a piece of one, and says what is to be written.
+    /// Accepts a line or a fragment and pushes the resulting writes to `out`.
     pub(super) fn take(&mut self, line: &LogLineReport, out: &mut Vec<Write>) {
         let held = self.unfinished.entry(line.stream.clone()).or_default();
         if held.text.is_empty() && !held.is_cut {
@@ -66,12 +66,12 @@ impl WholeLines {
         }
     }
 
-    /// Nothing more is there for now: says what people are shown of unfinished lines.
+    /// Shows an unfinished line on a terminal. Call this when no more input is available for now.
     pub(super) fn pause(&mut self, out: &mut Vec<Write>) {
         if !self.is_terminal {
             return;
         }
-        // One at a time: two would interrupt each other again and again.
+        // Show one unfinished line at a time: two would keep interrupting each other.
         let mut news = self.unfinished.iter().filter(|(_, line)| line.text.len() > line.written);
         let shown = match &self.open {
             Some(open) => news.find(|(stream, _)| *stream == open),
@@ -90,7 +90,8 @@ impl WholeLines {
         self.unfinished.clear();
     }
 
-    /// Writes what is not written yet of the line of `stream`. One that was interrupted begins anew.
+    /// Writes the rest of the current line of `stream`. A line that another stream interrupted is
+    /// written again from its start.
     fn write(&mut self, stream: &str, ends: bool, out: &mut Vec<Write>) {
         let is_error = |stream: &str| stream != "stdout";
         if let Some(other) = self.open.take_if(|open| open.as_str() != stream) {
@@ -113,7 +114,8 @@ impl WholeLines {
     }
 }
 
-/// `text` without what would make a terminal beep, clear, write to the clipboard or answer. Colours stay.
+/// Replaces the control characters that could make a terminal beep, clear the screen, write to the
+/// clipboard or send a reply. Keeps colour sequences.
 fn harmless(text: &str) -> String {
     const REPLACEMENT: char = '\u{fffd}';
     let mut shown = String::with_capacity(text.len());
@@ -130,7 +132,7 @@ fn harmless(text: &str) -> String {
     shown
 }
 
-/// The sequence at the start of `text` that only chooses colours and weights: `ESC [ 1;31 m`.
+/// Returns the colour or style (SGR) sequence at the start of `text`, such as `ESC [ 1;31 m`.
 fn colour(text: &str) -> Option<&str> {
     let parameters = text.strip_prefix("\u{1b}[")?;
     let end = parameters.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?;
@@ -146,7 +148,7 @@ mod tests {
         LogLineReport { node, at_ms, stream: stream.to_owned(), text: text.to_owned(), part }
     }
 
-    /// What both streams show: each chunk of lines is followed by a pause.
+    /// Feeds `chunks` with a pause after each. Returns standard output and standard error.
     fn shown(is_terminal: bool, chunks: &[&[LogLineReport]]) -> [String; 2] {
         let (mut lines, mut out) = (WholeLines::new(is_terminal, false), Vec::new());
         for chunk in chunks {
@@ -166,7 +168,7 @@ mod tests {
         let rest = [line("stderr", "oops", false), line("stdout", " a line", false)];
         let chunks: [&[_]; 2] = [&half, &rest];
         assert_eq!(shown(false, &chunks), ["half a line\n", "oops\n"]);
-        // People saw its beginning before, and see all of it once more.
+        // A terminal shows the start of the line early, then the whole line again.
         assert_eq!(shown(true, &chunks), ["half\nhalf a line\n", "oops\n"]);
     }
 

@@ -1,4 +1,4 @@
-//! `purlin raft log`: the log that groups keep on a node's disk.
+//! `purlin raft log`: verifies and repairs the on-disk log that a node's Raft groups share.
 
 use std::{io::ErrorKind, path::Path};
 
@@ -21,7 +21,7 @@ pub(crate) fn log(command: &RaftLogCommand, output: &mut Output) -> Done {
     }
 }
 
-/// The lock of the node whose data `dir` is a part of, so that no node writes meanwhile.
+/// Locks the data directory that contains `dir`, so that no node writes to the log concurrently.
 fn locked(dir: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
     if !dir.is_dir() {
         return Err(Failure::NotDone(format!("{} is no directory", dir.display())));
@@ -68,7 +68,7 @@ fn repair_log(dir: &Path, yes_lose: bool, output: &mut Output) -> Done {
                 .to_owned(),
         ));
     }
-    // It may be begun again; until it is done the damage is still known.
+    // An interrupted repair can be retried: the damage stays detectable until the repair completes.
     repair(&RealDisk, dir).map_err(|error| Failure::Unknown(error.to_string()))?;
     output.note("repaired: what was marked LOST is gone, and the node starts again");
     Ok(())

@@ -1,4 +1,4 @@
-//! `purlin supervisor simulate-split`: what would happen to children in a cut.
+//! `purlin supervisor simulate-split`: shows what would happen to children in a partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use crate::{
     output::{Output, Tone, table},
 };
 
-/// A cluster to cut, and who of it is down already.
+/// The members of the cluster to partition, and those that are already down.
 struct Cluster {
     facts: BTreeMap<NodeName, Fact>,
     down: BTreeSet<NodeName>,
@@ -37,7 +37,7 @@ struct Report {
 #[derive(Debug, Serialize)]
 struct PolicyReport {
     policy: String,
-    /// How many sides go on: two or more is a split brain.
+    /// The number of sides that keep running. Two or more is a split brain.
     sides_that_go_on: usize,
     sides: Vec<SideReport>,
 }
@@ -76,7 +76,7 @@ pub(super) async fn simulate_split(
     if output.is_json() { json(&cluster, &outcomes, output) } else { text(&outcomes, output) }
 }
 
-/// The members of the node asked.
+/// Builds the cluster from the contacted node's member list.
 async fn live(client: &Client) -> Result<Cluster, Failure> {
     let members = Members::of(client).await?;
     let (mut facts, mut down) = (BTreeMap::new(), BTreeSet::new());
@@ -92,7 +92,7 @@ async fn live(client: &Client) -> Result<Cluster, Failure> {
     Ok(Cluster { facts, down })
 }
 
-/// A cluster of these, the oldest first.
+/// Builds a hypothetical cluster from `names`, which are ordered oldest first.
 fn imagined(names: &[NodeName]) -> Result<Cluster, Failure> {
     let facts: BTreeMap<_, _> = (0..)
         .zip(names)
@@ -233,7 +233,7 @@ fn name(flag: &str, text: &str) -> Result<NodeName, Failure> {
     NodeName::parse(text).map_err(|error| Failure::Usage(format!("{flag}: {error}")))
 }
 
-/// Names separated by commas, of which `n1..n5` stands for five.
+/// Parses comma-separated node names and expands ranges such as `n1..n5`.
 fn list(flag: &str, text: &str) -> Result<Vec<NodeName>, Failure> {
     let mut names = Vec::new();
     for part in text.split(',') {
@@ -315,7 +315,7 @@ fn outcome(sides: &[Side]) -> (Tone, String) {
     }
 }
 
-/// What the nodes of a side do: one sentence when all do the same.
+/// Describes what the nodes on one side of the partition do, grouping nodes that decide alike.
 fn cell(side: &Side) -> String {
     let mut groups: Vec<(&Opinion, Vec<&NodeName>)> = Vec::new();
     for (node, opinion) in &side.nodes {
@@ -342,7 +342,7 @@ fn cell(side: &Side) -> String {
     }
 }
 
-/// The first few names.
+/// Joins the first few names, followed by a count of the rest.
 fn brief<'a>(names: impl Iterator<Item = &'a NodeName>) -> String {
     const SHOWN: usize = 5;
     let names: Vec<_> = names.map(NodeName::as_str).collect();

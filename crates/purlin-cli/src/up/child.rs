@@ -19,14 +19,14 @@ use tokio::{
 use super::layout::NodeFiles;
 use crate::exit::Failure;
 
-/// A running node. Dropping it ends the pipe, upon which the node drains.
+/// A running node. Dropping this value closes the node's standard input, which makes it drain.
 #[derive(Debug)]
 pub(super) struct NodeProcess {
     pid: u32,
     _tie: Option<ChildStdin>,
 }
 
-/// A process has ended.
+/// The exit of a node's process.
 #[derive(Debug)]
 pub(super) struct Ending {
     pub(super) name: String,
@@ -35,7 +35,7 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    /// It ended because it was asked to, with everything handed over.
+    /// Whether the node exited successfully, which means that it finished draining.
     pub(super) fn is_drained(&self) -> bool {
         self.status.as_ref().is_ok_and(ExitStatus::success)
     }
@@ -59,7 +59,7 @@ impl fmt::Display for Ending {
 }
 
 impl NodeProcess {
-    /// Starts `files`' node; its end is reported to `ended`.
+    /// Starts the node described by `files`. Its exit is reported to `ended`.
     pub(super) fn spawn(files: &NodeFiles, ended: mpsc::Sender<Ending>) -> Result<Self, Failure> {
         let failed = |what: &str, error: std::io::Error| {
             Failure::NotDone(format!("cannot start {}: {what}: {error}", files.name))
@@ -82,20 +82,20 @@ impl NodeProcess {
             .stdin(Stdio::piped())
             .stdout(log)
             .stderr(log_too)
-            // A terminal sends Ctrl-C to its whole foreground group; each node must get exactly
-            // one request to drain, ours, or it would take the pair as "stop at once".
+            // A terminal sends Ctrl-C to its whole foreground group. Each node must get only the
+            // signal from `up`, because a second signal would stop it without draining.
             .process_group(0);
         for variable in files.own_variables() {
             command.env_remove(variable);
         }
         let mut child = command.spawn().map_err(|error| failed("the process", error))?;
         let pid = child.id().expect("a child just spawned has not been waited for");
-        // Waiting would close it.
+        // Take the pipe now, because `wait` would close it.
         let tie = child.stdin.take();
         let name = files.name.clone();
         tokio::spawn(async move {
             let status = child.wait().await;
-            // Nobody listens any more once `up` itself is on its way out.
+            // The receiver is dropped when `up` is exiting.
             drop(ended.send(Ending { name, pid, status }).await);
         });
         Ok(Self { pid, _tie: tie })
@@ -115,7 +115,7 @@ impl NodeProcess {
 
     fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid).expect("process ids are positive i32 by POSIX");
-        // It may have ended in this very moment; its ending is reported anyway.
+        // Ignore errors: the process may have just exited, and its exit is reported anyway.
         kill(Pid::from_raw(pid), signal).ok();
     }
 }

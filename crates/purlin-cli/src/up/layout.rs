@@ -1,7 +1,7 @@
 //! The directory of a local cluster: `DIR/{admin.token,ca/}` and `DIR/nI/`.
 //!
-//! What makes the cluster itself (authority, gossip key, token, data) is made once and kept; what
-//! follows from the command line (ports, certificates) is written on every start.
+//! The certificate authority, gossip key, token and data are created once and kept. Files that
+//! depend on the command line (port configuration, node certificates) are written on every start.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -20,22 +20,22 @@ use crate::{
     state,
 };
 
-/// A log longer than this is set aside when its node starts; one old log is kept.
+/// A larger log is rotated when its node starts. One old log is kept.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 const CLUSTER_NAME: &str = "local";
-/// How much of a log is shown when its node did not start.
+/// The number of log lines shown when a node fails to start.
 const LAST_LINES: usize = 8;
-/// How many of the nodes vote in groups.
+/// The maximum number of Raft voters.
 const VOTERS_MAX: usize = 5;
 
-/// The directory, ready for its nodes to start; held by this process.
+/// A prepared cluster directory, locked by this process.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) dir: PathBuf,
     pub(super) token: Secret,
     pub(super) token_file: PathBuf,
     pub(super) nodes: Vec<NodeFiles>,
-    // Held for the lock on it.
+    // Keeping the file open holds the lock.
     _lock: File,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct NodeFiles {
 }
 
 impl Layout {
-    /// Makes or completes the directory and takes hold of it.
+    /// Creates or completes the directory and locks it.
     pub(super) fn prepare(dir: &Path, plan: &[Planned], args: &UpArgs) -> Result<Self, Failure> {
         let dir = absolute(dir);
         let refused = |error: io::Error| {
@@ -75,7 +75,7 @@ impl Layout {
     }
 }
 
-/// Takes the directory for this process, or says who has it.
+/// Locks the directory. If it is already locked, the error names the holder.
 fn hold(dir: &Path) -> Result<File, Failure> {
     let path = dir.join("up.lock");
     let refused = |error: io::Error| {
@@ -92,7 +92,7 @@ fn hold(dir: &Path) -> Result<File, Failure> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut pid = String::new();
-            // Who holds it is a courtesy; that somebody does is the point.
+            // The holder's pid only improves the message, so a read error is ignored.
             let holder = lock
                 .read_to_string(&mut pid)
                 .map(|_| format!(" (pid {})", pid.trim()))
@@ -143,7 +143,8 @@ impl NodeFiles {
         format!("http://{}", self.http_addr)
     }
 
-    /// Variables that would give every node the identity of one.
+    /// Returns the environment variables that nodes must not inherit, because they would give all
+    /// nodes the same identity.
     pub(super) fn own_variables(&self) -> impl Iterator<Item = String> {
         let own = [
             "node.name",
@@ -215,7 +216,7 @@ enabled = true
 {log}",
             dir = self.dir.display(),
             name = self.name,
-            // One machine is one failure domain; the zone is there so that zones can be seen.
+            // One machine is one failure domain. The separate zones are only for demonstration.
             zone = format_args!("zone-{}", self.name.trim_start_matches('n')),
             cluster_addr = self.cluster_addr,
             http_addr = self.http_addr,
@@ -224,7 +225,7 @@ enabled = true
         )
     }
 
-    /// Whether a process runs this node, whoever started it.
+    /// Whether this node's process is running, even if `up` did not start it.
     pub(super) fn is_running(&self) -> bool {
         let pid =
             fs::read_to_string(self.dir.join("pid")).ok().and_then(|text| text.trim().parse().ok());
@@ -242,7 +243,7 @@ enabled = true
         }
     }
 
-    /// The end of the log, for a node that did not start.
+    /// Returns the tail of the log, to explain why a node failed to start.
     pub(super) fn last_words(&self) -> String {
         let text = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

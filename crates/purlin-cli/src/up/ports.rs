@@ -1,4 +1,4 @@
-//! Which ports the nodes get, and whether they are free.
+//! Assigns ports to the nodes and checks that they are free.
 
 use std::{
     fs, io,
@@ -38,7 +38,8 @@ pub(super) fn plan(args: &UpArgs) -> Result<Vec<Planned>, Failure> {
         .collect())
 }
 
-/// Tries every port before any process is started, so that a taken one is told by its flag.
+/// Binds every port before any node starts, so that the error for a port in use can name the flag
+/// that changes it.
 pub(super) fn probe(plan: &[Planned]) -> Done {
     for (index, node) in plan.iter().enumerate() {
         let here = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -88,7 +89,7 @@ fn taken(protocol: &str, port: u16, name: &str, flag: &str, index: usize) -> Str
     )
 }
 
-/// The process that listens on `port`, as far as this user may see.
+/// Returns the pid and name of the process that listens on `port`, if this user can see it.
 fn holder(port: u16) -> Option<(u32, String)> {
     let inode = ["/proc/net/tcp", "/proc/net/tcp6", "/proc/net/udp", "/proc/net/udp6"]
         .iter()
@@ -110,8 +111,8 @@ fn holder(port: u16) -> Option<(u32, String)> {
     None
 }
 
-/// Finds the socket bound to `port` in a table of `/proc/net` that is listening (TCP state 0A) or
-/// unconnected (UDP, 07).
+/// Finds the inode of the listening TCP socket (state 0A) or unconnected UDP socket (state 07) on
+/// `port` in a `/proc/net` table.
 fn inode_of(table: &str, port: u16) -> Option<&str> {
     let wanted = format!(":{port:04X}");
     table.lines().skip(1).find_map(|line| {

@@ -1,4 +1,4 @@
-//! What `up` tells the person who started it.
+//! The summary and hints that `up` prints when the cluster is ready.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ pub(super) fn tell(layout: &Layout, pids: &[u32], took: Duration, output: &mut O
             name: &node.name,
             pid,
             url: node.url(),
-            // In the fragment, which browsers never send: it stays out of every log.
+            // Browsers never send the URL fragment, so the token stays out of logs.
             console: format!("{}/#token={}", node.url(), layout.token.reveal()),
             cluster_addr: node.cluster_addr.to_string(),
             dir: &node.dir,

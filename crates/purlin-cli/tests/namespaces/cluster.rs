@@ -16,13 +16,13 @@ use crate::members::{History, Sample, name};
 use crate::network::Network;
 use crate::site::{Site, make_keys};
 
-/// How often each node is asked. Far below every promise that is timed here.
+/// The poll interval per node. It is far shorter than any deadline tested here.
 const EVERY: Duration = Duration::from_millis(100);
 
-/// Patience with a start and with a settling on a machine that does other things as well.
+/// The timeout for a cluster to start and converge on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A cluster over a network whose cables can be cut.
+/// A cluster on a network that supports fault injection.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) network: Network,
@@ -33,8 +33,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts as many nodes as the network has hosts, with `more` in the configuration of each, and waits
-    /// until all see all alive.
+    /// Starts one node per host with `more` appended to its configuration, and waits until every
+    /// node reports all members alive.
     pub(crate) fn start(network: Network, size: usize, more: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         make_keys(Path::new(binary()), folder.path(), TOKEN)
@@ -60,10 +60,10 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every node calls every node alive, and tells how long that took.
+    /// Waits until every node reports all members alive. Returns the time taken.
     ///
     /// # Panics
-    /// When it takes longer than `within`, with everything that was said meanwhile.
+    /// If that takes longer than `within`. The message includes the membership history.
     pub(crate) fn wait_until_all_alive(&self, within: Duration) -> Duration {
         let members = self.size;
         self.wait_until("everybody calls everybody alive", within, |latest| {
@@ -103,14 +103,14 @@ impl Cluster {
         );
     }
 
-    /// The incarnation of every node, as the first one tells it.
+    /// Returns the incarnation of every member, as reported by n1.
     pub(crate) fn lives(&self) -> BTreeMap<String, u64> {
         let sample = self.network.on_host(1, || Sample::take(1, api())).join();
         let said = sample.expect("the thread only asks").said.expect("n1 answers");
         said.into_iter().map(|(name, (_, incarnation))| (name, incarnation)).collect()
     }
 
-    /// Lets time pass and tells everything that was said.
+    /// Samples every node's member list for `period`.
     pub(crate) fn observe(&self, period: Duration) -> History {
         let started = Instant::now();
         let mut history = History::default();
@@ -123,7 +123,8 @@ impl Cluster {
         history
     }
 
-    /// What `purlin` with `arguments` says to the node of a host, if it is content.
+    /// Runs `purlin` with `arguments` against the node on `host`. Returns standard output on
+    /// success.
     pub(crate) fn ask(&self, host: usize, arguments: &[&str]) -> Option<String> {
         let output = self
             .network
@@ -146,7 +147,7 @@ impl Cluster {
         text
     }
 
-    /// Begins to ask every node, each from its own host.
+    /// Starts polling every node, each from its own host.
     fn watch(&self) -> Watch {
         let (told, samples) = mpsc::channel();
         let stop = Arc::new(AtomicBool::new(false));
@@ -166,19 +167,19 @@ impl Cluster {
         Watch { samples, stop, threads }
     }
 
-    /// `kill -9`.
+    /// Kills the node on `host` with `SIGKILL` and reaps it.
     pub(crate) fn kill(&mut self, host: usize) {
         let node = &mut self.nodes[host - 1];
         node.kill().expect("the node runs");
         node.wait().expect("our child");
     }
 
-    /// Starts the node of a host again, on whatever its disk still has.
+    /// Restarts the node on `host` with the data that remains on its disk.
     pub(crate) fn restart(&mut self, host: usize) {
         self.nodes[host - 1] = self.spawn(host);
     }
 
-    /// Takes the data of a node that does not run.
+    /// Deletes the data directory of a stopped node.
     pub(crate) fn lose_disk(&self, host: usize) {
         let data = self.sites[host - 1].folder().join("data");
         fs::remove_dir_all(data).expect("the node kept data there");
@@ -193,14 +194,14 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            // Already gone, when a node died in the test.
+            // Ignore errors: the node may have exited during the test.
             node.kill().ok();
             node.wait().ok();
         }
     }
 }
 
-/// Threads that ask the nodes; they end when this is dropped.
+/// The threads that poll the nodes. They stop when this value is dropped.
 struct Watch {
     samples: mpsc::Receiver<Sample>,
     stop: Arc<AtomicBool>,
@@ -211,13 +212,13 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A panic there was printed there.
+            // A thread that panicked has already printed its message.
             thread.join().ok();
         }
     }
 }
 
-/// What clients of every node show.
+/// The bearer token of all nodes.
 pub(crate) const TOKEN: &str = "token-of-the-namespaces";
 
 /// Where every node serves its API: on the loopback of its own host.

@@ -1,4 +1,4 @@
-//! What members say of each other over time, and what may be demanded of it.
+//! Samples each node's member list over time and checks the resulting history.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,31 +8,31 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::TOKEN;
 
-/// What one node said at one moment.
+/// One node's member list at one moment.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
     pub(crate) at: Instant,
     pub(crate) host: usize,
-    /// Name to (state, incarnation); the reason when the node did not answer.
+    /// State and incarnation by member name, or the error if the request failed.
     pub(crate) said: Result<BTreeMap<String, (String, u64)>, String>,
 }
 
 impl Sample {
-    /// Asks the node that listens on this address of the calling thread's own network.
+    /// Queries the node at `api` in the calling thread's network namespace.
     pub(crate) fn take(host: usize, api: SocketAddr) -> Self {
         let at = Instant::now();
         let said = get(api, "/v1/members").and_then(|body| parse(&body));
         Self { at, host, said }
     }
 
-    /// Whether exactly these members are known and every one is `alive`.
+    /// Whether the node lists exactly `members` members, all `alive`.
     pub(crate) fn all_alive(&self, members: usize) -> bool {
         self.said.as_ref().is_ok_and(|said| {
             said.len() == members && said.values().all(|(state, _)| state == "alive")
         })
     }
 
-    /// Whether this node calls that one `down`.
+    /// Whether the sampled node reports the node on `host` as `down`.
     pub(crate) fn calls_down(&self, host: usize) -> bool {
         self.state_of(host) == Some("down")
     }
@@ -43,17 +43,17 @@ impl Sample {
     }
 }
 
-/// Everything that was said while a fault was on.
+/// All samples taken during a fault.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) samples: Vec<Sample>,
 }
 
 impl History {
-    /// Every sample in which a member is neither `alive` nor `suspect`, is missing, or in which the
-    /// node itself did not answer: one sentence each.
+    /// Returns one message per problem in the samples: a member that is missing, unexpected, or
+    /// neither `alive` nor `suspect`, or a node that did not respond.
     ///
-    /// A suspicion is what a fault ought to cause; a verdict on the living is what it must not.
+    /// A fault may make a running member suspect, but must not get it declared down.
     pub(crate) fn false_verdicts(&self, members: usize) -> Vec<String> {
         let mut found = Vec::new();
         for sample in &self.samples {
@@ -78,8 +78,8 @@ impl History {
         found
     }
 
-    /// The longest time between two samples of one node, from the first sample of all: a history
-    /// with holes proves little.
+    /// Returns the longest time between two consecutive samples of one node. Long gaps can hide
+    /// state changes.
     pub(crate) fn longest_gap(&self) -> Duration {
         let mut last: BTreeMap<usize, Instant> = BTreeMap::new();
         let mut longest = Duration::ZERO;
@@ -91,7 +91,7 @@ impl History {
         longest
     }
 
-    /// The changes of opinion, one line each, for a failing test's output.
+    /// Formats the changes in each node's member list, one per line, for a failing test's output.
     pub(crate) fn told(&self, since: Instant) -> String {
         let mut text = String::new();
         let mut last: BTreeMap<usize, String> = BTreeMap::new();
@@ -121,7 +121,7 @@ pub(crate) fn name(host: usize) -> String {
     format!("n{host}")
 }
 
-/// The body of a member list as states and incarnations by name.
+/// Parses a `/v1/members` response into state and incarnation by name.
 fn parse(body: &str) -> Result<BTreeMap<String, (String, u64)>, String> {
     let json: serde_json::Value =
         serde_json::from_str(body).map_err(|error| format!("no JSON: {error}: {body}"))?;
@@ -138,7 +138,7 @@ fn parse(body: &str) -> Result<BTreeMap<String, (String, u64)>, String> {
     Ok(said)
 }
 
-/// One HTTP request, by hand: the fewer parts of ours in the checker, the better.
+/// Sends a GET request over a plain socket, to keep the checker independent of the code under test.
 fn get(api: SocketAddr, path: &str) -> Result<String, String> {
     const PATIENCE: Duration = Duration::from_secs(2);
     let fault = |error: std::io::Error| error.to_string();

@@ -1,4 +1,4 @@
-//! Writers that never stop, what they were promised, and what can be read in the end.
+//! Continuous writers, and a check of their acknowledged writes against the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -13,10 +13,10 @@ use serde_json::Value;
 
 use crate::{cluster::TOKEN, network::Network};
 
-/// Keys that each writer has for itself.
+/// The size of each writer's private key space.
 const OWN_KEYS: usize = 400;
 
-/// Keys that all writers write.
+/// The number of keys that all writers share.
 const SHARED_KEYS: usize = 50;
 
 /// How long an answer may take before its outcome counts as unknown.
@@ -25,14 +25,14 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const MAP: &str = "soak-map";
 const SET: &str = "soak-set";
 
-/// How an operation ended, as its writer was told.
+/// The outcome of an operation, as its writer observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Told {
-    /// Acknowledged.
+    /// The node acknowledged the operation.
     Done,
-    /// The node did not take it.
+    /// The node refused the operation or was unreachable.
     NotDone,
-    /// The answer never came, or said so.
+    /// No response arrived, or the response reported an unknown outcome.
     Unknown,
 }
 
@@ -49,26 +49,26 @@ enum Act {
     Count,
 }
 
-/// What one writer did, in its order.
+/// The operations of one writer, in order.
 #[derive(Debug)]
 pub(crate) struct Record {
     writer: usize,
     acts: Vec<(Act, Told, Fate)>,
 }
 
-/// What was to become of the node that took an operation.
+/// What the test plans for the node that a writer uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Fate {
-    /// Its disk stays.
+    /// The node keeps its disk.
     Lasting = 0,
-    /// It is cut off from everybody, and its disk is about to be lost.
+    /// The node is being isolated and will lose its disk.
     Doomed = 1,
-    /// The writer is to stop.
+    /// The writer must stop.
     Over = 2,
 }
 
-/// A writer at work on a host.
+/// A writer thread running on one host.
 #[derive(Debug)]
 pub(crate) struct Writer {
     fate: Arc<AtomicU8>,
@@ -106,10 +106,10 @@ fn write(writer: usize, api: SocketAddr, fate: &AtomicU8) -> Record {
         let act = next(writer, turn);
         let told = client.act(writer, &act);
         if told == Told::NotDone {
-            // Its node is down; the next try is another operation.
+            // The node is down. Pause, then send a new operation instead of retrying.
             thread::sleep(Duration::from_millis(50));
         }
-        // Doomed as soon as either end of the operation was.
+        // An operation is `Doomed` if that was set at its start or at its end.
         let now =
             if fate.load(Ordering::SeqCst) == Fate::Doomed as u8 { Fate::Doomed } else { now };
         acts.push((act, told, now));
@@ -117,7 +117,7 @@ fn write(writer: usize, api: SocketAddr, fate: &AtomicU8) -> Record {
     Record { writer, acts }
 }
 
-/// What a writer does in this turn: half of it writes keys, its own more often than shared ones.
+/// Returns a writer's operation for `turn`. Half are map writes, mostly to the writer's own keys.
 fn next(writer: usize, turn: usize) -> Act {
     let value = format!("{writer}.{turn}");
     let round = turn / 8;
@@ -130,7 +130,7 @@ fn next(writer: usize, turn: usize) -> Act {
     }
 }
 
-/// A connection that is kept, and made again when it broke.
+/// An HTTP client that reuses its connection and reconnects after an error.
 struct Client {
     api: SocketAddr,
     connection: Option<BufReader<TcpStream>>,
@@ -156,7 +156,7 @@ impl Client {
         }
     }
 
-    /// One request. Without a connection nothing was asked, so nothing was done.
+    /// Sends one request. If connecting fails, the outcome is not done.
     fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<(u16, Vec<u8>), Told> {
         if self.connection.is_none() {
             let stream = TcpStream::connect_timeout(&self.api, PATIENCE)
@@ -231,7 +231,7 @@ fn counter(writer: usize) -> String {
     format!("/v1/counters/soak-{writer}")
 }
 
-/// Everything that can be read at one node.
+/// The map, set and counters as read from one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Readable {
     map: BTreeMap<String, String>,
@@ -240,7 +240,7 @@ pub(crate) struct Readable {
 }
 
 impl Readable {
-    /// Reads all of it at the node of the calling thread's own network.
+    /// Reads the state from the node at `api` in the calling thread's network namespace.
     pub(crate) fn at(api: SocketAddr, writers: &[usize]) -> Option<Self> {
         let mut client = Client { api, connection: None };
         let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -273,20 +273,21 @@ impl Readable {
     }
 }
 
-/// What the comparison of promises and state came to.
+/// The result of comparing the writers' records with the final state.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     pub(crate) acknowledged: usize,
     pub(crate) unknown: usize,
     pub(crate) refused: usize,
-    /// Acknowledged by a node that lost its disk before it could tell anybody, and gone.
+    /// Acknowledged writes that are missing because their node lost its disk before replicating
+    /// them.
     pub(crate) lost_with_the_disk: Vec<String>,
 }
 
-/// Compares what was promised with what can be read.
+/// Compares the writers' records with the final state.
 ///
 /// # Errors
-/// What is missing without excuse, came back, or was never written.
+/// Describes a value that was lost without a disk loss, reappeared, or was never written.
 pub(crate) fn check(records: &[Record], readable: &Readable) -> Result<Verdict, String> {
     let mut verdict = Verdict::default();
     let mut keys: BTreeMap<&str, Story<'_>> = BTreeMap::new();
@@ -365,11 +366,11 @@ pub(crate) fn check(records: &[Record], readable: &Readable) -> Result<Verdict, 
     Ok(verdict)
 }
 
-/// What happened to one key.
+/// The operations on one key.
 #[derive(Debug, Default)]
 struct Story<'a> {
     did: Vec<Did<()>>,
-    /// Who did each, what it wrote, and whether it was acknowledged on a doomed disk.
+    /// Per operation: the writer, the value, and whether a `Doomed` node acknowledged it.
     by: Vec<(usize, Option<&'a str>, bool)>,
 }
 
@@ -382,7 +383,8 @@ impl<'a> Story<'a> {
         self.did(writer, None, is_sure, false);
     }
 
-    /// A writer has seen what it did before: it asks one node, which reads its own writes.
+    /// Records an operation. It causally follows the writer's earlier operations, because the
+    /// writer uses one node and that node reads its own writes.
     fn did(&mut self, writer: usize, value: Option<&'a str>, is_sure: bool, doomed: bool) {
         let seen = self.by.iter().enumerate().filter(|(_, (by, ..))| *by == writer);
         let seen = seen.map(|(op, _)| op).collect();
@@ -405,7 +407,7 @@ impl<'a> Story<'a> {
             .map_err(|violation| format!("{key}: {violation}; read {read:?}, told {:?}", self.by))
     }
 
-    /// Notes the last doomed write of each writer that nothing readable shows.
+    /// Records each writer's last write as lost if it was `Doomed` and is absent from `read`.
     fn note_losses(&self, key: &str, read: &BTreeSet<&str>, verdict: &mut Verdict) {
         for (op, (writer, value, doomed)) in self.by.iter().enumerate() {
             let later = self.by[op + 1..].iter().any(|(by, ..)| by == writer);

@@ -1,5 +1,5 @@
-//! Keys, locks and elections from the command line: what a majority agrees on, and what a command may
-//! rely on while it runs.
+//! Tests of `purlin kv`, `lock` and `elect`: consistency, and the guarantees for a command that
+//! runs under a lease.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use nix::{
     unistd::Pid,
 };
 
-/// Waits until there is a leader, and every node has heard of it.
+/// Waits until a leader is elected and every node accepts writes.
 fn until_led(cluster: &Cluster) {
     for node in 1..=cluster.nodes {
         wait_until("there is a leader", PATIENCE, || {
@@ -22,13 +22,13 @@ fn until_led(cluster: &Cluster) {
     }
 }
 
-/// Starts the binary without waiting for its end.
+/// Starts the binary in the background.
 fn begin(cluster: &Cluster, node: u16, args: &[&str]) -> Child {
     let mut command = cluster.at(node, args);
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// How many wait for a lock.
+/// Returns the number of clients waiting for the lock `name`.
 fn waiting(cluster: &Cluster, name: &str) -> u64 {
     let report = get_json(cluster.http_port, &format!("/v1/locks/{name}"));
     report.and_then(|report| report["waiting"].as_u64()).unwrap_or_default()
@@ -57,7 +57,7 @@ fn keys_are_agreed_on_and_a_condition_that_does_not_hold_has_its_own_exit_code()
     let (code, _, err) = cluster.ask(1, &["kv", "txn", r#"{"then": [{"put": {}}]}"#]);
     assert!(code == Some(1) && err.contains("bad_input"), "{err}");
     assert!(cluster.done(2, &["kv", "ls", "a/"]).contains("a/c"));
-    // From the beginning: whatever node is asked, it has it all.
+    // Any node can replay all changes from revision 0.
     let watched = cluster.done(2, &["kv", "watch", "a/", "--from", "0", "--count", "4"]);
     let keys: Vec<&str> = watched.lines().filter_map(|line| line.split(' ').nth(2)).collect();
     assert_eq!(keys, ["a/b", "a/b", "a/c", "a/b"]);
@@ -77,7 +77,8 @@ fn a_command_runs_under_a_lock_with_a_fence_and_its_exit_code_is_handed_on() {
         .ask(1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", "echo $PURLIN_FENCE; exit 7"]);
     assert_eq!(code, Some(7), "{err}");
     let first: u64 = out.trim().parse().unwrap();
-    // Held until its file is there; the next one waits, a third does not want to.
+    // The first client holds the lock until the flag file exists. The second waits, and the third
+    // fails without waiting.
     let flag = cluster.scene.path("go-on");
     let wait = format!("echo has it; while [ ! -e {} ]; do sleep 0.05; done", flag.display());
     let mut holder = begin(&cluster, 1, &["lock", "job", "--ttl", "60s", "--", "sh", "-c", &wait]);
@@ -110,7 +111,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     let port = cluster.http_port;
-    // Renewing and ending may be asked again: nothing is done twice.
+    // Renewing and releasing a lease are idempotent, so they can be retried.
     let again = |method: &str, path: &str| {
         wait_until("it is answered", PATIENCE, || ask_json(method, port, path))
     };
@@ -124,7 +125,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     assert_eq!(cluster.ask(1, &["kv", "get", "with-lease"]).0, Some(1));
     let (code, _, err) = cluster.ask(2, &["kv", "put", "with-lease", "v", "--lease", lease]);
     assert!(code == Some(1) && err.contains("is over, or never was"), "{err}");
-    // That of a lock serves as well, and is over with it.
+    // A key can also use a lock's lease, and is deleted when the lock is released.
     let purlin = format!("{} --node {} kv", binary(), cluster.url(2));
     let script = format!("{purlin} put of-lock v --lease $PURLIN_LEASE && {purlin} get of-lock");
     let held = ["lock", "job", "--ttl", "60s", "--", "sh", "-c", &script];
@@ -134,7 +135,7 @@ fn a_key_ends_with_the_lease_it_was_written_with() {
     });
 }
 
-/// A command that no SIGTERM ends, under a lock; and its process number.
+/// Runs a command that ignores SIGTERM under a lock. Returns the holder and the command's pid.
 fn hold_stubbornly(cluster: &Cluster, name: &str, ttl: &str) -> (Child, i32) {
     let script = "trap '' TERM; echo $$; while true; do sleep 0.05; done";
     let mut holder = begin(cluster, 1, &["lock", name, "--ttl", ttl, "--", "sh", "-c", script]);
@@ -148,10 +149,10 @@ fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
     let (mut holder, pid) = hold_stubbornly(&cluster, "job", "15s");
-    // A majority is gone: nobody can renew anything.
+    // Without a majority the lease cannot be renewed.
     cluster.signal(2, Signal::SIGKILL);
     cluster.signal(3, Signal::SIGKILL);
-    // It ignores SIGTERM, so it is killed.
+    // The command ignores SIGTERM, so it is killed.
     assert_eq!(holder.wait().unwrap().code(), Some(137));
     wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
 }
@@ -160,12 +161,13 @@ fn a_command_is_stopped_when_its_lock_can_no_longer_be_renewed() {
 fn a_command_does_not_outlive_its_lock_when_that_is_killed_or_stopped() {
     let cluster = Cluster::start(3);
     until_led(&cluster);
-    // Killed, at once: long before the lease is over.
+    // If the holder is killed, the command is killed at once, long before the lease expires.
     let (mut killed, pid) = hold_stubbornly(&cluster, "killed", "3600s");
     killed.kill().unwrap();
     killed.wait().unwrap();
     wait_until("the command is gone", PATIENCE, || is_gone(pid).then_some(()));
-    // Stopped, when the lease is over, which nobody renews.
+    // If the holder is stopped, renewals stop and the command is killed by the time the lease
+    // expires.
     let (mut stopped, pid) = hold_stubbornly(&cluster, "stopped", "5s");
     let number = Pid::from_raw(i32::try_from(stopped.id()).unwrap());
     kill(number, Signal::SIGSTOP).unwrap();
@@ -198,15 +200,15 @@ fn one_is_elected_everybody_sees_who_and_the_next_follows() {
     fs::write(&flag, "").unwrap();
     assert!(first.wait().unwrap().success());
     seen(1, "bob leads with token");
-    // Asked to end, it ends its command, resigns, and says how the command ended.
+    // On SIGTERM, `elect` stops its command, resigns and returns the command's exit code.
     let pid = i32::try_from(second.id()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGTERM).unwrap();
     assert_eq!(second.wait().unwrap().code(), Some(143));
     seen(1, "nobody leads");
 }
 
-/// Two of three are killed. One goes on alone, as it is told to, and the two are no majority when they are
-/// back.
+/// Kills two of three nodes and recovers the group on the survivor. The two must not form a
+/// majority when they restart.
 #[test]
 fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_as_one() {
     let mut cluster = Cluster::start(3);
@@ -217,7 +219,7 @@ fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_
     };
     let (code, _, err) = recover(&cluster, 1, &["--yes-lose"]);
     assert!(code == Some(1) && err.contains("nothing is lost"), "{err}");
-    // It has it: what the others alone know would be lost.
+    // Ensure that n1 has the write: entries stored only on the other nodes would be lost.
     assert_eq!(cluster.done(1, &["kv", "get", "kept"]), "yes");
     for node in [2, 3] {
         cluster.signal(node, Signal::SIGKILL);
@@ -236,7 +238,7 @@ fn a_survivor_goes_on_alone_when_told_to_and_the_lost_majority_cannot_come_back_
     assert_eq!(code, Some(0), "{out}{err}");
     assert_eq!(cluster.done(1, &["kv", "get", "kept"]), "yes");
     cluster.done(1, &["kv", "put", "after", "yes"]);
-    // Both are back with their disks. They would be a majority of what they remember.
+    // Both nodes restart with their data. They would be a majority of the old membership.
     for node in [2, 3] {
         cluster.start_by_hand(node);
     }

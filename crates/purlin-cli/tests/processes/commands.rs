@@ -1,4 +1,4 @@
-//! The commands that ask a running cluster.
+//! Tests of the client commands against a running cluster.
 
 use std::{
     net::{TcpListener, UdpSocket},
@@ -22,7 +22,7 @@ fn ping_measures_and_knows_who_is_not_there() {
 fn drain_waits_until_the_node_has_left_and_its_process_has_ended() {
     let cluster = Cluster::start(3);
     let (code, out, err) = told(&cluster.scene.run(&["drain", "n3"]));
-    // At once, without a second try.
+    // The ports must be free immediately, without a retry.
     TcpListener::bind(("127.0.0.1", cluster.http_port + 2)).unwrap();
     TcpListener::bind(("127.0.0.1", cluster.cluster_port + 2)).unwrap();
     UdpSocket::bind(("127.0.0.1", cluster.cluster_port + 2)).unwrap();
@@ -113,7 +113,7 @@ fn members_shows_a_table_and_watch_shows_changes() {
 #[test]
 fn a_node_that_does_not_answer_is_passed_over() {
     let cluster = Cluster::start(3);
-    // It still accepts connections: only the missing answer gives it away.
+    // A paused node still accepts connections, so only a response timeout detects it.
     cluster.signal(1, nix::sys::signal::Signal::SIGSTOP);
     let (code, out, err) = told(&cluster.scene.run(&["status"]));
     cluster.signal(1, nix::sys::signal::Signal::SIGCONT);

@@ -1,4 +1,4 @@
-//! What the others see when a node is killed or paused.
+//! Tests how the other members react when a node is killed or paused.
 
 use std::{
     path::Path,
@@ -13,8 +13,8 @@ use serde_json::Value;
 fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation() {
     let mut cluster = Cluster::start(3);
     let mut lives = vec![cluster.latest(1, "n2").unwrap().incarnation];
-    // The promise is two seconds. A machine that is busy with something else may fail to give the
-    // others that much time once, not again and again.
+    // Detection must take under two seconds. A busy machine may miss that deadline occasionally, so
+    // allow up to five attempts.
     let mut noticed = Vec::new();
     while noticed.iter().all(|after| *after >= Duration::from_secs(2)) {
         assert!(noticed.len() < 5, "down after {noticed:?}, never within two seconds");
@@ -44,7 +44,7 @@ fn a_killed_node_is_down_for_the_others_and_comes_back_under_a_new_incarnation()
         lives.push(one.incarnation);
     }
     lives.pop();
-    // An old life is over for good: at no time does anybody call it alive again.
+    // No node may ever report an old incarnation as alive again.
     let watch = Instant::now();
     while watch.elapsed() < Duration::from_secs(3) {
         for node in 1..=3 {
@@ -68,7 +68,8 @@ fn a_paused_node_is_suspected_then_down_then_back_and_nobody_else_flaps() {
     for node in [1, 3] {
         cluster.wait_for_state(node, "n2", "down", PATIENCE);
     }
-    // Long enough for every back-off to have grown, and for a verdict on the living to come.
+    // Wait long enough for every back-off to grow and for a running node to be falsely declared
+    // down.
     let paused = Instant::now();
     while paused.elapsed() < Duration::from_secs(5) {
         nobody_else_flaps(&cluster);
@@ -83,8 +84,8 @@ fn a_paused_node_is_suspected_then_down_then_back_and_nobody_else_flaps() {
         (ok(1, "n2") && ok(3, "n2") && ok(2, "n1") && ok(2, "n3")).then_some(())
     });
     assert!(cluster.latest(1, "n2").unwrap().incarnation >= before.incarnation);
-    // A suspicion may be over before anybody looks; what was published stays. One node may hear of
-    // the verdict only; whoever passed it suspected first.
+    // Polling can miss the suspect state, so read the event log. One node may receive only the down
+    // verdict, but the node that declared it must have suspected n2 first.
     let mut is_suspected_first = false;
     for node in [1, 3] {
         let (code, out, err) = cluster.ask(node, &["events", "--output", "json"]);
@@ -104,7 +105,7 @@ fn a_paused_node_is_suspected_then_down_then_back_and_nobody_else_flaps() {
     assert!(is_suspected_first, "nobody suspected n2 before it was down");
 }
 
-/// n1 and n3 hear each other all the time.
+/// Asserts that n1 and n3 report each other as alive or suspect.
 fn nobody_else_flaps(cluster: &Cluster) {
     for (node, other) in [(1, "n3"), (3, "n1")] {
         let Some(Member { state, .. }) = cluster.latest(node, other) else { continue };

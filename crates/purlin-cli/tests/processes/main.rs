@@ -1,7 +1,8 @@
-//! Real processes of the real binary: killed, paused, drained and fed with bad input.
+//! Tests that run the `purlin` binary as real processes, and kill, pause, drain and feed them bad
+//! input.
 //!
-//! One program for all, so that it is linked once; `support` is the only place that knows how the
-//! processes are started.
+//! All tests share one test binary, so it is linked only once. Only `support` knows how to start
+//! the processes.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
 

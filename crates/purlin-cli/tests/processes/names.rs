@@ -1,4 +1,4 @@
-//! Who is present where, said and seen through real nodes, one of which is killed.
+//! Tests of the presence, registry and group commands on real nodes, one of which is killed.
 
 use std::{
     process::{Child, Stdio},
@@ -12,7 +12,7 @@ use nix::{
 
 use crate::support::{Cluster, PATIENCE, collect, wait_until, wait_until_or};
 
-/// A command in the background, with what it said and what it noted on standard error.
+/// A background command with its captured standard output and standard error.
 struct Running {
     child: Child,
     said: Arc<Mutex<Vec<String>>>,
@@ -82,11 +82,12 @@ fn presences_are_seen_by_all_and_those_of_a_killed_node_go_with_the_verdict() {
     });
     let counts = Running::start(&cluster, 1, &["presence", "counts", "--prefix", "room/"]);
     counts.wait_until_said("room/7  n2 1, n3 1");
-    // Ctrl-C is a goodbye.
+    // Ctrl-C removes the presence.
     assert_eq!(eve.end(), Some(0));
     counts.wait_until_said("room/7  n3 1");
     watch.wait_until_said("unregistered");
-    // A killed node's presence does not wait for its lease, which is longer than our patience.
+    // A killed node's presence must be removed before its lease expires. The lease is longer than
+    // the test timeout.
     drop(ada);
     cluster.signal(3, Signal::SIGKILL);
     watch.wait_until_said("node_down");

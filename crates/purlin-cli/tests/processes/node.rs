@@ -1,4 +1,5 @@
-//! `purlin node` and the commands around it: bad input is one clear sentence and an exit code.
+//! Tests of `purlin node` and related commands: bad input yields one clear message and an exit
+//! code.
 
 use std::{
     fs,
@@ -11,7 +12,8 @@ use nix::sys::signal::Signal;
 
 use crate::support::{Cluster, PATIENCE, Scene, told, wait_until};
 
-/// A directory a node could start from: authority, certificate, gossip key, configuration.
+/// Creates a node's authority, certificate, gossip key and configuration. Returns its HTTP and
+/// cluster ports.
 fn prepared(scene: &Scene, more: &str) -> (u16, u16) {
     for args in [
         &["cert", "new-ca", "--out", "ca"][..],
@@ -52,7 +54,7 @@ fn an_unknown_config_key_names_file_line_and_nearest_match() {
 fn an_unwritable_data_dir_is_one_sentence() {
     let scene = Scene::new();
     prepared(&scene, "");
-    // A file in the way stops root too, which no permission does.
+    // Block the path with a file, because permissions would not stop root.
     fs::write(scene.path("n1/data"), "").unwrap();
     let err = refusal(&scene, &["node", "--data", "n1"]);
     assert!(err.contains("data dir") && err.contains("is not usable: cannot create"), "{err}");
@@ -123,7 +125,7 @@ fn every_kind_of_setting_can_come_from_flag_or_variable() {
     ] {
         assert!(out.contains(line), "{line} is not in:\n{out}");
     }
-    // What is shown is a config file.
+    // The output of `config show` is a valid configuration file.
     fs::write(scene.path("shown.toml"), &out).unwrap();
     let (code, out, err) = told(&scene.run(&["config", "check", "--config", "shown.toml"]));
     assert_eq!(code, Some(0), "{out}{err}");
@@ -191,7 +193,7 @@ fn a_wrong_command_line_is_exit_code_2() {
         &["drain"],
         &["completions", "tcsh"],
     ] {
-        // `drain` asks who is there before it can know that nobody was named.
+        // `drain` fetches the member list before it checks for a node name, so it may exit with 4.
         let (code, _, err) = told(&scene.run(args));
         let wanted: &[i32] = if args == ["drain"] { &[2, 4] } else { &[2] };
         assert!(wanted.contains(&code.unwrap()), "{args:?}: {code:?} {err}");
@@ -203,7 +205,7 @@ fn a_lost_answer_is_exit_code_3() {
     let scene = Scene::new();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    // Takes the request and hangs up: whether it was done, nobody can say.
+    // The mock reads the request and closes the connection, so the outcome is unknown.
     let server = thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut request = [0; 4096];

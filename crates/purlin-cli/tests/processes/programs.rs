@@ -1,4 +1,4 @@
-//! Programs run through real nodes, one of which is killed.
+//! Tests of supervised programs on real nodes, one of which is killed.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use crate::support::{
     Cluster, PATIENCE, collect, get_json, is_gone, told, wait_until, wait_until_or,
 };
 
-/// The program `name` as `node` knows it.
+/// Fetches the report of the program `name` from `node`.
 fn program(cluster: &Cluster, node: u16, name: &str) -> Option<Value> {
     get_json(cluster.http_port + node - 1, &format!("/v1/supervised/{name}"))
 }
@@ -31,12 +31,12 @@ fn number(node: &Value) -> u16 {
     node.as_str().unwrap().trim_start_matches('n').parse().unwrap()
 }
 
-/// What it wrote, as `node` tells it.
+/// Runs `purlin logs` against `node`.
 fn logs(cluster: &Cluster, node: u16, args: &[&str]) -> (Option<i32>, String, String) {
     cluster.ask(node, &[&["logs"], args].concat())
 }
 
-/// `purlin logs -f` in the background, with what it said.
+/// A background `purlin logs -f` with its captured output.
 struct Following {
     child: Child,
     said: Arc<Mutex<Vec<String>>>,
@@ -88,7 +88,7 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
         Some(pids.split(' ').map(|pid| pid.parse().unwrap()).collect())
     });
     assert!(pids.len() == 2 && pids.iter().all(|pid| !is_gone(*pid)));
-    // Asked for again, it is there already; something else of that name is refused.
+    // Running the same program again succeeds. A different program with the same name is refused.
     let (code, out, err) = cluster.ask(reader, &run);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains("is there already"), "{out}");
@@ -110,13 +110,13 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
     assert!(now > fence, "{second}");
     let here_now = format!("here {} fence {now} again 1", second["node"].as_str().unwrap());
     following.wait_until_said(&here_now);
-    // Each of those left tells the same, whichever runs it.
+    // Both surviving nodes return the output, whichever of them runs the program.
     for node in [reader, other] {
         wait_until("its output is read", PATIENCE, || {
             logs(&cluster, node, &["nightly"]).1.contains(&here_now).then_some(())
         });
     }
-    // What the dead node kept is there when it is back.
+    // The output stored on the killed node is readable after that node restarts.
     cluster.start_by_hand(dead);
     wait_until_or(
         "the old output is read",
@@ -140,7 +140,7 @@ fn a_program_runs_elsewhere_when_its_node_is_killed_and_no_copy_of_it_is_left() 
     });
     let (code, _, err) = cluster.ask(reader, &["stop", "nightly"]);
     assert_eq!(code, Some(1), "{err}");
-    // Its output outlives it.
+    // The output remains readable after the program is stopped.
     let (code, out, err) = logs(&cluster, reader, &["nightly"]);
     assert_eq!(code, Some(0), "{err}");
     assert!(out.contains(&here_now) && err.contains("-- ended: killed by SIGTERM"), "{out}{err}");
@@ -174,7 +174,7 @@ fn a_program_runs_where_it_is_pinned_to_and_a_sick_one_is_released_by_name() {
     let cluster = Cluster::start(3);
     for node in 1..=3 {
         let (name, zone) = (format!("at-{node}"), format!("zone-{node}"));
-        // A node is a host of programs once this one has heard of it.
+        // Retry: n1 can place a program on a node only after learning that the node runs programs.
         let out = wait_until("it runs", PATIENCE, || {
             let run = ["run", &name, "--zone", &zone, "--", "sleep", "1000"];
             let (code, out, _) = cluster.ask(1, &run);
@@ -224,11 +224,11 @@ fn what_cannot_be_run_is_refused_in_a_sentence_and_nothing_of_it_stays() {
         let (code, _, err) = cluster.ask(1, args);
         assert_eq!(code, Some(1), "{args:?}: {err}");
     }
-    // One that runs once is forgotten and leaves its output.
+    // A run-once program is removed when it exits, but its output remains.
     let once = ["run", "once", "--restart", "never", "--", "sh", "-c", "pwd; echo $PURLIN_NODE"];
     let (code, _, err) = cluster.ask(1, &once);
     assert_eq!(code, Some(0), "{err}");
-    // The directory that the command line was in.
+    // The program starts in the working directory of `purlin run`.
     let here = cluster.scene.dir.path().canonicalize().unwrap();
     let expected = format!("{}\n{}\n", here.display(), cluster.url(1));
     wait_until_or(
@@ -242,7 +242,7 @@ fn what_cannot_be_run_is_refused_in_a_sentence_and_nothing_of_it_stays() {
     });
 }
 
-/// What a program says while its node goes is on disk when the node is gone.
+/// Output that a program writes during a drain is on disk when the node exits.
 #[test]
 fn the_last_words_of_a_program_outlive_its_node() {
     let mut cluster = Cluster::start(1);
@@ -262,7 +262,7 @@ fn the_last_words_of_a_program_outlive_its_node() {
     assert!(lines.last().unwrap().contains("ended: "), "{:?}", lines.last());
 }
 
-/// Without the token nobody runs, stops or reads anything.
+/// Running a program, stopping it and reading its logs all require the token.
 #[test]
 fn programs_need_the_token() {
     let cluster = Cluster::start(1);

@@ -1,4 +1,4 @@
-//! The log of the groups of a node, looked at and repaired while the node is down.
+//! Tests of verifying and repairing the Raft log of a stopped node.
 
 use std::{os::unix::fs::FileExt as _, path::PathBuf};
 
@@ -7,7 +7,8 @@ use purlin::store::{GroupId, RealDisk, SharedLog, SharedLogConfig};
 
 use crate::support::{Cluster, Scene, told};
 
-/// A log of two groups, and its first segment, in which the record of entry 3 of group 1 is hurt.
+/// Creates a log of two groups and corrupts entry 3 of group 1. Returns the log's directory and the
+/// path of its first segment.
 fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
     let dir = scene.path("log");
     let config = SharedLogConfig { segment_bytes: 64 << 10, ..SharedLogConfig::default() };
@@ -25,7 +26,8 @@ fn hurt_log(scene: &Scene) -> (PathBuf, PathBuf) {
     drop(log);
     let segment = dir.join(format!("{:020}.seg", 1));
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
-    // Behind the header, three records of 152 bytes and the fourth's own header and first bytes.
+    // Skip the segment header, three records of 152 bytes, and the fourth record's header and first
+    // bytes.
     file.write_all_at(b"!", 24 + 3 * 152 + 60).unwrap();
     (dir, segment)
 }

@@ -1,4 +1,4 @@
-//! `purlin status`, readiness and `/v1/alarms` tell what is wrong.
+//! Tests that `purlin status`, the readiness check and `/v1/alarms` report problems.
 
 use std::io::{Read as _, Write as _};
 

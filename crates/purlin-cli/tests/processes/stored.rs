@@ -1,6 +1,7 @@
-//! What an earlier release stored, read back whole.
+//! Tests that all data stored by an earlier release is still readable.
 //!
-//! `tests/stored/record` wrote the folders there; each holds a format of stored data.
+//! The script `tests/stored/record` wrote the fixtures in `tests/stored`, one folder per storage
+//! format.
 
 use std::{cell::RefCell, fs, path::Path, process::Command, time::Duration};
 
@@ -14,7 +15,7 @@ struct Read {
     printed: String,
 }
 
-/// Reads `reads.txt`: each command stands behind `$ `, what it printed follows.
+/// Parses `reads.txt`: each command is on a line that starts with `$ `, followed by its output.
 fn recorded(path: &Path) -> Vec<Read> {
     let text = fs::read_to_string(path).unwrap();
     let mut reads: Vec<Read> = Vec::new();
@@ -68,7 +69,7 @@ fn all_is_read_back(format: &str) {
         .arg(&dir)
         .status();
     assert!(unpacked.unwrap().success());
-    // Certificates of nodes end after a year, that of the authority after ten.
+    // Renew the node certificates, which expire after a year. The authority lasts ten years.
     let at = |name: &str| dir.join(name).to_str().unwrap().to_owned();
     for node in ["n1", "n2", "n3"] {
         let renewed = scene.run(&["cert", "renew", node, "--ca", &at("ca"), "--out", &at(node)]);

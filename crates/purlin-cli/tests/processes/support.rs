@@ -1,6 +1,6 @@
-//! Real processes of the real binary, each test with its own directory and ports.
+//! Fixtures that run the `purlin` binary. Each test gets its own directory and ports.
 //!
-//! Everything waits on conditions; a deadline only ends a wait that has failed.
+//! All waits poll for a condition. A deadline only ends a wait that has failed.
 
 use std::{
     fs,
@@ -19,11 +19,11 @@ use nix::{
 };
 use serde_json::Value;
 
-/// Long enough for a machine that compiles something else at the same time: only a wait that has
-/// failed lasts so long.
+/// The timeout for waits. It allows for a machine that is busy compiling, so only a failing test
+/// reaches it.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// How long one answer may take. Only a node that was stopped needs all of it.
+/// The response timeout. Only a paused node reaches it.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
 pub(crate) fn binary() -> &'static str {
@@ -38,7 +38,7 @@ pub(crate) struct Member {
     pub(crate) state: String,
 }
 
-/// A directory of its own for one test: data and per-user state.
+/// One test's temporary directory, for node data and per-user state.
 pub(crate) struct Scene {
     pub(crate) dir: tempfile::TempDir,
 }
@@ -52,7 +52,7 @@ impl Scene {
         self.dir.path().join(name)
     }
 
-    /// The binary with `args`, blind to whatever clusters and settings the developer has.
+    /// Builds a `purlin` command that is isolated from the developer's own clusters and settings.
     pub(crate) fn purlin(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
         for (name, _) in
@@ -83,7 +83,7 @@ pub(crate) fn told(output: &Output) -> (Option<i32>, String, String) {
     )
 }
 
-/// A running `purlin up`; dropping it ends all its nodes.
+/// A running `purlin up`. Dropping it kills all its nodes.
 pub(crate) struct Cluster {
     pub(crate) scene: Scene,
     pub(crate) http_port: u16,
@@ -99,7 +99,7 @@ impl Cluster {
         Self::start_with(Scene::new(), nodes, &[])
     }
 
-    /// Starts `up` in `scene` and waits until it says that all is ready.
+    /// Starts `up` in `scene` and waits until it reports that the cluster is ready.
     pub(crate) fn start_with(scene: Scene, nodes: u16, more: &[&str]) -> Self {
         for _ in 0..20 {
             let (http_port, cluster_port) = free_ports(nodes);
@@ -180,7 +180,7 @@ impl Cluster {
         kill(Pid::from_raw(i32::try_from(self.up.id()).unwrap()), signal).unwrap();
     }
 
-    /// Waits for `up` itself to end; its exit code.
+    /// Waits for `up` to exit and returns its exit code.
     pub(crate) fn wait_for_end(&mut self) -> Option<i32> {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -206,7 +206,7 @@ impl Cluster {
         self.by_hand.push(child);
     }
 
-    /// What `node` says of the cluster now; `None` when it does not answer.
+    /// Returns the member list of `node`, or `None` if it does not respond.
     pub(crate) fn members(&self, node: u16) -> Option<Vec<Member>> {
         let value = get_json(self.http_port + node - 1, "/v1/members")?;
         let text = |value: &Value| value.as_str().unwrap().to_owned();
@@ -218,7 +218,7 @@ impl Cluster {
         Some(members.collect())
     }
 
-    /// The state of the latest life of `name` in the eyes of `node`.
+    /// Returns the latest incarnation of `name`, as reported by `node`.
     pub(crate) fn latest(&self, node: u16, name: &str) -> Option<Member> {
         self.members(node)?
             .into_iter()
@@ -248,17 +248,18 @@ impl Cluster {
         format!("up said:\n{}\n{}", self.said(), node_logs(&self.dir()))
     }
 
-    /// A command pointed at `node`. What stands behind `--` stays the last.
+    /// Builds a command that contacts `node`. `--node` comes first, so arguments after `--` stay
+    /// last.
     pub(crate) fn at(&self, node: u16, args: &[&str]) -> Command {
         self.scene.purlin(&[&["--node", &self.url(node)], args].concat())
     }
 
-    /// Runs the binary against `node`; exit code, standard output, standard error.
+    /// Runs the binary against `node`. Returns the exit code, standard output and standard error.
     pub(crate) fn ask(&self, node: u16, args: &[&str]) -> (Option<i32>, String, String) {
         told(&self.at(node, args).output().unwrap())
     }
 
-    /// Runs it and takes the output of a success.
+    /// Runs the binary against `node`, asserts success and returns standard output.
     pub(crate) fn done(&self, node: u16, args: &[&str]) -> String {
         let (code, out, err) = self.ask(node, args);
         assert_eq!(code, Some(0), "{args:?}: {err}");
@@ -286,7 +287,7 @@ struct Launched {
 }
 
 impl Launched {
-    /// Whether it became ready; `false` when somebody else took a port first.
+    /// Waits until the cluster is ready. Returns `false` if another process took one of its ports.
     fn wait_until_ready(&mut self) -> bool {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -295,7 +296,7 @@ impl Launched {
                 return true;
             }
             if let Some(status) = self.up.try_wait().unwrap() {
-                // Its last words may still be on their way.
+                // Wait until the readers have collected the remaining output.
                 self.readers.drain(..).for_each(|reader| reader.join().unwrap());
                 let said = self.said.lock().unwrap().join("\n");
                 if said.contains("is taken") || said.contains("is in use") {
@@ -315,7 +316,7 @@ impl Drop for Cluster {
             drop(child.kill());
             drop(child.wait());
         }
-        // Its nodes notice by their pipe, but only when they are not stopped.
+        // Kill the nodes directly: a paused node would not notice that its pipe to `up` has closed.
         for node in 1..=self.nodes {
             let pid = fs::read_to_string(self.dir().join(format!("n{node}/pid")));
             if let Some(pid) = pid.ok().and_then(|pid| pid.trim().parse().ok()) {
@@ -327,7 +328,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Puts every line of `from` into `into`, until its end.
+/// Spawns a thread that appends every line of `from` to `into`.
 pub(crate) fn collect(
     from: impl std::io::Read + Send + 'static,
     into: Arc<Mutex<Vec<String>>>,
@@ -339,7 +340,7 @@ pub(crate) fn collect(
     })
 }
 
-/// Waits until `look` finds something.
+/// Polls `look` until it returns a value. Panics after `within`.
 pub(crate) fn wait_until<T>(what: &str, within: Duration, look: impl FnMut() -> Option<T>) -> T {
     wait_until_or(what, within, look, String::new)
 }
@@ -362,13 +363,13 @@ pub(crate) fn wait_until_or<T>(
     }
 }
 
-/// The JSON at `path` of the node on `port`; `None` when there is no good answer.
+/// Fetches the JSON at `path` from the node on `port`. Returns `None` on any failure.
 pub(crate) fn get_json(port: u16, path: &str) -> Option<Value> {
     ask_json("GET", port, path)
 }
 
-/// The JSON that a request without a body is answered with, as the node's own page would make it;
-/// `None` when there is no good answer.
+/// Sends a same-origin request without a body, as the node's console would. Returns the JSON
+/// response, or `None` on any failure.
 pub(crate) fn ask_json(method: &str, port: u16, path: &str) -> Option<Value> {
     let mut stream =
         TcpStream::connect_timeout(&([127, 0, 0, 1], port).into(), ANSWER_WITHIN).ok()?;
@@ -386,9 +387,9 @@ pub(crate) fn ask_json(method: &str, port: u16, path: &str) -> Option<Value> {
     serde_json::from_str(body).ok()
 }
 
-/// The first of `nodes` HTTP ports and the first of `nodes` cluster ports that are free in a row.
+/// Finds consecutive free ports for `nodes` nodes. Returns the first HTTP and first cluster port.
 ///
-/// No port is given out twice: whoever got it may not have bound it yet.
+/// No port is returned twice, because an earlier caller may not have bound it yet.
 pub(crate) fn free_ports(nodes: u16) -> (u16, u16) {
     // Below the range from which the kernel hands out ports to outgoing connections.
     const PORTS: std::ops::Range<u16> = 10_000..32_000;
@@ -413,8 +414,7 @@ pub(crate) fn free_ports(nodes: u16) -> (u16, u16) {
     panic!("no {nodes} free ports in a row");
 }
 
-/// Whether the process has ended, reaped or not: whose parent was killed is reaped by the first
-/// process of the machine, if that does so.
+/// Whether the process has exited. Zombies count, because the init process may not reap orphans.
 pub(crate) fn is_gone(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['Z', 'X']))
@@ -425,7 +425,7 @@ fn random() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish()
 }
 
-/// A real text of at least `lines` lines, in which no two lines are equal.
+/// Writes a text file of `lines` distinct lines and returns its path.
 pub(crate) fn big_file(dir: &Path, lines: usize) -> PathBuf {
     let path = dir.join("lines.txt");
     let mut text = String::with_capacity(lines * 90);

@@ -12,7 +12,7 @@ use std::{
 use crate::support::{Cluster, PATIENCE, big_file, told, wait_until, wait_until_or};
 use nix::sys::signal::{Signal, kill};
 
-/// A `purlin sub` writing to a file, listening when this returns.
+/// A `purlin sub` that writes to a file. It is subscribed when `start` returns.
 struct Listener {
     child: Child,
     notes: Arc<Mutex<Vec<String>>>,
@@ -108,7 +108,7 @@ fn the_death_of_a_third_node_half_way_disturbs_nothing() {
         &mut cluster.at(3, &["sub", "feed", "--count", &LINES.to_string()]),
         &arrived,
     );
-    // n2 listens as well, so that its death cuts a delivery under way.
+    // Subscribe on n2 as well, so that killing n2 interrupts a delivery in progress.
     let _victim =
         Listener::start(&mut cluster.at(2, &["sub", "feed"]), &cluster.scene.path("victim.txt"));
 

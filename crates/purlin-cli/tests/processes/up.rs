@@ -1,4 +1,4 @@
-//! `purlin up`: what it starts, what it says, how it ends.
+//! Tests of `purlin up`: startup, output and shutdown.
 
 use std::{fs, net::TcpListener};
 
@@ -48,7 +48,7 @@ fn the_other_commands_find_the_cluster_and_its_token_by_themselves() {
     assert_eq!(code, Some(0));
     let members: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 2);
-    // A dead node among the known ones does not matter.
+    // Commands still work when one of the known nodes is down.
     cluster.signal(1, Signal::SIGKILL);
     let (code, out, err) = told(&cluster.scene.run(&["members"]));
     assert_eq!(code, Some(0), "{out}{err}");
@@ -152,7 +152,7 @@ fn a_second_ctrl_c_stops_at_once() {
     cluster.signal(2, Signal::SIGSTOP);
     cluster.signal_up(Signal::SIGINT);
     cluster.wait_until_said("draining");
-    // Right after the first it would count as the same request.
+    // A signal right after the first would count as the same request.
     std::thread::sleep(std::time::Duration::from_millis(400));
     cluster.signal_up(Signal::SIGINT);
     assert_eq!(cluster.wait_for_end(), Some(1), "{}", cluster.said());
