@@ -1,4 +1,4 @@
-//! Our contender for calls and casts: one server, used on one node and across two.
+//! The Purlin server used by the local and remote call and cast benchmarks.
 //!
 //! Written in the trait form, which is what `#[purlin::server]` expands to.
 
@@ -9,24 +9,24 @@ use purlin_process::{
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Adds what it is sent, and counts what it is only shown.
+/// A server that keeps a sum. `Add` adds its amount, and `Echo` and `Count` each add one.
 #[derive(Debug)]
 pub(crate) struct Adder(u64);
 
-/// Adds, and answers the new sum.
+/// Adds to the sum and replies with the new sum.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Add(pub(crate) u64);
 
-/// 16 bytes that come back; counts as one.
+/// Echoes a 16-byte payload and adds one to the sum.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Echo(pub(crate) Payload);
 
-/// 16 bytes that are counted as one.
+/// Carries a 16-byte payload and adds one to the sum.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Count(pub(crate) Payload);
 
-/// Opaque bytes, as the peers send them: copied whole, where serde would take an array of `u8` for
-/// a tuple of sixteen numbers.
+/// Opaque bytes, serialized as one byte string as in the baselines. By default serde would encode
+/// the array as a tuple of sixteen numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) [u8; 16]);
 

@@ -1,9 +1,10 @@
-//! What can be measured: the words every topic file uses to add a row.
+//! The types that the topic modules use to define benchmark cases and their result rows.
 //!
-//! A row compares two medians of the same run. A [`Contest`] holds the contenders for one piece of
-//! work (ours first) and the rows that are read off their medians, so that one measurement of ours
-//! serves every peer it is compared with. A [`Gauge`] is for what has no peer, only a limit.
-//! To add a row: write (or reuse) the contenders' `start` functions and add a [`RowSpec`].
+//! A row compares two medians from the same run. A [`Contest`] holds the contenders for one
+//! workload and the rows computed from their medians. Purlin is the first contender, and the others
+//! are baselines (`peers` in the code). One measurement of Purlin is compared with every baseline.
+//! A [`Gauge`] compares Purlin with a fixed limit instead. To add a row, write or reuse the
+//! contenders' `start` functions and add a [`RowSpec`].
 
 use std::fmt;
 use std::time::Duration;
@@ -13,12 +14,12 @@ use crate::machine::Software;
 use crate::rig::Rig;
 use crate::workshop::Workshop;
 
-/// One entry of the table of cases.
+/// A benchmark case.
 #[derive(Debug)]
 pub(crate) enum Case {
     /// Several contenders doing the same work in turns.
     Contest(Contest),
-    /// Ours alone against a fixed limit.
+    /// A measurement of Purlin alone, compared with a fixed limit.
     Gauge(Gauge),
 }
 
@@ -37,7 +38,7 @@ impl Case {
         }
     }
 
-    /// The rows this case prints, each with the peers it is compared with.
+    /// Returns the name of each row with a description of its target and baselines.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Contest(contest) => contest
@@ -50,23 +51,23 @@ impl Case {
     }
 }
 
-/// The same work done by ours and by peers, in interleaved rounds.
+/// One workload, run by Purlin and by the baselines in interleaved rounds.
 #[derive(Debug)]
 pub(crate) struct Contest {
     pub(crate) name: &'static str,
-    /// One line on what one unit of work is.
+    /// A one-line description of one operation.
     pub(crate) about: &'static str,
-    /// The first one is ours.
+    /// The implementations to compare. The first is Purlin.
     pub(crate) contenders: &'static [Contender],
     pub(crate) rows: &'static [RowSpec],
 }
 
-/// One side of a contest: a set of OS processes that does rounds of work on request.
+/// One implementation in a contest: a set of OS processes that run rounds on request.
 pub(crate) struct Contender {
     pub(crate) name: &'static str,
-    /// Other people's software it needs on this machine.
+    /// The third-party programs that must be installed.
     pub(crate) needs: &'static [Software],
-    /// Starts its processes; they stay, idle, until the contest is over.
+    /// Starts the contender's processes. They stay idle between rounds until the contest ends.
     pub(crate) start: fn(&Workshop) -> Result<Rig, Failure>,
 }
 
@@ -76,35 +77,35 @@ impl fmt::Debug for Contender {
     }
 }
 
-/// One row: ours against the best of `peers`.
+/// A row that compares Purlin with the best baseline in `peers`.
 #[derive(Debug)]
 pub(crate) struct RowSpec {
     pub(crate) name: &'static str,
     pub(crate) unit: Unit,
-    /// Names of contenders of the same contest; the best median of them is the peer.
+    /// Names of contenders in the same contest. The best of their medians is the baseline.
     pub(crate) peers: &'static [&'static str],
     pub(crate) bar: Bar,
 }
 
-/// How a round (work done, time taken) is expressed.
+/// The unit in which a round's result is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     /// Time per operation in nanoseconds; less is better.
     Nanos,
     /// Time per operation in microseconds; less is better.
     Micros,
-    /// How long one operation took in the middle of all of a round, in microseconds; less is better.
-    /// The driver times each, see [`crate::rig`].
+    /// The median latency of a round's operations in microseconds; less is better. The driver times
+    /// each operation, see [`crate::rig`].
     MiddleMicros,
-    /// How long all but one in a hundred took at most, as [`Unit::MiddleMicros`].
+    /// The 99th percentile latency, measured like [`Unit::MiddleMicros`].
     SlowMicros,
-    /// So many of these per second; more is better. One operation makes the given number of
-    /// them: a message published to 16 subscribers is 16 deliveries.
+    /// Items per second; more is better. The fields are the item's name and the items per
+    /// operation: a message published to 16 subscribers is 16 deliveries.
     PerSecond(&'static str, u64),
 }
 
 impl Unit {
-    /// Expresses `count` operations in `elapsed`.
+    /// Converts `count` operations in `elapsed` to this unit.
     pub(crate) fn express(self, count: u64, elapsed: Duration) -> f64 {
         let seconds = elapsed.as_secs_f64();
         match self {
@@ -135,7 +136,7 @@ impl fmt::Display for Unit {
     }
 }
 
-/// What the ratio ours / peer has to be.
+/// The target for the ratio of Purlin's result to the baseline's.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Bar {
     /// For times and sizes.
@@ -162,12 +163,12 @@ impl fmt::Display for Bar {
     }
 }
 
-/// Something of ours with a fixed limit instead of a peer.
+/// A measurement of Purlin alone, compared with a fixed limit.
 pub(crate) struct Gauge {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
     pub(crate) rows: &'static [GaugeRow],
-    /// `brief` asks for a quick look.
+    /// Takes the readings. `brief` selects a shorter run.
     pub(crate) read: fn(&Workshop, brief: bool) -> Result<Readings, Failure>,
 }
 
@@ -183,8 +184,8 @@ impl fmt::Debug for Gauge {
 /// One list of readings per row, in the order of the gauge's rows.
 pub(crate) type Readings = Vec<Vec<f64>>;
 
-/// One row of a gauge; it holds when the worst reading is within the limit. An infinite limit is
-/// none: the row is reported.
+/// One row of a gauge. It passes if the worst reading is within the limit. A row with an infinite
+/// limit is only reported.
 #[derive(Debug)]
 pub(crate) struct GaugeRow {
     pub(crate) name: &'static str,
@@ -201,9 +202,9 @@ impl GaugeRow {
         }
     }
 
-    /// What share of its limit a reading uses up; above 1 it does not hold.
+    /// Returns `reading` as a fraction of the limit. Above 1 the row fails.
     pub(crate) fn share(&self, reading: f64) -> f64 {
-        // Nothing of nothing is within the limit, and anything is too much.
+        // Avoid 0 / 0: with a limit of zero, a zero reading passes and any higher reading fails.
         if reading == 0.0 { 0.0 } else { reading / self.limit }
     }
 }

@@ -1,9 +1,9 @@
-//! Children of the cluster: what a start costs, what one that does nothing costs, how soon all run
-//! again after a node was killed, and how many move when one joins.
+//! Supervisor benchmarks: the time to start a child, the memory of an idle child, the failover time
+//! after a node is killed, and the share of children that move when a node joins.
 //!
-//! Elixir's Horde is not on most machines; the limits are multiples of what it did on the machine
-//! where they were set: 2,200 starts a second. Ours are OS processes, TLS on; what moves at a join
-//! is read off the plan, which nothing but the records goes into.
+//! Most machines lack Elixir's Horde, so the limits are multiples of its result on the machine
+//! where they were set: 2,200 starts per second. Purlin's nodes are OS processes with TLS on. The
+//! moves after a join are counted in the rebalancing plan, which depends only on the child records.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,26 +26,25 @@ use crate::rig::Process;
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the rows of children.
+/// The subprocess roles of the supervisor benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("children-node", node)];
 
-/// How long anything may take that is waited for.
+/// The timeout for every wait.
 const WITHIN: Duration = Duration::from_secs(50);
-/// Children of which a third dies.
+/// The number of children in the failover case. A third of them run on the killed node.
 const CHILDREN: usize = 1_000;
-/// Children of which some move.
+/// The number of children in the join case.
 const MANY: usize = 100_000;
-/// By how many percent loads may differ before they are levelled: the default.
+/// The load imbalance tolerated before rebalancing, in percent. Equals the supervisor's default.
 const SLACK_PERCENT: u32 = 10;
 
-/// The rows of children.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
             name: "supervisor-start",
             about: "children started on three nodes by one caller, one after the other; and with 64 starts under way",
             rows: &[
-                // 10 times 2,200 a second.
+                // 10 times Horde's 2,200 starts per second.
                 GaugeRow { name: "supervisor-start", unit: "us", limit: 45.4 },
                 GaugeRow { name: "supervisor-start-64", unit: "us", limit: 45.4 },
             ],
@@ -89,14 +88,14 @@ impl Kind for Adders {
     }
 }
 
-/// A node that takes children.
+/// A node that runs children.
 struct Host {
     runtime: Runtime,
     node: Node,
     supervisor: Supervisor,
 }
 
-/// A node of which one thing after the other is asked.
+/// Runs a node that handles the harness's `ask` requests one at a time.
 fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let host = Host::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
     puppet.ready(&host.node.cluster_addr().to_string());
@@ -143,7 +142,7 @@ impl Host {
     fn start_one_by_one(&self, name: &str, children: usize) -> Result<String, Failure> {
         let started = Instant::now();
         let (supervisor, name) = (self.supervisor.clone(), name.to_owned());
-        // A task of the runtime, as the callers of all rows are.
+        // Call from a spawned task, as all other benchmarks do.
         let caller = self.runtime.spawn(async move {
             for n in 0..children {
                 start_child(&supervisor, &name, n).await?;
@@ -180,8 +179,8 @@ impl Host {
         Ok(micros(started, children).to_string())
     }
 
-    /// Whether so many children run on so many nodes, as far as this node knows: each on a node
-    /// that is there, and those of this node with a process.
+    /// Whether this node sees `nodes` alive members and `children` running children. Each child
+    /// must be on an alive member, and each local child must have a process.
     fn running(&self, children: usize, nodes: usize) -> bool {
         let view = self.node.cluster().view();
         if view.alive().count() != nodes {
@@ -195,7 +194,7 @@ impl Host {
         known.len() == children && known.iter().all(|child| child.pid().is_some_and(runs))
     }
 
-    /// How many processes of children run here, whoever knows of them.
+    /// Counts the child processes on this node, independently of the supervisor's records.
     fn here(&self) -> usize {
         let processes = self.node.processes().list();
         processes.iter().filter(|process| process.kind == "Adder").count()
@@ -224,7 +223,7 @@ fn micros(started: Instant, count: usize) -> f64 {
     started.elapsed().as_secs_f64() * 1e6 / count as f64
 }
 
-/// Three nodes that know each other as takers of children.
+/// Starts three nodes and waits until each knows that all three can run children.
 fn three(workshop: &Workshop) -> Result<[Process; 3], Failure> {
     let cluster = workshop.new_folder("children")?;
     let first = workshop.role("children-node", &[&cluster, "n1"])?;
@@ -284,7 +283,7 @@ fn memory(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     let cluster = workshop.new_folder("children")?;
     let mut node = workshop.role("children-node", &[&cluster, "n1"])?;
     node.question("hosts 1")?;
-    // What is made once is not the children's.
+    // Warm up, so that one-time allocations are not attributed to the children.
     node.question("start first 100 64")?;
     let before = resident_megabytes(node.id())?;
     node.question(&format!("start child {children} 64"))?;

@@ -1,11 +1,11 @@
-//! Why something could not be measured.
+//! Errors that prevent a measurement.
 
 use std::fmt;
 
-/// A reason that stops one case, never the whole run.
+/// An error that stops one case, but not the remaining cases.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// A peer's software is not on this machine.
+    /// A program that a baseline needs is not installed.
     #[error(
         "`{program}` is not installed: install the Debian package `{package}` (apt-get install {package})"
     )]
@@ -15,51 +15,51 @@ pub(crate) enum Failure {
         /// The Debian package that has it.
         package: &'static str,
     },
-    /// Our own binary is not there to be measured.
+    /// The `purlin` binary has not been built.
     #[error("{path} is not there: build it first (cargo build --release -p purlin-cli)")]
     NotBuilt {
-        /// Where it was looked for.
+        /// The expected path of the binary.
         path: String,
     },
-    /// The operating system refused something.
+    /// An operating system call failed.
     #[error("{what}: {source}")]
     Os {
-        /// What was being done.
+        /// The action that failed.
         what: String,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A process of a contender ended, answered nonsense or fell silent.
+    /// A contender's process exited, sent an invalid reply or timed out.
     #[error("{who}: {what}")]
     Process {
-        /// Which process of which contender.
+        /// The name of the contender's process.
         who: String,
-        /// What it did.
+        /// A description of the failure.
         what: String,
     },
-    /// Work was lost, so the time it took means nothing.
+    /// Messages were lost, so the measured time is invalid.
     #[error("{who}: {got} of {expected} messages arrived")]
     Lost {
-        /// Which process of which contender.
+        /// The name of the contender's process.
         who: String,
-        /// What arrived.
+        /// The number of messages received.
         got: u64,
-        /// What was sent.
+        /// The number of messages expected.
         expected: u64,
     },
-    /// Something inside a contender's own process went wrong.
+    /// An error inside a contender's own process.
     #[error("{0}")]
     Role(String),
 }
 
 impl Failure {
-    /// An operating system error with what was being done.
+    /// Returns a function that wraps an I/O error with the action `what`.
     pub(crate) fn os(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let what = what.into();
         move |source| Self::Os { what, source }
     }
 
-    /// An error of a library inside a role, with what was being done.
+    /// Returns a function that wraps a library error inside a role with the action `what`.
     pub(crate) fn role<E: fmt::Display>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |error| Self::Role(format!("{what}: {error}"))
     }

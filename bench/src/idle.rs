@@ -1,7 +1,7 @@
-//! What a node costs that has nothing to do.
+//! The memory and CPU use of an idle node.
 //!
-//! Real nodes: `purlin up` starts three, each an OS process of the release binary. They are left
-//! alone until joining is over, then read from `/proc`; the worst of the three counts.
+//! `purlin up` starts three nodes, each an OS process of the release binary. After they have joined
+//! and settled, their usage is read from `/proc`. The worst of the three is reported.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,6 @@ use crate::workshop::{Workshop, free_port};
 
 const NODES: usize = 3;
 
-/// The rows of an idle node.
 pub(crate) fn cases() -> Vec<Case> {
     vec![Case::Gauge(Gauge {
         name: "idle-node",
@@ -56,7 +55,7 @@ fn read(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![memory, share])
 }
 
-/// The process ids that `up` writes, once all are there.
+/// Waits until all nodes have written their pid files, and returns the pids.
 fn pids(data: &Path) -> Result<Vec<u32>, Failure> {
     let until = Instant::now() + Duration::from_secs(15);
     loop {

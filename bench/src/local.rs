@@ -1,4 +1,4 @@
-//! Messages within one node.
+//! Benchmarks of calls and casts within one node.
 
 use std::sync::Arc;
 
@@ -14,13 +14,12 @@ use crate::peers::erlang;
 use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
 use crate::rig::Rig;
 
-/// What this program can be re-executed as for the local rows.
+/// The subprocess roles of the local messaging benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("local-call", call), ("local-cast", cast)];
 
 const CALLS: Unit = Unit::PerSecond("calls", 1);
 const CASTS: Unit = Unit::PerSecond("casts", 1);
 
-/// The local rows.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Contest(Contest {
@@ -112,7 +111,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// A process that adds, on a node without a network.
+/// Spawns an `Adder` on a node without a network.
 fn spawn_adder(runtime: &Runtime) -> Result<ProcessRef<Adder>, Failure> {
     let name = NodeName::parse("bench").map_err(Failure::role("naming the node"))?;
     let node = NodeId { name, incarnation: Incarnation(1) };
@@ -122,7 +121,7 @@ fn spawn_adder(runtime: &Runtime) -> Result<ProcessRef<Adder>, Failure> {
         .map_err(Failure::role("spawning a process"))
 }
 
-/// One caller, one call after the other.
+/// Makes sequential calls from one task.
 fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = spawn_adder(&runtime)?;
@@ -141,7 +140,7 @@ fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One sender; the sum is asked for at the end, so that every message has been handled.
+/// Sends casts from one task. A final call for the sum ensures that all casts were handled.
 fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = spawn_adder(&runtime)?;

@@ -1,4 +1,4 @@
-//! The log that all groups of a node share, beside the least a durable write can cost.
+//! Compares the log that a node's Raft groups share with a bare write and `fdatasync`.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -15,22 +15,21 @@ use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
 use crate::rig::Rig;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the log rows.
+/// The subprocess roles of the log benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("log-append", append), ("log-bare", bare)];
 
-/// What is appended: a small command.
+/// The size of an appended entry, typical of a small command.
 const ENTRY_BYTES: usize = 256;
 
-/// What one entry takes in a log, headers included; the bare loop writes as many bytes.
+/// The size of an entry in the log, including headers. The baseline writes the same amount.
 const RECORD_BYTES: usize = 304;
 
-/// How long the file of the bare loop is; it begins again at its start.
+/// The size of the baseline's file. Writes wrap around at its end.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// How many appends of a group go by before its oldest entries are dropped, as after a snapshot.
+/// A group purges its oldest entries every `KEPT` appends, as it would after a snapshot.
 const KEPT: u64 = 4_096;
 
-/// The log rows.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Contest(Contest {
@@ -74,7 +73,7 @@ fn floor(workshop: &Workshop) -> Result<Rig, Failure> {
     workshop.role("log-bare", &[&folder]).map(Rig::alone)
 }
 
-/// One append, as a group commits a command of its own.
+/// Appends one entry and waits until it is durable, as a group does to commit a command.
 async fn durable(group: &GroupLog, entry: &Bytes) -> Result<(), AppendError> {
     let next = group.bounds().end;
     let (sender, done) = oneshot::channel();
@@ -118,7 +117,8 @@ fn append(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the disk and the system call cost, and nothing else: into blocks that are there already.
+/// Runs the baseline: writes and syncs preallocated blocks, which costs only the system calls and
+/// the disk.
 fn bare(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let path = Path::new(arguments.text(0)?).join("bare");
     let file = OpenOptions::new()

@@ -1,4 +1,4 @@
-//! What this machine is, what it was busy with, and whose software is on it.
+//! Describes this machine and its load, and locates third-party programs.
 
 use std::fmt;
 use std::fs;
@@ -27,7 +27,7 @@ pub(crate) const RABBITMQ: Software =
     Software { program: "rabbitmq-server", package: "rabbitmq-server" };
 
 impl Software {
-    /// Is it in `PATH`, or in an `sbin` that a user's `PATH` may leave out?
+    /// Finds the program in `PATH`, or in an `sbin` directory that a user's `PATH` may omit.
     pub(crate) fn find(self) -> Result<std::path::PathBuf, Failure> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path)
@@ -52,7 +52,7 @@ impl Machine {
         Self { load_before: load(), stolen, total }
     }
 
-    /// One line about the time between `look` and now.
+    /// Describes the machine and its load since `look`, in one line.
     pub(crate) fn line(&self) -> String {
         let (stolen, total) = cpu_ticks();
         let share = 100.0 * (stolen - self.stolen) as f64 / (total - self.total).max(1) as f64;
@@ -107,7 +107,7 @@ pub(crate) fn proc_file(pid: u32, file: &str) -> Result<String, Failure> {
         .map_err(Failure::os(format!("reading /proc/{pid}/{file}")))
 }
 
-/// User and system time so far.
+/// Returns the user plus system CPU time of process `pid`, in seconds.
 pub(crate) fn processor_seconds(pid: u32) -> Result<f64, Failure> {
     // /proc/PID/schedstat counts in nanoseconds, but only the main thread; the sum over the
     // process in `stat` comes in ticks of 10 ms, fine enough over 20 s.

@@ -1,10 +1,14 @@
-//! Purlin beside its peers: the same work in the same run on the same machine, as ratios.
+//! Benchmarks Purlin against baseline systems, with the same workload in the same run on the same
+//! machine.
 //!
-//! Absolute figures say more about the machine than about the program, so every row is ours over
-//! a peer's, both taken in turns (peers, ours, peers, ours, …), each by processes of its own.
-//! Reading order: [`case`] has the words, the topic files ([`local`], [`remote`], [`pubsub`],
-//! [`idle`], [`pure`], [`log`], [`replica`], [`presence`], [`membership`], [`simulator`]) have the rows, [`run`] measures
-//! them, [`rig`] drives the processes, [`peers`] has the other side. `docs/benchmarks.md` says what each row means and how it is kept fair.
+//! Absolute figures depend mostly on the machine, so rows report the ratio of Purlin to a baseline
+//! (a "peer" in the code and the table). Each contender runs in its own processes, and their rounds
+//! are interleaved.
+//!
+//! Reading order: [`case`] defines the types. The topic modules ([`local`], [`remote`], [`pubsub`],
+//! [`idle`], [`pure`], [`log`], [`replica`], [`presence`], [`membership`], [`simulator`]) define
+//! the rows. [`run`] measures them, [`rig`] drives the processes, and [`peers`] holds the
+//! baselines. `docs/benchmarks.md` explains each row and how the comparison is kept fair.
 
 mod adder;
 mod case;
@@ -50,10 +54,10 @@ use crate::report::Row;
 use crate::run::{Effort, run};
 use crate::workshop::Workshop;
 
-/// Measures purlin beside its peers and prints a table of ratios.
+/// Benchmarks purlin against comparable systems and prints a table of ratios.
 ///
-/// Exit code: 0 when every bar measured holds, 1 when one does not, 2 when something could not be
-/// measured.
+/// Exit code: 0 if every measured row meets its target (the bar column), 1 if a row misses it, 2 if
+/// a case could not be measured.
 #[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 struct Cli {
@@ -63,24 +67,24 @@ struct Cli {
     /// Write the rows as a JSON array to FILE
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Name the cases and rows and measure nothing
+    /// List the cases and rows without measuring
     #[arg(long)]
     list: bool,
-    /// A quick look: short rounds and few of them
+    /// Run fewer and shorter rounds
     #[arg(long)]
     quick: bool,
     /// Rounds per contender [default: 7, or 3 with --quick]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// How long the row raft-one-way-cut cuts a follower off one way; its bar is meant for 600
+    /// Duration of the one-way partition in the row raft-one-way-cut; its target is meant for 600
     #[arg(long, value_name = "SECONDS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     cut_seconds: u64,
-    /// What a contender's process does, and with what; used by this program on itself
+    /// Internal: the role and arguments of a contender's subprocess
     #[arg(long, hide = true, num_args = 1.., allow_hyphen_values = true)]
     role: Vec<String>,
 }
 
-/// Every case, in the order of the table. A later topic adds its line here.
+/// Returns all cases in table order. Add new topic modules here.
 fn cases() -> Vec<Case> {
     [
         local::cases(),
@@ -102,7 +106,7 @@ fn cases() -> Vec<Case> {
     .collect()
 }
 
-/// Every hidden role by name.
+/// Looks up a subprocess role by name.
 fn role(name: &str) -> Option<Role> {
     [
         local::ROLES,
@@ -184,7 +188,7 @@ fn effort(cli: &Cli) -> Effort {
     Effort { rounds: cli.rounds.map_or(rounds, usize::from), round, brief: cli.quick }
 }
 
-/// The names of the rows of `case` that `only` asks for, by their own name or the case's.
+/// Returns the rows of `case` that `only` selects, by row name or case name.
 fn wanted_rows(case: &Case, only: &[String]) -> Vec<&'static str> {
     let asked = |row: &str| {
         only.is_empty() || only.iter().any(|name| case.name().contains(name) || row.contains(name))

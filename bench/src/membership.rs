@@ -1,7 +1,8 @@
 //! Failure detection: the membership core of many nodes in a simulated network.
 //!
-//! What the cluster's own tests run, with more nodes and more seeds. Virtual time, so that the
-//! figures are the same on every machine; a datagram is counted with its headers and its seal.
+//! Uses the simulation from the `purlin-cluster` tests, with more nodes and more seeds. Time is
+//! virtual, so the figures are the same on every machine. Datagram sizes include headers and
+//! cryptographic overhead.
 
 use std::time::Duration;
 
@@ -19,11 +20,10 @@ use world::{World, lan, secs};
 
 const NODES: usize = 128;
 const MANY: usize = 1_000;
-/// How long each seed runs at a quarter of all datagrams lost: 128 nodes for that long are so many
+/// How long each seed runs with 25 % datagram loss. With 128 nodes and 8 seeds this totals 17
 /// node-hours.
 const LOSSY: Duration = Duration::from_secs(60);
 
-/// The rows of membership.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
@@ -73,7 +73,7 @@ fn at_128(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(readings)
 }
 
-/// A node falls silent; how long until all others have it down.
+/// Crashes one node and returns the time until all other nodes declare it down.
 fn silenced(world: &mut World) -> Duration {
     const VICTIM: usize = NODES / 2;
     let observers: Vec<usize> = world.up().into_iter().filter(|node| *node != VICTIM).collect();
@@ -89,7 +89,7 @@ fn at_1000(_: &Workshop, _: bool) -> Result<Readings, Failure> {
         world.meet(node, 0);
     }
     let started = world.now;
-    // Asking a million pairs takes longer than simulating them: not too often.
+    // Check only every 100 ms: comparing a million pairs takes longer than simulating them.
     while !world.agrees() {
         if world.now - started > secs(120) {
             return Err(Failure::Role("1,000 nodes do not see each other after 120 s".to_owned()));

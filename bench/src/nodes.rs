@@ -1,4 +1,5 @@
-//! Our nodes as a service would start them: through the façade, TLS and failure detection on.
+//! Starts Purlin nodes as a service would: through the `purlin` crate, with TLS and failure
+//! detection on.
 
 use purlin::{DevAuthority, Node};
 

@@ -1,4 +1,4 @@
-//! The other side: each peer in the best configuration we know for it, stated in its file.
+//! The baseline systems. Each uses the best configuration we know, which its module documents.
 
 pub(crate) mod erlang;
 pub(crate) mod etcd;
@@ -11,7 +11,7 @@ pub(crate) mod tcp_echo;
 
 use crate::puppet::Role;
 
-/// What this program can be re-executed as on behalf of a peer.
+/// The subprocess roles of the baselines.
 pub(crate) const ROLES: &[(&str, Role)] = &[
     ("mpsc-call", mpsc::call),
     ("mpsc-cast", mpsc::cast),

@@ -1,9 +1,9 @@
-//! Presence: how soon others list it, how soon a dead node's are gone, what a join costs.
+//! Presence benchmarks: propagation time, cleanup time after a node fails, and bytes per join.
 //!
-//! Three of our nodes, each an OS process, through the façade, TLS and failure detection on. The
-//! peer is Elixir's Phoenix.Tracker, which most machines that run this lack: on the machine where
-//! the limits were set it listed 10,000 on two other nodes in about 0.5 s, up to 1.5 s of waiting
-//! for its next broadcast aside, and showed those of a dead node for 26 s.
+//! Three Purlin nodes run as OS processes, through the `purlin` crate, with TLS and failure
+//! detection on. The baseline is Elixir's Phoenix.Tracker, which most machines lack. On the machine
+//! where the limits were set, it listed 10,000 presences on two other nodes in about 0.5 s, plus up
+//! to 1.5 s until its next broadcast. It kept listing a failed node's presences for 26 s.
 
 use std::time::{Duration, Instant};
 
@@ -20,23 +20,22 @@ use crate::rig::Process;
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the rows of presence.
+/// The subprocess roles of the presence benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("presence-node", node)];
 
 const TOPIC: &str = "bench/room";
-/// How many one node keeps when others are to list them.
+/// The number of presences that one node tracks in the propagation case.
 const MANY: u64 = 10_000;
-/// How many a hot topic has.
+/// The number of presences already in the topic in the join case.
 const HOT: u64 = 100_000;
-/// How many join it, one by one.
+/// The number of sequential joins per round.
 const JOINS: u64 = 100;
-/// What a message costs on the wire above its payload: our frame header (16), a TLS record (22), and
-/// TCP over IPv4 with timestamps (52), there and as the acknowledgement back.
+/// The wire overhead per message in bytes: Purlin's frame header (16), a TLS record (22), and TCP
+/// over IPv4 with timestamps (52) for both the segment and its acknowledgement.
 const AROUND_A_FRAME: u64 = 16 + 22 + 2 * 52;
-/// How long anything may take before the row counts as not measured.
+/// The timeout for every wait. A row that exceeds it counts as not measured.
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// The rows of presence.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
@@ -63,7 +62,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// Nodes that do what they are told.
+/// Node processes that the harness controls through the line protocol.
 struct Nodes {
     cluster: String,
     all: Vec<Process>,
@@ -79,14 +78,14 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Starts another node, which is not one of `all`.
+    /// Starts another node without adding it to `all`.
     fn enter(&self, workshop: &Workshop, name: &str) -> Result<Process, Failure> {
         let mut arguments = vec![self.cluster.as_str(), name];
         arguments.extend(self.all.iter().map(|node| node.ready.as_str()));
         workshop.role("presence-node", &arguments)
     }
 
-    /// Has all `nodes` wait until each lists `count`; returns once they do wait.
+    /// Makes each of `nodes` wait until it lists `count` presences. Returns once all are waiting.
     fn expect(nodes: &mut [Process], count: u64) -> Result<(), Failure> {
         for node in &mut *nodes {
             node.tell(&format!("expect {count}"))?;
@@ -94,13 +93,13 @@ impl Nodes {
         nodes.iter_mut().try_for_each(|node| node.expect("armed", WITHIN).map(drop))
     }
 
-    /// Waits until all `nodes` list what they expect.
+    /// Waits until all `nodes` list the expected number of presences.
     fn listed(nodes: &mut [Process]) -> Result<(), Failure> {
         nodes.iter_mut().try_for_each(|node| node.expect("done", WITHIN).map(drop))
     }
 }
 
-/// Tells a node something and waits until it is done; returns the number it answers.
+/// Sends a command to a node and returns the number in its `done` reply.
 fn does(node: &mut Process, what: &str) -> Result<u64, Failure> {
     node.tell(what)?;
     node.expect("done", WITHIN)?.parse().map_err(Failure::role("reading a number"))
@@ -161,14 +160,14 @@ fn join(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
         does(joining, &format!("join {JOINS}"))?;
         Nodes::listed(others)?;
         let after = count(&mut nodes)?;
-        // The worst of the three: the limit binds each.
+        // The limit applies to each node, so report the worst of the three.
         let worst = before.into_iter().zip(after).map(|(before, after)| after - before).max();
         readings.push(worst.unwrap_or_default() as f64 / JOINS as f64);
     }
     Ok(vec![readings])
 }
 
-/// A node that keeps presences, lists them, and says what it sent and received.
+/// Runs a node that tracks and lists presences and reports its network traffic.
 fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let _inside = runtime.enter();
@@ -193,7 +192,7 @@ fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
             "join" => {
                 for _ in 0..number {
                     held.push(track(&node, name, held.len())?);
-                    // Alone, so that none shares a message with another.
+                    // Pause, so that no two joins are batched into one message.
                     runtime.block_on(tokio::time::sleep(Duration::from_millis(20)));
                 }
                 held.len() as u64
@@ -221,7 +220,7 @@ fn track(node: &Node, name: &str, n: usize) -> Result<Tracked, Failure> {
     tracked.map_err(Failure::role("tracking"))
 }
 
-/// All that this node's connections carried so far, both ways, with what the wire adds.
+/// Returns the bytes that this node's connections sent and received, including wire overhead.
 fn on_the_wire(node: &Node) -> u64 {
     let channels = node.transport().stats().channels;
     channels

@@ -1,4 +1,4 @@
-//! What is going on, on standard error, so that standard output holds the table alone.
+//! Progress messages. They go to standard error, so that standard output holds only the table.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -16,7 +16,7 @@ impl Progress {
     /// Replaces the status line.
     pub(crate) fn say(&self, what: &str) {
         let mut err = std::io::stderr().lock();
-        // Progress that cannot be shown is no reason to stop measuring.
+        // A failure to print progress must not stop the benchmark.
         if self.terminal {
             drop(write!(err, "\r\x1b[2K{what}").and_then(|()| err.flush()));
         } else {
@@ -24,7 +24,7 @@ impl Progress {
         }
     }
 
-    /// A line that stays.
+    /// Prints a line that the next status line does not overwrite.
     pub(crate) fn note(&self, what: &str) {
         if self.terminal {
             self.say("");

@@ -1,4 +1,4 @@
-//! One publisher, many subscribers on other nodes.
+//! Pub/sub benchmarks: one publisher and many subscribers on other nodes.
 
 use std::time::Duration;
 
@@ -18,14 +18,13 @@ use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
 use crate::rig::Rig;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the pubsub rows.
+/// The subprocess roles of the pub/sub benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
     &[("node-publisher", publisher), ("node-subscriber", subscriber)];
 
-/// Bytes that a published message carries.
+/// The payload size of a message in bytes.
 const PAYLOAD: usize = 128;
 
-/// The pubsub rows.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Contest(Contest {
@@ -116,17 +115,19 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// NATS with one connection for all subscriptions of a process. Each still gets its own copy.
+/// NATS with one connection per process. Each subscription still receives its own copy of a
+/// message.
 const NATS_SHARED: &str = "NATS, shared connections";
 /// NATS with a connection for each subscription.
 const NATS_OWN: &str = "NATS, own connections";
 
-/// Two subscribing processes with `connections` each of `subscriptions`.
+/// Starts NATS with two subscriber processes. Each has `connections` connections, with
+/// `subscriptions` subscriptions per connection.
 fn nats(workshop: &Workshop, connections: u64, subscriptions: u64) -> Result<Rig, Failure> {
     nats::start(workshop, nats::Audience { processes: 2, connections, subscriptions }, PAYLOAD)
 }
 
-/// Three of our nodes: `remote` subscribers on each of two, `local` ones beside the publisher.
+/// Starts three Purlin nodes: the publisher's with `local` subscribers, and two with `remote` each.
 fn ours(workshop: &Workshop, remote: u64, local: u64) -> Result<Rig, Failure> {
     let cluster = workshop.new_folder("pubsub")?;
     let (remote_text, local_text) = (remote.to_string(), local.to_string());
@@ -141,7 +142,7 @@ fn ours(workshop: &Workshop, remote: u64, local: u64) -> Result<Rig, Failure> {
 }
 
 const TOPIC: &str = "bench/feed";
-/// As much as a subscriber takes at once.
+/// The maximum number of messages that a subscriber receives in one batch.
 const TAKE_MAX: usize = 1_024;
 
 /// A node with subscribers only.
@@ -188,7 +189,7 @@ fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Returns once as many other nodes want the topic.
+/// Waits until `nodes` other nodes have announced interest in the topic.
 async fn wait_for_interest(node: &Node, nodes: usize) -> Result<(), Failure> {
     for _ in 0..1_000 {
         let interested =
@@ -203,7 +204,7 @@ async fn wait_for_interest(node: &Node, nodes: usize) -> Result<(), Failure> {
 
 /// The subscribers of one node, a task each.
 struct Audience {
-    /// One per subscriber: how many messages to wait for.
+    /// One channel per subscriber, which carries the number of messages to expect.
     listeners: Vec<mpsc::UnboundedSender<u64>>,
     counts: mpsc::UnboundedReceiver<u64>,
 }
@@ -213,7 +214,8 @@ impl Audience {
         let (tell, counts) = mpsc::unbounded_channel();
         let mut listeners = Vec::new();
         for _ in 0..subscribers {
-            // Push-back loses nothing: the publisher waits for the slowest, as the peers' do.
+            // Backpressure loses no message: the publisher waits for the slowest subscriber, as in
+            // the baselines.
             let options = SubscribeOptions::new(Overflow::push_back());
             let subscription = node
                 .pubsub()
@@ -226,13 +228,13 @@ impl Audience {
         Ok(Self { listeners, counts })
     }
 
-    /// Tells all subscribers that a round begins.
+    /// Notifies all subscribers that a round of `messages` messages begins.
     fn expect(&self, messages: u64) -> Result<(), Failure> {
         let told = self.listeners.iter().try_for_each(|listener| listener.send(messages));
         told.map_err(Failure::role("telling a subscriber"))
     }
 
-    /// What all of them got, once they have their messages.
+    /// Waits until all subscribers finish the round. Returns the total number of deliveries.
     async fn heard(&mut self) -> u64 {
         let mut count = 0;
         for _ in &self.listeners {
@@ -242,7 +244,7 @@ impl Audience {
     }
 }
 
-/// One subscriber.
+/// Runs one subscriber and reports its message count after each round.
 async fn listen(
     mut subscription: Subscription,
     mut rounds: mpsc::UnboundedReceiver<u64>,

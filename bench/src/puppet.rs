@@ -1,4 +1,4 @@
-//! The other end of the line protocol: a process of this program that does rounds on request.
+//! The subprocess side of the line protocol in `rig`: runs rounds at the harness's request.
 
 use std::fmt;
 use std::io::{BufRead as _, Write as _};
@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 
 use crate::failure::Failure;
 
-/// The main function of a hidden role: what this binary does when the harness re-executes it.
+/// The entry point of a role, which this binary runs when the harness re-executes it with `--role`.
 pub(crate) type Role = fn(&mut Puppet, &Arguments) -> Result<(), Failure>;
 
 /// Runs a role until the harness closes stdin.
@@ -25,40 +25,41 @@ pub(crate) fn play(role: Role, arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// The harness, as seen from a role.
+/// A role's connection to the harness, over standard input and standard output.
 #[derive(Debug)]
 pub(crate) struct Puppet;
 
 impl Puppet {
-    /// Says that work can begin, with whatever the next process has to know.
+    /// Reports that the process is ready. `info` is for the next process, for example an address.
     pub(crate) fn ready(&self, info: &str) {
         self.say(&format!("ready {info}"));
     }
 
-    /// Waits for the next round; `None` means that the harness is through with us.
+    /// Waits for the next round and returns its operation count, or `None` when the harness has
+    /// finished.
     pub(crate) fn next_round(&self) -> Option<u64> {
         self.next_line()?.strip_prefix("round ")?.parse().ok()
     }
 
-    /// Waits for the next line, for roles that can be told more than rounds.
+    /// Waits for the next line, for roles that accept commands other than `round`.
     pub(crate) fn next_line(&self) -> Option<String> {
         let mut line = String::new();
         let read = std::io::stdin().lock().read_line(&mut line).ok()?;
         if read == 0 { None } else { Some(line.trim_end().to_owned()) }
     }
 
-    /// Waits for the next question; `None` means that the harness is through with us.
+    /// Waits for the next `ask` request. Returns `None` when the harness has finished.
     pub(crate) fn next_question(&self) -> Option<String> {
         Some(self.next_line()?.strip_prefix("ask ")?.to_owned())
     }
 
-    /// Answers the question.
+    /// Replies to the last `ask` request.
     pub(crate) fn answer(&self, answer: &str) {
         self.say(&format!("answer {answer}"));
     }
 
-    /// Does rounds until the harness is through with us. `round` returns how long each of its operations
-    /// took; two figures of that are told when they are asked for.
+    /// Runs rounds until the harness has finished. `round` returns the latency of each operation.
+    /// The p50 and p99 of the last round are reported on request.
     pub(crate) fn timed_rounds(
         &self,
         mut round: impl FnMut(u64) -> Result<Timings, Failure>,
@@ -82,19 +83,19 @@ impl Puppet {
         Ok(())
     }
 
-    /// Says that the next message will be counted as the first of the round.
+    /// Reports that the next message will be counted as the first of the round.
     pub(crate) fn armed(&self) {
         self.say("armed");
     }
 
-    /// Says how much of the round's work was seen.
+    /// Reports the number of operations or messages observed in this round.
     pub(crate) fn done(&self, count: u64) {
         self.say(&format!("done {count}"));
     }
 
     fn say(&self, line: &str) {
         let mut out = std::io::stdout().lock();
-        // A harness that is gone reads nothing; the end of stdin will tell us next.
+        // Ignore errors: if the harness has exited, the next read sees the end of stdin.
         drop(writeln!(out, "{line}").and_then(|()| out.flush()));
     }
 }
@@ -104,22 +105,22 @@ impl Puppet {
 pub(crate) struct Timings(pub(crate) Vec<Duration>);
 
 impl Timings {
-    /// The middle one, and the slowest but for one in a hundred.
+    /// Returns the median and the 99th percentile.
     ///
     /// # Panics
-    /// Without any: whoever asks has done a round.
+    /// If there are no timings. Run a round first.
     pub(crate) fn quantiles(&mut self) -> [Duration; 2] {
         self.0.sort_unstable();
         [50, 99].map(|percent| self.0[self.0.len() * percent / 100])
     }
 }
 
-/// The words after a role's name.
+/// The command-line arguments after a role's name.
 #[derive(Debug)]
 pub(crate) struct Arguments(pub(crate) Vec<String>);
 
 impl Arguments {
-    /// The argument at `place`, which its harness side always passes.
+    /// Returns the required argument at index `place`.
     pub(crate) fn text(&self, place: usize) -> Result<&str, Failure> {
         self.0
             .get(place)
@@ -127,7 +128,7 @@ impl Arguments {
             .ok_or_else(|| Failure::Role(format!("argument {place} is missing")))
     }
 
-    /// All arguments from `place` on.
+    /// Returns all arguments from index `place` onwards.
     pub(crate) fn rest(&self, place: usize) -> &[String] {
         self.0.get(place..).unwrap_or_default()
     }
@@ -149,7 +150,7 @@ pub(crate) fn runtime() -> Result<Runtime, Failure> {
         .map_err(Failure::os("starting the runtime"))
 }
 
-/// Runs one round as a task of the runtime and waits for how long its operations took.
+/// Runs one round as a spawned task and returns the latencies of its operations.
 pub(crate) fn perform_timed(
     runtime: &Runtime,
     round: impl Future<Output = Result<Timings, Failure>> + Send + 'static,

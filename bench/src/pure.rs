@@ -1,7 +1,7 @@
-//! What takes no message and no disk: timestamps and placement.
+//! Benchmarks that use neither network nor disk: timestamps and placement.
 //!
-//! Measured inside this program: nothing here waits, so processes of its own would add nothing but
-//! their start. The jump rows, which have peers, run in processes like all contests.
+//! The gauges run in the harness process: they never wait, so subprocesses would only add startup
+//! time. The jump hash case has baselines and uses subprocesses, like every contest.
 
 use std::hint::black_box;
 use std::num::NonZeroU32;
@@ -17,21 +17,20 @@ use crate::rig::Rig;
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the jump rows.
+/// The subprocess roles of the jump hash benchmark.
 pub(crate) const ROLES: &[(&str, Role)] =
     &[("jump-ours", jump_ours), ("jump-jumpch", jump_jumpch), ("jump-paper", jump_paper)];
 
 /// As many buckets as a large cluster has nodes.
 const BUCKETS: u32 = 1_000;
 
-/// The rows of clocks and placement.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
             name: "clock",
             about: "one timestamp of a hybrid logical clock: with one owner, and shared by two threads that do nothing else",
             rows: &[
-                // 200 M/s and 50 M/s.
+                // 200 million and 50 million timestamps per second.
                 GaugeRow { name: "clock-local", unit: "ns", limit: 5.0 },
                 GaugeRow { name: "clock-shared", unit: "ns", limit: 20.0 },
             ],
@@ -41,7 +40,7 @@ pub(crate) fn cases() -> Vec<Case> {
             name: "ring",
             about: "the owner of a hashed key on a ring of 128 virtual nodes for each of 100 or 1,000 nodes",
             rows: &[
-                // 20 M/s.
+                // 20 million lookups per second.
                 GaugeRow { name: "ring-lookup-100", unit: "ns", limit: 50.0 },
                 GaugeRow { name: "ring-lookup-1000", unit: "ns", limit: f64::INFINITY },
             ],
@@ -77,10 +76,10 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// The median over rounds of the nanoseconds that one of `count` operations took.
+/// Runs rounds of `count` operations and returns the median time per operation in nanoseconds.
 fn nanos(brief: bool, count: u64, mut round: impl FnMut() -> Duration) -> f64 {
     let rounds = if brief { 3 } else { 9 };
-    // The first warms up; it is not counted.
+    // The first round is a warm-up and is not counted.
     let readings: Vec<f64> =
         (0..=rounds).map(|_| round().as_secs_f64() * 1e9 / count as f64).skip(1).collect();
     Median::of(&readings).value
@@ -96,13 +95,14 @@ fn clock(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
     let name = NodeName::parse("n1").map_err(Failure::role("naming a node"))?;
     let node = NodeId::new(name, Incarnation(1));
     let count: u64 = if brief { 2_000_000 } else { 20_000_000 };
-    // The wall's millisecond stays: at such rates nearly all of them fall into one that has begun.
+    // Keep the wall time fixed: at these rates nearly every timestamp falls in the same millisecond
+    // as the previous one.
     let wall = WallTime::from_millis(1_800_000_000_000);
     let mut own = LocalHlc::new(&node);
     let local = nanos(brief, count, || {
         timed(|| {
             for _ in 0..count {
-                // Consumed by the optimizer's blind eye: each timestamp is really made.
+                // `black_box` prevents the optimizer from removing the work.
                 black_box(own.now(black_box(wall)).is_ok());
                 black_box(&own);
             }
@@ -143,7 +143,7 @@ fn lookups(nodes: usize, brief: bool) -> Result<Vec<f64>, Failure> {
     })])
 }
 
-/// Keys as hashes are: all over the ring, none predictable.
+/// Generates pseudo-random key hashes spread over the whole ring.
 fn keys(count: u64) -> impl Iterator<Item = KeyHash> {
     (0..count).map(|n| KeyHash(purlin_ring::hash::mix(black_box(n))))
 }

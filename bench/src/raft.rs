@@ -1,8 +1,8 @@
-//! Groups: what a write and a read cost, how soon somebody leads again, and what idle groups cost.
+//! Raft benchmarks: write and read performance, failover time, and the cost of idle groups.
 //!
-//! Three nodes, each an OS process on loopback, TLS on, every write flushed on a majority's disks
-//! before it is answered. The clients are tasks on the node that leads, as those of ra are processes
-//! there; those of etcd have connections to its leader.
+//! Three nodes run as OS processes on loopback with TLS on. Every write is flushed to disk on a
+//! majority before it is acknowledged. Purlin's clients are tasks on the leader's node, and ra's
+//! clients are processes on the leader's node. etcd's clients connect to its leader.
 
 use std::time::{Duration, Instant};
 
@@ -27,18 +27,18 @@ use crate::rig::{Process, Rig};
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the rows of groups.
+/// The subprocess roles of the Raft benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("raft-node", node)];
 
-/// What a command carries.
+/// The payload size of a command.
 const VALUE_BYTES: usize = 256;
-/// Commands of a pipeline that are unanswered at a time; the peers have as many.
+/// The number of pipelined commands in flight. The baselines use the same number.
 const UNDER_WAY: usize = 512;
-/// Values that the machine keeps: the entries of its snapshots.
+/// The maximum number of values in the state machine, and so in its snapshots.
 const KEPT: usize = 10_000;
-/// How long anything may take before a row counts as not measured.
+/// The timeout for every wait. A row that exceeds it counts as not measured.
 const WITHIN: Duration = Duration::from_secs(50);
-/// The first byte of a value that stays.
+/// The state machine stores only values that start with this byte.
 const KEEP: u8 = 1;
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
 const GROUP: &str = "bench";
@@ -46,7 +46,8 @@ const GROUP: &str = "bench";
 const RA: &str = "ra";
 const ETCD_3: &str = "etcd";
 
-/// One contest between groups of three. The rows differ in what has to hold.
+/// Defines a contest between three-node clusters of Purlin, ra and etcd. Each row has its own
+/// target.
 macro_rules! contest {
     ($name:literal, $about:literal, $work:literal, $clients:literal, $rows:expr) => {
         Case::Contest(Contest {
@@ -80,12 +81,11 @@ const fn rate(name: &'static str, peer: &'static [&'static str], least: f64) -> 
     RowSpec { name, unit: Unit::PerSecond("ops", 1), peers: peer, bar: Bar::AtLeast(least) }
 }
 
-/// Below both peers'.
+/// Defines a latency row: Purlin must be no slower than either baseline.
 const fn time(name: &'static str, unit: Unit) -> RowSpec {
     RowSpec { name, unit, peers: &[RA, ETCD_3], bar: Bar::AtMost(1.0) }
 }
 
-/// The rows of groups.
 pub(crate) fn cases() -> Vec<Case> {
     let mut cases = contests();
     cases.extend(gauges());
@@ -160,7 +160,7 @@ fn gauges() -> Vec<Case> {
         Case::Gauge(Gauge {
             name: "raft-lease-read",
             about: "one task reads under the leader's lease, in its process",
-            // A million a second.
+            // One million reads per second.
             rows: &[GaugeRow { name: "raft-lease-read", unit: "ns", limit: 1_000.0 }],
             read: leased,
         }),
@@ -206,8 +206,8 @@ fn gauges() -> Vec<Case> {
     ]
 }
 
-/// Counts what it is given, as the machine that ra runs does, and keeps the first values that begin with
-/// [`KEEP`].
+/// A state machine that counts commands, like the one in the ra baseline. It also stores the first
+/// `KEPT` values that begin with [`KEEP`].
 #[derive(Debug, Default)]
 struct Ledger {
     values: Vec<ByteVec>,
@@ -240,21 +240,21 @@ impl Machine for Ledger {
     }
 }
 
-/// Three nodes; the last to start leads, and does the work.
+/// Starts three nodes. The last one is the leader and runs the clients.
 fn ours(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
     let mut nodes = Nodes::start(workshop, work, clients)?;
     let driver = nodes.all.pop().expect("three were started");
     Ok(nodes.all.into_iter().fold(Rig::alone(driver), Rig::passive))
 }
 
-/// Nodes that do what they are told, one line after the other.
+/// Node processes that the harness controls through the line protocol.
 struct Nodes {
     cluster: String,
     all: Vec<Process>,
 }
 
 impl Nodes {
-    /// Three voters; the last one leads.
+    /// Starts three voters and makes the last one the leader.
     fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Self, Failure> {
         let mut nodes = Self { cluster: workshop.new_folder("raft")?, all: Vec::new() };
         for name in VOTERS {
@@ -269,7 +269,7 @@ impl Nodes {
         Self::start(workshop, "write", 1)
     }
 
-    /// Starts another node, which is not one of `all`.
+    /// Starts another node without adding it to `all`.
     fn enter(
         &self,
         workshop: &Workshop,
@@ -301,7 +301,7 @@ fn failover(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     let mut times = Vec::new();
     for _ in 0..if brief { 3 } else { 9 } {
         let mut nodes = Nodes::idle(workshop)?;
-        // It has a session, and follows.
+        // Write once first, so that this follower has a session and knows the leader.
         nodes.all[0].question("write")?;
         let started = Instant::now();
         nodes.all[2].kill()?;
@@ -311,7 +311,7 @@ fn failover(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![vec![Median::of(&times).value]])
 }
 
-/// The middle time of a write by three of them, one after the other.
+/// Measures the median time per durable write while three processes each write sequentially.
 fn floor(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     let writers = VOTERS.map(|name| workshop.role("log-bare", &[&workshop.new_folder(name)?]));
     let mut writers: Vec<Process> = writers.into_iter().collect::<Result<_, _>>()?;
@@ -359,7 +359,8 @@ fn idle(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
 fn snapshot(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     let mut nodes = Nodes::start(workshop, "write", 8)?;
     let leader = 2;
-    // More than are kept behind a snapshot: who is new needs the snapshot.
+    // Write more entries than the log retains behind a snapshot, so that a new member needs the
+    // snapshot.
     nodes.all[leader].question(&format!("fill {}", KEPT + 5_000))?;
     let slowest = |node: &mut Process, operations: u64| -> Result<f64, Failure> {
         node.tell(&format!("round {operations}"))?;
@@ -395,7 +396,7 @@ fn one_way_cut(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![vec![number(&nodes.all[0].question("term")?)? - before]])
 }
 
-/// A node of ours with its part in a group.
+/// A Purlin node and its handle to the benchmark group.
 struct Member {
     runtime: Runtime,
     node: Node,
@@ -453,7 +454,7 @@ fn names<T: AsRef<str>>(names: &[T]) -> Result<std::collections::BTreeSet<NodeNa
     parsed.map_err(Failure::role("naming nodes"))
 }
 
-/// Does `operations`, and says how long each took.
+/// Runs `operations` operations and returns the latency of each.
 async fn operate(
     group: Group<Ledger>,
     work: String,
@@ -503,7 +504,7 @@ async fn read(group: &Group<Ledger>) -> Result<Duration, Failure> {
 }
 
 impl Member {
-    /// Does what is asked, and answers.
+    /// Executes an `ask` request and returns the reply.
     fn does(&self, question: &str) -> Result<String, Failure> {
         let (what, rest) = question.split_once(' ').unwrap_or((question, ""));
         let count = || rest.parse::<u32>().map_err(Failure::role("reading a number"));
@@ -546,7 +547,7 @@ impl Member {
         })
     }
 
-    /// Leads from now on, and has a session.
+    /// Transfers leadership to this node and opens a session with a first write.
     fn lead(&self) -> Result<String, Failure> {
         let raft = self.node.raft().expect("looked at when it started");
         self.runtime.block_on(async {
@@ -610,7 +611,8 @@ impl Member {
     }
 }
 
-/// The middle time of taking a free lock, by that of a write, each in turn.
+/// Alternates writes and uncontended lock acquisitions. Returns the median lock latency divided by
+/// the median write latency.
 async fn lock_beside_write(node: Node, group: Group<Ledger>, times: u32) -> Result<f64, Failure> {
     let locks = node.locks().ok_or_else(|| Failure::Role("no locks here".to_owned()))?;
     let (mut locked, mut written) = (Timings::default(), Timings::default());

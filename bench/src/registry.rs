@@ -1,9 +1,9 @@
-//! Names of processes: what it takes to give one, to find one, and to have others find it.
+//! Registry benchmarks: the time to register a name, to look it up, and until other nodes see it.
 //!
-//! The peer for unique names is Erlang's `global`, run beside us. Elixir's Horde is not on most
-//! machines; the limits are multiples of what it did on the machine where they were set: 1,300
-//! registrations a second, seen elsewhere after 111 ms (median), 0.94 million lookups. Ours are
-//! three OS processes, TLS on.
+//! The baseline for unique names is Erlang's `global`, measured in the same run. Most machines lack
+//! Elixir's Horde, so the limits are multiples of its results on the machine where they were set:
+//! 1,300 registrations per second, visible on other nodes after 111 ms (median), and 0.94 million
+//! lookups per second. Purlin runs as three OS processes with TLS on.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -24,19 +24,18 @@ use crate::rig::{Process, Rig};
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the rows of names.
+/// The subprocess roles of the registry benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
     &[("names-caller", caller), ("names-other", other), ("names-node", node)];
 
-/// How long the others may take to see what was registered.
+/// The timeout for a registration to become visible on other nodes.
 const SEEN_WITHIN: Duration = Duration::from_secs(60);
-/// Names that are looked up, spread over three nodes.
+/// The number of names in the lookup benchmark, spread over three nodes.
 const LOOKED_UP: u64 = 9_999;
 
-/// What names begin with that carry the time of their registration.
+/// The prefix of names whose metadata holds their registration time.
 const STAMPED: &str = "stamped:";
 
-/// The rows of names.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Contest(Contest {
@@ -61,7 +60,8 @@ pub(crate) fn cases() -> Vec<Case> {
             name: "registry",
             about: "three nodes, each an OS process: one registration by one caller; one lookup among 10,000 names of all three; and at idle, from the call of one registration until a watcher on another node is told, the 99th of 100",
             rows: &[
-                // 50 times 1,300 a second; 10 million a second.
+                // 50 times Horde's 1,300 registrations per second, and 10 million lookups per
+                // second.
                 GaugeRow { name: "registry-register", unit: "ns", limit: 15_385.0 },
                 GaugeRow { name: "registry-lookup", unit: "ns", limit: 100.0 },
                 GaugeRow { name: "registry-visible", unit: "ms", limit: 5.0 },
@@ -79,7 +79,7 @@ fn ours(workshop: &Workshop) -> Result<Rig, Failure> {
     Ok(Rig::default().receiver(second, 1).receiver(third, 1).driver(caller, 1))
 }
 
-/// One node with a process to give names to.
+/// A node with one process to register names for.
 struct Named {
     runtime: Runtime,
     node: Node,
@@ -96,7 +96,7 @@ impl Named {
         Ok(Self { process: (&process).into(), node, runtime })
     }
 
-    /// Waits until all `nodes` are members, and have taken over each other's names.
+    /// Waits until the cluster has `nodes` members and this node's replica has caught up with them.
     fn join(&self, nodes: usize) -> Result<(), Failure> {
         let within = Duration::from_secs(10);
         self.runtime
@@ -109,7 +109,7 @@ impl Named {
         })
     }
 
-    /// Gives `names` names, one after the other.
+    /// Registers `names` names sequentially.
     fn register(&self, names: u64) -> Result<(), Failure> {
         for n in 0..names {
             let name = self.name(n);
@@ -131,7 +131,7 @@ impl Named {
         name(self.node.id().name.as_str(), n)
     }
 
-    /// Waits until so many names of all nodes are visible here.
+    /// Waits until this node sees exactly `names` names across the cluster.
     fn see(&self, names: u64) -> Result<(), Failure> {
         self.until("the names are there", || {
             let counts = self.node.registry().counts();
@@ -155,7 +155,7 @@ fn name(node: &str, n: u64) -> String {
     format!("{node}:cart:{n:07}")
 }
 
-/// The node with the caller.
+/// Runs the node that registers the names.
 fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let named = Named::start(arguments.text(0)?, "n1", arguments.rest(1))?;
     named.join(1 + arguments.rest(1).len())?;
@@ -163,7 +163,8 @@ fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     while let Some(names) = puppet.next_round() {
         named.register(names)?;
         puppet.done(names);
-        // The others count them first, and begin no round before they are gone.
+        // Give the other nodes time to count the names. They start the next round only after the
+        // names are removed.
         named.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(200)).await });
         named.unregister(names)?;
     }
@@ -183,7 +184,7 @@ fn other(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A node of which one thing after the other is asked.
+/// Runs a node that handles the harness's `ask` requests one at a time.
 fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let named = Named::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
     puppet.ready(&named.node.cluster_addr().to_string());
@@ -235,14 +236,15 @@ impl Named {
 
     fn look_up(&self, lookups: u64) -> Result<f64, Failure> {
         let each = LOOKED_UP / 3;
-        // Side by side, as all are of one length: what is timed is not how the caller keeps them.
+        // Store the equal-length names contiguously, so that the caller's storage does not affect
+        // the timing.
         let names: String =
             ["n1", "n2", "n3"].iter().flat_map(|node| (0..each).map(|n| name(node, n))).collect();
         let length = name("n1", 0).len();
         let started = Instant::now();
         let mut at = 0;
         for _ in 0..lookups {
-            // In an order that no cache can guess.
+            // A large prime stride defeats cache prefetching.
             at = (at + 7_919 * length) % names.len();
             let name = &names[at..at + length];
             if black_box(self.node.registry().lookup(name)).is_none() {
@@ -252,7 +254,7 @@ impl Named {
         Ok(nanos(started, lookups))
     }
 
-    /// Registers one name now and then, with the time of it.
+    /// Registers one name every 5 ms, with the current time in its metadata.
     fn tell(&self, names: u64) -> Result<(), Failure> {
         for n in 0..names {
             self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(5)).await });
@@ -265,7 +267,8 @@ impl Named {
     }
 }
 
-/// How many milliseconds after its registration each of `names` names was told of here.
+/// Waits for `names` watch events. Returns the delay of each since its registration, in
+/// milliseconds.
 async fn hear(watch: &mut Watch, names: u64) -> Result<String, Failure> {
     let mut late = String::new();
     for _ in 0..names {
@@ -279,7 +282,7 @@ async fn hear(watch: &mut Watch, names: u64) -> Result<String, Failure> {
     Ok(late)
 }
 
-/// The clock that all processes of a machine share.
+/// Reads the wall clock, which all processes on a machine share.
 fn now() -> Result<Duration, Failure> {
     SystemTime::now().duration_since(UNIX_EPOCH).map_err(Failure::role("reading the clock"))
 }

@@ -1,4 +1,4 @@
-//! Messages between processes on two nodes, each an OS process of its own, over loopback.
+//! Benchmarks of calls and casts between two nodes, each its own OS process, over loopback.
 
 use std::time::Duration;
 
@@ -16,16 +16,15 @@ use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
 use crate::rig::Rig;
 use crate::workshop::Workshop;
 
-/// What this program can be re-executed as for the remote rows.
+/// The subprocess roles of the remote messaging benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
     &[("node-server", server), ("node-caller", caller), ("node-caster", caster)];
 
 const CALLS: Unit = Unit::PerSecond("calls", 1);
 const CASTS: Unit = Unit::PerSecond("casts", 1);
-/// Bytes that a remote message carries.
+/// The payload size of a message in bytes.
 const PAYLOAD: usize = 16;
 
-/// The remote rows.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Contest(Contest {
@@ -118,12 +117,12 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// What the process is called on its node.
+/// The registered name of the server process.
 const NAME: &str = "adder";
-/// The node it runs on.
+/// The name of the node that runs the server process.
 const SERVER: &str = "server";
 
-/// Two of our nodes, `callers` tasks on one of them.
+/// Starts a server node, and a client node with `callers` calling tasks.
 fn calls(workshop: &Workshop, callers: u64) -> Result<Rig, Failure> {
     let cluster = workshop.new_folder("calls")?;
     let server = workshop.role("node-server", &[&cluster])?;
@@ -131,7 +130,7 @@ fn calls(workshop: &Workshop, callers: u64) -> Result<Rig, Failure> {
     Ok(Rig::alone(caller).passive(server))
 }
 
-/// Two of our nodes, one task that casts.
+/// Starts a server node, and a client node with one casting task.
 fn casts(workshop: &Workshop) -> Result<Rig, Failure> {
     let cluster = workshop.new_folder("casts")?;
     let server = workshop.role("node-server", &[&cluster])?;
@@ -139,7 +138,7 @@ fn casts(workshop: &Workshop) -> Result<Rig, Failure> {
     Ok(Rig::alone(caster).passive(server))
 }
 
-/// The node with the process that is called.
+/// Runs the node that hosts the server process.
 fn server(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, SERVER, &[]))?;
@@ -163,7 +162,7 @@ async fn find(node: &Node) -> Result<Address<Adder>, Failure> {
         .ok_or_else(|| Failure::Role(format!("{SERVER} has no process called {NAME}")))
 }
 
-/// The node whose tasks call.
+/// Runs the client node of the call benchmarks.
 fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "caller", arguments.rest(2)))?;
@@ -191,7 +190,7 @@ fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One caller, one call after the other; the answer has to be what was sent.
+/// Makes sequential calls and checks that each reply equals the request's payload.
 async fn echo(adder: Address<Adder>, calls: u64) -> Result<(), CallError> {
     for _ in 0..calls {
         let payload = Payload([7; PAYLOAD]);
@@ -200,7 +199,7 @@ async fn echo(adder: Address<Adder>, calls: u64) -> Result<(), CallError> {
     Ok(())
 }
 
-/// The node whose task casts; it waits when the window to the process is full.
+/// Runs the client node of the cast benchmark. It waits when the flow-control window is full.
 fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "caster", arguments.rest(1)))?;

@@ -1,10 +1,10 @@
-//! Replicated state: what a write and a read cost here, and what it takes to be equal elsewhere.
+//! Benchmarks of replicated state: local writes and reads, and the cost of convergence.
 //!
-//! The peer is Elixir's `delta_crdt`, which most machines that run this lack; the limits are multiples
-//! of what it did on the machine where they were set: 70,000 puts a second. Its gets, each a call to
-//! its one process, are taken to be no faster. Nodes are started through the façade, TLS on, all in
-//! this process; bytes and rounds among a million keys are counted on the pure core, where no clock
-//! can change them.
+//! The baseline is Elixir's `delta_crdt`, which most machines lack. The limits are multiples of its
+//! result on the machine where they were set: 70,000 puts per second. Its gets are assumed to be no
+//! faster, because each is a call to its single process. All nodes run in this process, started
+//! through the `purlin` crate with TLS on. The million-key case counts bytes and round trips on the
+//! pure core, so timing cannot affect them.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -28,20 +28,19 @@ use crate::puppet::runtime;
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// Keys that are written and read again and again.
+/// The number of keys that the workload cycles through.
 const KEYS: usize = 10_000;
 const VALUE: &[u8; 16] = b"0123456789abcdef";
 /// Bytes of a key and a value.
 const ENTRY_BYTES: usize = 12 + VALUE.len();
 
-/// The rows of replicated state.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
             name: "crdt-map",
             about: "one put over a value, and one get, among 10,000 keys of a node that stands alone",
             rows: &[
-                // 20 times 70,000 a second, and 100 times.
+                // 20 times and 100 times `delta_crdt`'s 70,000 operations per second.
                 GaugeRow { name: "crdt-map-put", unit: "ns", limit: 714.0 },
                 GaugeRow { name: "crdt-map-get", unit: "ns", limit: 143.0 },
             ],
@@ -59,7 +58,8 @@ pub(crate) fn cases() -> Vec<Case> {
         Case::Gauge(Gauge {
             name: "crdt-growth",
             about: "one change of a text of 10 kB and of a nested map of 1,000 keys, made here and taken in elsewhere or at the next start; and how much more it costs when they are ten times as large",
-            // A search takes a step or two more and meets a colder cache; linear growth would be 10.
+            // At ten times the size, a search takes one or two more steps and has more cache
+            // misses. Linear growth would give a ratio of 10.
             rows: &[
                 GaugeRow { name: "crdt-text-edit-1x", unit: "ns", limit: f64::INFINITY },
                 GaugeRow { name: "crdt-text-edit-10x", unit: "times 1x", limit: 2.0 },
@@ -104,7 +104,7 @@ fn local(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
         }
         puts.push(nanos(started, count));
         let started = Instant::now();
-        // In an order that no cache can guess.
+        // A large prime stride defeats cache prefetching.
         let found =
             (0..count).filter(|n| black_box(node.crdt().get(&keys[n * 7_919 % KEYS])).is_some());
         if found.count() != count {
@@ -112,7 +112,7 @@ fn local(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
         }
         gets.push(nanos(started, count));
     }
-    // The first round makes the keys.
+    // Skip the first round, which creates the keys.
     Ok([puts, gets].map(|readings| vec![Median::of(&readings[1..]).value]).into())
 }
 
@@ -159,7 +159,7 @@ fn ratio(sent: u64, entries: usize) -> f64 {
     sent as f64 / entries as f64
 }
 
-/// Bytes that replicas handed to their channels: nothing else uses the one they are on.
+/// Returns the bytes sent on the `stream` channel, which only the replicas use in this benchmark.
 fn sent(nodes: &[Node]) -> u64 {
     let of = |node: &Node| -> u64 {
         let stats = node.transport().stats();
@@ -180,11 +180,11 @@ fn until(runtime: &Runtime, what: &str, mut holds: impl FnMut() -> bool) -> Resu
     Ok(())
 }
 
-/// What one change of a large object costs, at one size and at ten times that.
+/// Measures the cost of one change to a large object, at the base size and at ten times that size.
 fn growth(rounds: usize) -> Result<Readings, Failure> {
     let mut rows = Vec::new();
     for change in [edit_text, put_nested] {
-        // Made here, and taken in; each at both sizes.
+        // Indexed by local change or remote join, then by size.
         let mut readings: [[Vec<f64>; 2]; 2] = Default::default();
         for _ in 0..rounds {
             for (size, scale) in [1, 10].into_iter().enumerate() {
@@ -201,14 +201,15 @@ fn growth(rounds: usize) -> Result<Readings, Failure> {
     Ok(rows)
 }
 
-/// Makes the change `n` of an object that has `scale` times the usual size; 0 makes the object.
+/// Applies change number `n` to an object of `scale` times the base size. Change 0 creates the
+/// object.
 type MakeChange =
     fn(&mut Store, &Slot, &Hlc, scale: usize, n: usize) -> Result<Vec<Update>, Failure>;
 
 const CHANGES: usize = 2_000;
 
-/// Nanoseconds that a change takes on the replica where it is made, and on one that joins it.
-/// Readers hold a clone of the last state all the time, as they do in a node.
+/// Returns the nanoseconds per change on the originating replica and on a replica that joins the
+/// delta. A clone of the latest state is held throughout, as readers do in a node.
 fn cost_of_changes(change: MakeChange, scale: usize) -> Result<[f64; 2], Failure> {
     let id = |name| -> Result<NodeId, Failure> {
         let name = NodeName::parse(name).map_err(Failure::role("naming a node"))?;
@@ -285,7 +286,7 @@ fn million(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![vec![memory], vec![bytes], vec![rounds]])
 }
 
-/// Resident memory that a key costs above its own bytes and those of its value.
+/// Measures the resident memory per key, excluding the bytes of the key and its value.
 #[expect(clippy::cast_precision_loss, reason = "keys here are far below 2^52")]
 fn memory_per_key(workshop: &Workshop, keys: usize) -> Result<f64, Failure> {
     let runtime = runtime()?;
@@ -300,7 +301,7 @@ fn memory_per_key(workshop: &Workshop, keys: usize) -> Result<f64, Failure> {
     Ok(grown / keys as f64 - ENTRY_BYTES as f64)
 }
 
-/// Two replicas' cores, and what is on its way between them.
+/// The pure cores of two replicas, which exchange messages in memory.
 struct Pair {
     ids: [NodeId; 2],
     cores: [Sync; 2],
@@ -332,8 +333,8 @@ impl Pair {
         done.map(drop).map_err(Failure::role("putting"))
     }
 
-    /// Brings them together, and delivers what they say until they have nothing more to say.
-    /// Returns the bytes, and how long the longest chain of messages was, in round trips.
+    /// Connects the replicas and delivers messages until none remain. Returns the total bytes and
+    /// the length of the longest message chain in round trips.
     #[expect(clippy::cast_precision_loss, reason = "bytes here are far below 2^52")]
     fn connect(&mut self) -> Result<(f64, f64), Failure> {
         let mut wire: VecDeque<(usize, usize, Vec<u8>)> = VecDeque::new();

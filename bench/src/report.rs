@@ -17,9 +17,9 @@ pub(crate) struct Row {
     pub(crate) ratio: f64,
     pub(crate) bar: String,
     pub(crate) holds: bool,
-    /// Least and most of the rounds behind `ours`.
+    /// The minimum and maximum over the rounds that `ours` summarizes.
     pub(crate) ours_range: [f64; 2],
-    /// Least and most of the rounds behind `peer`.
+    /// The minimum and maximum over the rounds that `peer` summarizes.
     pub(crate) peer_range: [f64; 2],
     pub(crate) rounds: usize,
     #[serde(skip)]
@@ -80,7 +80,7 @@ pub(crate) fn table(rows: &[Row]) -> String {
     for line in &lines {
         for (column, cell) in line.iter().enumerate() {
             let pad = widths[column] - cell.chars().count();
-            // Names to the left, figures to the right.
+            // Align text left and numbers right.
             let (before, after) = if matches!(column, 0 | 1 | 4 | 9) { (0, pad) } else { (pad, 0) };
             write!(text, "{}{cell}{}  ", " ".repeat(before), " ".repeat(after))
                 .expect("writing to a String succeeds");
@@ -91,7 +91,8 @@ pub(crate) fn table(rows: &[Row]) -> String {
     text
 }
 
-/// Three or more significant digits, thousands grouped.
+/// Formats a value with two decimals below 100, and otherwise as an integer with thousands
+/// separators.
 fn figure(value: f64) -> String {
     if value < 100.0 {
         return format!("{value:.2}");

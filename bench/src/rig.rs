@@ -1,7 +1,7 @@
-//! A contender at work: OS processes that speak one line protocol on stdin and stdout.
+//! Drives a contender's OS processes through a line protocol on stdin and stdout.
 //!
-//! Every contender, ours and peers', in Rust and in Erlang, is driven the same way, so that none
-//! gets a better clock or a cheaper start than another:
+//! Purlin and all baselines, in Rust and in Erlang, are driven the same way, so that none has an
+//! advantage in timing or startup cost:
 //!
 //! ```text
 //! process:  ready [ANYTHING]        once, when it can work (an address, for the next process)
@@ -11,25 +11,25 @@
 //! process:  failed SENTENCE         instead of any of these
 //! ```
 //!
-//! What is no contest, but takes several processes, is asked one question after the other:
+//! Gauges that need several processes send one request at a time:
 //!
 //! ```text
 //! harness:  ask WORDS
 //! process:  answer WORDS
 //! ```
 //!
-//! Where a row is about single operations, the driver times each of them and is asked for two of its
-//! figures after the round:
+//! For latency rows, the driver times each operation and the harness requests two quantiles after
+//! the round:
 //!
 //! ```text
 //! harness:  ask quantiles
 //! process:  answer P50 P99          in nanoseconds
 //! ```
 //!
-//! The harness takes the time from its `round` line to the driver until the last `done`, some
-//! hundred microseconds more than the work itself; rounds are several hundred milliseconds. A
-//! `done` with another count than expected fails the round: lost work is never counted as fast.
-//! A process ends when its stdin does.
+//! The harness measures from sending `round` to the driver until the last `done`. This adds a few
+//! hundred microseconds to rounds of several hundred milliseconds. A `done` with an unexpected
+//! count fails the round, so lost work never improves a result. A process exits when its stdin
+//! closes.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 use crate::failure::Failure;
 use crate::machine::processor_seconds;
 
-/// How long a process may take to say `ready`, connecting and compiling included.
+/// How long a process may take to send `ready`, including connecting and compiling.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 /// How long one round may take before the contender counts as stuck.
 const ROUND_WITHIN: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ pub(crate) struct Rig {
     /// Receivers, with how many messages each sees per operation.
     receivers: Vec<(Process, u64)>,
     driver: Option<(Process, u64)>,
-    /// Kept alive only: servers that do not speak the protocol or take no part in rounds.
+    /// Servers that are only kept running: they take no part in rounds or do not use the protocol.
     passive: Vec<Process>,
     daemons: Vec<Daemon>,
 }
@@ -61,31 +61,33 @@ impl Rig {
         Self::default().driver(driver, 1)
     }
 
-    /// Adds a process that is told of each round first and counts `per_operation` messages.
+    /// Adds a receiver, which is notified before each round and must count `per_operation` messages
+    /// per operation.
     pub(crate) fn receiver(mut self, process: Process, per_operation: u64) -> Self {
         self.receivers.push((process, per_operation));
         self
     }
 
-    /// Sets the process that starts the work; it counts `per_operation` itself.
+    /// Sets the driver, which starts the work and must count `per_operation` messages per
+    /// operation.
     pub(crate) fn driver(mut self, process: Process, per_operation: u64) -> Self {
         self.driver = Some((process, per_operation));
         self
     }
 
-    /// Adds a process that only has to stay.
+    /// Adds a process that keeps running but takes no part in rounds.
     pub(crate) fn passive(mut self, process: Process) -> Self {
         self.passive.push(process);
         self
     }
 
-    /// Adds a server that knows nothing of rounds.
+    /// Adds a server that does not use the line protocol.
     pub(crate) fn daemon(mut self, daemon: Daemon) -> Self {
         self.daemons.push(daemon);
         self
     }
 
-    /// Processor time of all its processes so far, in seconds.
+    /// Returns the total CPU time of the rig's processes, in seconds.
     pub(crate) fn processor_seconds(&self) -> Result<f64, Failure> {
         let spoken = self.receivers.iter().chain(&self.driver).map(|(process, _)| process);
         let children = spoken.chain(&self.passive).map(|process| &process.child);
@@ -95,8 +97,7 @@ impl Rig {
             .sum()
     }
 
-    /// How long an operation of the last round took: the middle one, and the slowest but for one in a
-    /// hundred.
+    /// Returns the median and 99th percentile latency of the last round.
     pub(crate) fn quantiles(&mut self) -> Result<[Duration; 2], Failure> {
         let (driver, _) = self.driver.as_mut().expect("every rig is built with a driver");
         let said = driver.question("quantiles")?;
@@ -107,7 +108,7 @@ impl Rig {
         }
     }
 
-    /// Does `operations` and returns what it took.
+    /// Runs a round of `operations` operations and returns its duration.
     pub(crate) fn round(&mut self, operations: u64) -> Result<Duration, Failure> {
         let (driver, per_operation) =
             self.driver.as_mut().expect("every rig is built with a driver");
@@ -127,20 +128,20 @@ impl Rig {
     }
 }
 
-/// One process that speaks the protocol. Dropping it closes its stdin, and kills it if that is
-/// not enough.
+/// A subprocess that uses the line protocol. Dropping it closes its stdin, then kills it if it does
+/// not exit.
 #[derive(Debug)]
 pub(crate) struct Process {
     who: String,
     child: Child,
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
-    /// What it said after `ready`.
+    /// The rest of the process's `ready` line.
     pub(crate) ready: String,
 }
 
 impl Process {
-    /// Starts it and waits for its `ready`.
+    /// Starts the process and waits for its `ready` line.
     pub(crate) fn start(who: impl Into<String>, mut command: Command) -> Result<Self, Failure> {
         let who = who.into();
         let mut child = command
@@ -167,35 +168,35 @@ impl Process {
         Ok(process)
     }
 
-    /// The number of its process.
+    /// Returns the process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Kills it (`SIGKILL`), and waits for its end.
+    /// Kills the process with `SIGKILL` and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {
         let failed = || format!("killing {}", self.who);
         self.child.kill().map_err(Failure::os(failed()))?;
         self.child.wait().map(drop).map_err(Failure::os(failed()))
     }
 
-    /// Asks something that takes its time; [`Process::answer`] waits for it.
+    /// Sends an `ask` request without waiting. [`Process::answer`] waits for the reply.
     pub(crate) fn ask(&mut self, what: &str) -> Result<(), Failure> {
         self.tell(&format!("ask {what}"))
     }
 
-    /// Waits for the answer to what was asked.
+    /// Waits for the reply to the last `ask` request.
     pub(crate) fn answer(&mut self) -> Result<String, Failure> {
         self.expect("answer", ROUND_WITHIN)
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends an `ask` request and waits for the reply.
     pub(crate) fn question(&mut self, what: &str) -> Result<String, Failure> {
         self.ask(what)?;
         self.answer()
     }
 
-    /// Tells it one line.
+    /// Writes one line to the process's stdin.
     pub(crate) fn tell(&mut self, line: &str) -> Result<(), Failure> {
         let stdin = self.stdin.as_mut().expect("stdin is closed only by drop");
         writeln!(stdin, "{line}").map_err(Failure::os(format!("telling {} `{line}`", self.who)))
@@ -217,7 +218,7 @@ impl Process {
         }
     }
 
-    /// Sends it a signal by name, such as `KILL`.
+    /// Sends the process a signal by name, such as `KILL`.
     pub(crate) fn signal(&self, signal: &str) -> Result<(), Failure> {
         let mut kill = Command::new("kill");
         kill.arg(format!("-{signal}")).arg(self.child.id().to_string());
@@ -252,14 +253,14 @@ impl Drop for Process {
     }
 }
 
-/// A server that is simply there until dropped.
+/// A background server that is killed when dropped.
 #[derive(Debug)]
 pub(crate) struct Daemon {
     child: Child,
 }
 
 impl Daemon {
-    /// Starts it with nothing on stdin and its output thrown away.
+    /// Starts the server with empty stdin and discards its output.
     pub(crate) fn start(who: &str, mut command: Command) -> Result<Self, Failure> {
         let child = command
             .stdin(Stdio::null())
@@ -277,14 +278,14 @@ impl Drop for Daemon {
     }
 }
 
-/// Waits for `child` to end by itself, then kills it.
+/// Waits up to `patience` for `child` to exit, then kills it.
 fn end_within(child: &mut Child, patience: Duration) {
     let until = Instant::now() + patience;
     loop {
         match child.try_wait() {
             Ok(Some(_)) => return,
             Ok(None) if Instant::now() < until => std::thread::sleep(Duration::from_millis(5)),
-            // Kill fails only when it has ended meanwhile, which is what was wanted.
+            // `kill` fails only if the process has already exited.
             Ok(None) | Err(_) => {
                 drop(child.kill());
                 drop(child.wait());

@@ -10,18 +10,18 @@ use crate::rig::Rig;
 use crate::stats::Median;
 use crate::workshop::Workshop;
 
-/// How much time to spend.
+/// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Effort {
     /// Rounds per contender.
     pub(crate) rounds: usize,
     /// How long one round should take.
     pub(crate) round: Duration,
-    /// A quick look instead of figures to be quoted.
+    /// Whether to take short measurements, which are too rough to publish.
     pub(crate) brief: bool,
 }
 
-/// Measures the rows of one case that `wanted` names; the others' peers are not even started.
+/// Measures the `wanted` rows of one case. Starts only the baselines that those rows need.
 pub(crate) fn run(
     case: &Case,
     wanted: &[&str],
@@ -63,7 +63,7 @@ fn run_contest(
     }
     let times_each =
         specs.iter().any(|spec| matches!(spec.unit, Unit::MiddleMicros | Unit::SlowMicros));
-    // Ours is first in the list; the peers of a round come before it.
+    // Purlin is first in the list. Rotate, so that the baselines run before it in each round.
     entries.rotate_left(1);
     for round in 1..=effort.rounds {
         for entry in &mut entries {
@@ -85,15 +85,15 @@ fn run_contest(
     Ok(rows_of(&specs, &entries))
 }
 
-/// A contender in the middle of its contest.
+/// A running contender and its measurements so far.
 struct Entry<'a> {
     contender: &'a Contender,
     rig: Rig,
     operations: u64,
-    /// Processor time of its processes before the first round.
+    /// The CPU time of the contender's processes before the first measured round, in seconds.
     warmed_up: f64,
     times: Vec<Duration>,
-    /// Of each round, where a row is about them.
+    /// The p50 and p99 of each round. Empty unless a row needs them.
     quantiles: Vec<[Duration; 2]>,
 }
 
@@ -111,7 +111,8 @@ impl Entry<'_> {
         }
     }
 
-    /// One line for people who look for the reason of a ratio: waiting or working?
+    /// Describes wall time and CPU time per operation, to show whether the contender waits or
+    /// computes.
     fn account(&self) -> Result<String, Failure> {
         let operations = (self.operations * self.times.len() as u64) as f64;
         let wall: Duration = self.times.iter().sum();
@@ -159,7 +160,7 @@ fn calibrate(rig: &mut Rig, target: Duration) -> Result<u64, Failure> {
         let elapsed = rig.round(operations)?;
         let missing = target.as_secs_f64() / elapsed.as_secs_f64().max(1e-6);
         if missing < 2.0 {
-            // Multiples of 64: the rounds with 64 callers share the work evenly.
+            // Round up to a multiple of 64, so that 64 callers can share the work evenly.
             return Ok(scale(operations, missing).div_ceil(64) * 64);
         }
         operations = scale(operations, missing.min(8.0)).div_ceil(64) * 64;
@@ -188,7 +189,7 @@ fn run_gauge(
         .filter(|(spec, _)| wanted.contains(&spec.name))
         .map(|(spec, readings)| {
             let median = Median::of(&readings);
-            // A limit binds each node, so the worst reading counts, not the middle one.
+            // A limit applies to each node, so use the worst reading instead of the median.
             let worst = Median { value: median.most, ..median };
             let (peer, limit) = match spec.limit.is_finite() {
                 true => ("limit".to_owned(), spec.limit),

@@ -1,4 +1,4 @@
-//! How fast the simulator is: whole nodes in virtual time.
+//! Measures the speed of the simulator, which runs complete nodes in virtual time.
 
 use std::time::{Duration, Instant};
 
@@ -10,16 +10,15 @@ use crate::workshop::Workshop;
 
 const NODES: usize = 5;
 const MANY: usize = 64;
-/// Each node writes and publishes so often a virtual second.
+/// How many times each node writes and publishes per virtual second.
 const PER_SECOND: u32 = 20;
 
-/// The rows of the simulator.
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         Case::Gauge(Gauge {
             name: "simulator-traffic",
             about: "real time for a virtual second of 5 whole nodes that each write 20 replicated values and publish 20 messages to all a second",
-            // 100 virtual seconds a second.
+            // 100 virtual seconds per real second.
             rows: &[GaugeRow { name: "simulator-5", unit: "ms a virtual s", limit: 10.0 }],
             read: traffic,
         }),
@@ -67,7 +66,7 @@ fn join(_: &Workshop, _: bool) -> Result<Readings, Failure> {
     Ok(vec![vec![started.elapsed().as_secs_f64()]])
 }
 
-/// Starts so many nodes and waits until everybody sees everybody.
+/// Starts `count` nodes and waits until each sees all of them as members.
 fn start(world: &mut World, count: usize) -> Result<Vec<String>, Failure> {
     let names: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
     for name in &names {

@@ -1,6 +1,6 @@
 //! Medians and spread.
 
-/// The middle of a set of readings and how far they lay apart.
+/// The median, minimum and maximum of a set of readings.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Median {
     pub(crate) value: f64,
@@ -10,7 +10,7 @@ pub(crate) struct Median {
 
 impl Median {
     /// # Panics
-    /// Of no readings at all: a case that took none is a bug of this program.
+    /// If `readings` is empty, which is a bug in the calling case.
     pub(crate) fn of(readings: &[f64]) -> Self {
         assert!(!readings.is_empty(), "a median needs at least one reading, got 0");
         let mut sorted = readings.to_vec();
@@ -24,7 +24,7 @@ impl Median {
         Self { value, least: sorted[0], most: sorted[sorted.len() - 1] }
     }
 
-    /// Half the distance between least and most, in percent of the median.
+    /// Returns half the range as a percentage of the median.
     pub(crate) fn spread_percent(&self) -> f64 {
         if self.value == 0.0 { 0.0 } else { (self.most - self.least) / self.value * 50.0 }
     }

@@ -1,4 +1,5 @@
-//! What contenders need to start: paths, free ports, one private `epmd` for all Erlang nodes.
+//! Resources for starting contenders: paths, free ports and one private `epmd` for all Erlang
+//! nodes.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -12,13 +13,13 @@ use crate::failure::Failure;
 use crate::peers::erlang::Erlang;
 use crate::rig::Process;
 
-/// Shared by all cases of one run.
+/// The resources shared by all cases of one run.
 #[derive(Debug)]
 pub(crate) struct Workshop {
     scratch: TempDir,
     exe: PathBuf,
     erlang: OnceLock<Erlang>,
-    /// How long a follower is cut off one way.
+    /// The duration of the one-way partition in `raft-one-way-cut`.
     pub(crate) cut: Duration,
 }
 
@@ -33,12 +34,12 @@ impl Workshop {
         Ok(Self { scratch, exe, erlang: OnceLock::new(), cut })
     }
 
-    /// A directory that is removed with everything in it at the end.
+    /// Returns a temporary directory that is deleted at the end of the run.
     pub(crate) fn scratch(&self) -> &Path {
         self.scratch.path()
     }
 
-    /// A new, empty directory for a contender, as text.
+    /// Creates an empty directory for a contender and returns its path.
     pub(crate) fn new_folder(&self, purpose: &str) -> Result<String, Failure> {
         let folder = tempfile::Builder::new()
             .prefix(purpose)
@@ -47,14 +48,14 @@ impl Workshop {
         Ok(folder.keep().display().to_string())
     }
 
-    /// Starts this program again in a hidden role.
+    /// Re-executes this program as a subprocess in `role`.
     pub(crate) fn role(&self, role: &str, arguments: &[&str]) -> Result<Process, Failure> {
         let mut command = Command::new(&self.exe);
         command.arg("--role").arg(role).args(arguments);
         Process::start(role, command)
     }
 
-    /// The Erlang side: modules compiled, `epmd` running. Done once.
+    /// Returns the Erlang environment. The first call compiles the modules and starts `epmd`.
     pub(crate) fn erlang(&self) -> Result<&Erlang, Failure> {
         if let Some(erlang) = self.erlang.get() {
             return Ok(erlang);

@@ -1,4 +1,4 @@
-//! The program as people and other programs run it.
+//! End-to-end tests of the `bench` binary.
 
 use std::process::{Command, Output};
 
@@ -11,7 +11,7 @@ fn one_row_is_measured_shown_and_written() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("rows.json");
     let json = file.to_str().unwrap();
-    // Needs nobody else's software: the peer is a tokio channel.
+    // This row needs no third-party program: its baseline is a tokio channel.
     let output = bench(&["--quick", "--rounds", "1", "--only", "local-cast-floor", "--json", json]);
     let table = String::from_utf8(output.stdout).unwrap();
     assert!(table.contains("local-cast-floor") && table.contains("load average"), "{table}");
@@ -21,7 +21,7 @@ fn one_row_is_measured_shown_and_written() {
     assert_eq!(rows.len(), 1);
     let (ours, peer) = (rows[0]["ours"].as_f64().unwrap(), rows[0]["peer"].as_f64().unwrap());
     assert!((rows[0]["ratio"].as_f64().unwrap() - ours / peer).abs() < 1e-9);
-    // Whether the bar holds in an unoptimised build is nobody's business; that the code says so is.
+    // An unoptimised build may miss the target. Check only that the exit code matches the result.
     let holds = rows[0]["holds"].as_bool().unwrap();
     assert_eq!(output.status.code(), Some(i32::from(!holds)));
 }

@@ -1,11 +1,15 @@
 //! Erlang: Debian's `erlang-base`, its plain `gen_server` and `pg`, modules compiled when needed.
 //!
-//! Configuration: the emulator's defaults (one scheduler per core, kernel poll, JIT where the
-//! build has it), distribution over loopback TCP without TLS (its default; ours has TLS on) with
-//! `TCP_NODELAY` (its default), a distribution buffer of 128 MB so that a sender is not suspended
-//! after every megabyte (the size RabbitMQ ships with), and an `epmd` of our own on a free port so
-//! that no other Erlang on the machine is touched. Busy-waiting of the schedulers (`+sbwt`) made no
-//! difference beyond noise in any row and stays at its default. Measured loops run in processes of their own, compiled, not in the shell.
+//! Configuration:
+//! - The emulator's defaults: one scheduler per core, kernel poll, and JIT if the build has it.
+//! - Distribution over loopback TCP with `TCP_NODELAY` and without TLS, both defaults. Purlin has
+//!   TLS on.
+//! - A distribution buffer of 128 MB, as RabbitMQ ships, so that a sender is not suspended after
+//!   every megabyte.
+//! - A private `epmd` on a free port, so that other Erlang nodes on the machine are unaffected.
+//!
+//! Scheduler busy-waiting (`+sbwt`) made no difference beyond noise in any row and stays at its
+//! default. Measured loops run compiled and in their own processes, not in the shell.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,7 +21,7 @@ use crate::machine::{ERL, ERLC, RABBITMQ};
 use crate::rig::{Daemon, Process, Rig};
 use crate::workshop::{Workshop, free_port, wait_for_listener};
 
-/// The peers' programs, kept as source.
+/// The names and source code of the Erlang benchmark modules.
 const MODULES: &[(&str, &str)] = &[
     ("bench_puppet", include_str!("erlang/bench_puppet.erl")),
     ("bench_adder", include_str!("erlang/bench_adder.erl")),
@@ -56,7 +60,7 @@ impl Erlang {
             });
         }
         let epmd_port = free_port()?;
-        // In the foreground: a daemon of epmd's own making would outlive us.
+        // Run epmd in the foreground: as a daemon it would outlive the benchmark.
         let mut epmd = Command::new(ERL.find()?.with_file_name("epmd"));
         epmd.args(["-address", "127.0.0.1", "-port", &epmd_port.to_string()]);
         let daemon = Daemon::start("epmd", epmd)?;
@@ -93,7 +97,7 @@ impl Erlang {
             .env("ERL_EPMD_PORT", self.epmd_port.to_string())
             .env("ERL_EPMD_ADDRESS", "127.0.0.1")
             .env("ERL_CRASH_DUMP_BYTES", "0")
-            // A cookie file of the user's is neither read nor made.
+            // Override HOME, so that the user's cookie file is neither read nor created.
             .env("HOME", &self.modules)
             .args(["-noshell", "-start_epmd", "false", "-setcookie", "purlin-bench"])
             .args(["-name", &format!("{name}@127.0.0.1")])
@@ -103,7 +107,7 @@ impl Erlang {
             .arg(&self.modules)
             .args(["-run", module, function])
             .args(arguments);
-        // Flags of the user's shell would make the figures somebody else's.
+        // Flags inherited from the user's environment would distort the results.
         for (key, _) in env::vars_os().filter(|(key, _)| key.to_string_lossy().ends_with("_FLAGS"))
         {
             command.env_remove(key);
@@ -147,7 +151,7 @@ fn remote(workshop: &Workshop, function: &str, arguments: &[&str]) -> Result<Rig
     Ok(Rig::alone(client).passive(server))
 }
 
-/// Names in `global` of three nodes, given by one caller on the first.
+/// One caller on the first of three nodes registers names in `global`.
 pub(crate) fn global_names(workshop: &Workshop) -> Result<Rig, Failure> {
     let erlang = workshop.erlang()?;
     let other = |number: u8| erlang.node(&format!("global_{number}"), "bench_global", "stay", &[]);
@@ -157,10 +161,10 @@ pub(crate) fn global_names(workshop: &Workshop) -> Result<Rig, Failure> {
     Ok(Rig::alone(caller).passive(second).passive(third))
 }
 
-/// `clients` processes that do `work` in a group of three nodes, on the one that leads.
+/// Starts a three-node ra cluster, with `clients` processes that run `work` on the leader's node.
 ///
-/// ra as RabbitMQ ships it, its write-ahead log with `datasync` and its other defaults. RabbitMQ
-/// itself is not started. Commands of the pipeline have normal priority.
+/// Uses ra as RabbitMQ ships it, with `datasync` for the write-ahead log and the other defaults.
+/// RabbitMQ itself is not started. Pipelined commands have normal priority.
 pub(crate) fn ra(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
     let erlang = workshop.erlang()?;
     let plugins = plugins()?;
@@ -176,7 +180,7 @@ pub(crate) fn ra(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, F
     Ok(Rig::alone(node(1, "drive", &arguments)?).passive(second).passive(third))
 }
 
-/// Where RabbitMQ keeps what it is made of.
+/// Finds RabbitMQ's plugin directory, which contains ra.
 fn plugins() -> Result<PathBuf, Failure> {
     let versions = fs::read_dir("/usr/lib/rabbitmq/lib").map_err(Failure::os("looking for ra"))?;
     versions
@@ -188,10 +192,10 @@ fn plugins() -> Result<PathBuf, Failure> {
 /// How a message gets to the members of a `pg` group.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Broadcast {
-    /// One message to each member, wherever it is: what `pg` itself offers.
+    /// One message to each member on any node, as with plain `pg`.
     Members,
-    /// One message to a relay on each node, which sends it to the members there: what
-    /// Phoenix.PubSub does on top of `pg`.
+    /// One message to a relay on each node, which forwards it to the local members. Phoenix.PubSub
+    /// does this on top of `pg`.
     Relays,
 }
 

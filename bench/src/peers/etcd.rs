@@ -1,9 +1,10 @@
-//! etcd: Debian's `etcd-server`, three of them, and a client of ours that speaks its gRPC.
+//! The etcd baseline: three instances of Debian's `etcd-server` and a minimal gRPC client.
 //!
-//! Configuration: as shipped, on loopback, without TLS: heartbeats every 100 ms, elections after a
-//! second, each write flushed. The client puts 256 bytes under keys that come again, connected to the
-//! member that leads, so that nothing is forwarded; up to 32 clients share a connection, which was no
-//! slower than one each. The messages are two or three fields, written here by hand.
+//! Configuration: the defaults, on loopback and without TLS. Heartbeats are 100 ms apart, the
+//! election timeout is one second, and each write is flushed. The client writes 256-byte values to
+//! a fixed set of keys. It connects to the leader, so no request is forwarded. Up to 32 clients
+//! share a connection, which was no slower than one connection each. The messages have only two or
+//! three fields, so this module encodes them directly.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -20,13 +21,13 @@ use crate::puppet::{Arguments, Puppet, Timings, perform_timed, runtime};
 use crate::rig::{Daemon, Rig};
 use crate::workshop::{Workshop, free_port, wait_for_listener};
 
-/// Clients that share a connection.
+/// The number of clients that share a connection.
 const PER_CONNECTION: u64 = 32;
-/// Keys that are written again and again.
+/// The number of keys that the workload cycles through.
 const KEYS: u64 = 1_000;
 const VALUE: [u8; 256] = [7; 256];
 
-/// Three servers, and `clients` clients that do `work`: `write` or `read`.
+/// Starts three servers, and `clients` clients that run `work`: `write` or `read`.
 pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
     let mut members = Vec::new();
     for number in 1..=3 {
@@ -44,7 +45,7 @@ pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
             .args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers])
             .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"]);
-        // Settings of the user's shell would make the figures somebody else's.
+        // Settings inherited from the user's environment would distort the results.
         for (key, _) in std::env::vars_os() {
             if key.to_string_lossy().starts_with("ETCD") {
                 command.env_remove(key);
@@ -61,7 +62,7 @@ pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig
     Ok(rig.driver(workshop.role("etcd-client", &arguments)?, 1))
 }
 
-/// Does rounds of writes or reads at the member that leads.
+/// Runs rounds of writes or reads against the leader.
 pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let (work, clients) = (arguments.text(0)?.to_owned(), arguments.number(1)?);
     let members =
@@ -111,14 +112,15 @@ async fn operate(
     Ok(times)
 }
 
-/// The member that says it leads, once one does.
+/// Waits until a member reports itself as leader, and returns its address.
 async fn leader(members: &[SocketAddr]) -> Result<SocketAddr, Failure> {
     let until = Instant::now() + Duration::from_secs(20);
     while Instant::now() < until {
         for member in members {
             let connection = Connection::open(*member).await?;
             let status = connection.call("Maintenance/Status", &[]).await?;
-            // The answer's header is field 1, with the member's own number in field 2; field 4 leads.
+            // Field 1 of the response is the header, whose field 2 is the member's id. Field 4 of
+            // the response is the leader's id.
             let header = fields(&status).find_map(|field| match field {
                 (1, Value::Bytes(header)) => Some(header),
                 _ => None,
@@ -133,7 +135,7 @@ async fn leader(members: &[SocketAddr]) -> Result<SocketAddr, Failure> {
     Err(Failure::Role("no member of etcd leads".to_owned()))
 }
 
-/// A connection that many may call on at once.
+/// An HTTP/2 connection that supports concurrent calls.
 #[derive(Clone)]
 struct Connection(SendRequest<Bytes>);
 
@@ -147,7 +149,7 @@ impl Connection {
         Ok(Self(send))
     }
 
-    /// Calls `method` with a message of these fields, and returns the answer's message.
+    /// Calls `method` with the given protobuf fields and returns the encoded response message.
     async fn call(&self, method: &str, message: &[(u8, &[u8])]) -> Result<Bytes, Failure> {
         let failed = Failure::role::<h2::Error>;
         let mut send = self.0.clone().ready().await.map_err(failed("waiting for etcd"))?;
@@ -177,7 +179,7 @@ impl Connection {
     }
 }
 
-/// A message of fields that are all bytes, behind gRPC's five bytes of head.
+/// Encodes a protobuf message of `bytes` fields, prefixed with gRPC's five-byte header.
 fn framed(message: &[(u8, &[u8])]) -> Bytes {
     let mut body = BytesMut::new();
     for (field, bytes) in message {
@@ -202,7 +204,7 @@ enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-/// The fields of a message, as far as it can be read.
+/// Iterates over the fields of a protobuf message, stopping at the first unreadable field.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = (u64, Value<'_>)> {
     std::iter::from_fn(move || {
         let key = varint(&mut message)?;

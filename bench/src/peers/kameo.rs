@@ -1,4 +1,4 @@
-//! kameo, local calls.
+//! The kameo baseline for local calls.
 //!
 //! Configuration: no default features (no tracing span per message), the bounded mailbox that
 //! `spawn` gives, plain `ask` without timeouts.
@@ -21,7 +21,7 @@ impl Actor for Adder {
     }
 }
 
-/// Adds, and answers the new sum.
+/// Adds to the sum and replies with the new sum.
 struct Add(u64);
 
 impl Message<Add> for Adder {
@@ -37,7 +37,7 @@ async fn ask(adder: &ActorRef<Adder>, amount: u64) -> u64 {
     adder.ask(Add(amount)).await.expect("the adder answers every call")
 }
 
-/// One caller, one call after the other.
+/// Makes sequential calls from one task.
 pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = runtime.block_on(async { Adder::spawn(Adder(0)) });

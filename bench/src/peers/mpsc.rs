@@ -1,26 +1,26 @@
-//! The floor of every local call: a bare tokio task behind a bare tokio channel.
+//! The lower bound for a local call: a bare tokio task that reads a bare tokio channel.
 //!
-//! Configuration: a bounded channel, because every mailbox of ours is bounded too and an unbounded
-//! one would be compared with something it does not promise; its capacity is that of our default
-//! mailbox. Caller and callee are spawned tasks of the same multi-threaded runtime (a caller that
-//! blocks the main thread instead would pay a thread wake per call).
+//! Configuration: a bounded channel with the capacity of Purlin's default mailbox. Purlin's
+//! mailboxes are all bounded, so an unbounded channel would not give the same guarantee. Caller and
+//! callee are spawned tasks on the same multi-threaded runtime. A caller that blocked the main
+//! thread would pay for a thread wake-up per call.
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::failure::Failure;
 use crate::puppet::{Arguments, Puppet, runtime};
 
-/// As large as the mailbox that ours gets by default.
+/// The capacity of Purlin's default mailbox.
 const CAPACITY: usize = 16_384;
 
 enum Message {
-    /// Adds, and answers the new sum.
+    /// Adds to the sum and replies with the new sum.
     Call(u64, oneshot::Sender<u64>),
-    /// Adds.
+    /// Adds to the sum without a reply.
     Cast(u64),
 }
 
-/// Adds what it is sent.
+/// Spawns a task that sums the amounts it receives.
 fn spawn_adder() -> mpsc::Sender<Message> {
     let (mailbox, mut messages) = mpsc::channel(CAPACITY);
     tokio::spawn(async move {
@@ -47,7 +47,7 @@ async fn ask(mailbox: &mpsc::Sender<Message>, amount: u64) -> u64 {
     answer.await.expect("the adder answers every call")
 }
 
-/// One caller, one call after the other.
+/// Makes sequential calls from one task.
 pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let mailbox = runtime.block_on(async { spawn_adder() });
@@ -66,7 +66,7 @@ pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One sender; the sum is asked for at the end, so that every message has been handled.
+/// Sends casts from one task. A final call for the sum ensures that all casts were handled.
 pub(crate) fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let mailbox = runtime.block_on(async { spawn_adder() });

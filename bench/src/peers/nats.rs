@@ -1,11 +1,12 @@
-//! NATS: Debian's `nats-server` with a client of ours that speaks its text protocol.
+//! The NATS baseline: Debian's `nats-server` and a minimal client for its text protocol.
 //!
-//! Configuration: the server as shipped, on loopback, without TLS, authentication and JetStream,
-//! except that `write_deadline` is raised so that a subscriber that is behind for a moment is not
-//! cut off (a cut connection would lose messages, and the round); a larger `max_pending` made no
-//! row faster. The client does what a well-made one does: the publisher encodes into a buffer and
-//! writes 64 KiB at a time, `verbose` and `pedantic` off; the subscriber reads up to 256 KiB at a
-//! time and walks through it in place. It blocks in plain threads of its own.
+//! Configuration: the server's defaults, on loopback, without TLS, authentication or JetStream.
+//! Only `write_deadline` is raised, so that a briefly lagging subscriber is not disconnected, which
+//! would lose messages and fail the round. A larger `max_pending` made no row faster.
+//!
+//! The client is optimized like a production client. The publisher encodes into a buffer and writes
+//! 64 KiB at a time, with `verbose` and `pedantic` off. The subscriber reads up to 256 KiB at a
+//! time and parses in place. Both use blocking I/O on dedicated threads.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
@@ -25,15 +26,15 @@ const READ_BYTES: usize = 256 * 1024;
 /// How the subscribers of a contest are spread.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Audience {
-    /// Processes that subscribe.
+    /// The number of subscriber processes.
     pub(crate) processes: u64,
-    /// Connections of each.
+    /// Connections per process.
     pub(crate) connections: u64,
-    /// Subscriptions of each connection.
+    /// Subscriptions per connection.
     pub(crate) subscriptions: u64,
 }
 
-/// A server, `audience`, and one publisher of `payload` bytes.
+/// Starts a server, the subscribers in `audience`, and one publisher of `payload`-byte messages.
 pub(crate) fn start(
     workshop: &Workshop,
     audience: Audience,
@@ -59,7 +60,7 @@ pub(crate) fn start(
     Ok(rig.driver(publisher, 1))
 }
 
-/// Opens a connection and waits until the server has taken `first`.
+/// Opens a connection and waits until the server has processed the commands in `first`.
 fn connect(address: SocketAddr, first: &str) -> Result<TcpStream, Failure> {
     let stream = TcpStream::connect(address).map_err(Failure::os("connecting to nats-server"))?;
     stream.set_nodelay(true).map_err(Failure::os("setting TCP_NODELAY"))?;
@@ -77,7 +78,7 @@ fn connect(address: SocketAddr, first: &str) -> Result<TcpStream, Failure> {
     }
 }
 
-/// Publishes a round as fast as the server takes it.
+/// Publishes each round's messages as fast as the server accepts them.
 pub(crate) fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let mut stream = connect(arguments.address(0)?, "")?;
     let payload = vec![b'x'; arguments.text(1)?.parse().map_err(Failure::role("reading a size"))?];
@@ -100,7 +101,7 @@ pub(crate) fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<()
     Ok(())
 }
 
-/// Counts what arrives, one thread per connection.
+/// Counts received messages, with one thread per connection.
 pub(crate) fn subscriber(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let address = arguments.address(0)?;
     let (connections, subscriptions) = (arguments.number(1)?, arguments.number(2)?);
@@ -115,7 +116,7 @@ pub(crate) fn subscriber(puppet: &mut Puppet, arguments: &Arguments) -> Result<(
         std::thread::spawn(move || {
             let mut feed = Feed::new(stream);
             for messages in next {
-                // The main thread is gone only when the whole process is about to be.
+                // The receiver is dropped only when the process is about to exit.
                 drop(tell.send(feed.receive(messages)));
             }
         });
@@ -186,14 +187,14 @@ impl Feed {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Parsed {
-    /// A whole message of that many bytes, its line and its payload.
+    /// A complete message, with its length in bytes including the header line and the payload.
     Message(usize),
     Ping(usize),
-    /// The rest has not arrived.
+    /// The input is incomplete.
     Part,
 }
 
-/// Looks at the front of what has arrived: `MSG subject id size`, a line end, the payload, a line end.
+/// Parses the start of `bytes`. A message is `MSG subject id size`, CRLF, the payload and CRLF.
 fn next_message(bytes: &[u8]) -> Result<Parsed, Failure> {
     let Some(line_end) = bytes.iter().position(|&byte| byte == b'\n') else {
         return Ok(Parsed::Part);

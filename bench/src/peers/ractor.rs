@@ -1,4 +1,4 @@
-//! ractor, local calls.
+//! The ractor baseline for local calls.
 //!
 //! Configuration: `tokio_runtime` with native async functions (no boxed futures), without
 //! `message_span_propogation`, so that no tracing span is captured per message. The `cluster`
@@ -13,7 +13,7 @@ use crate::puppet::{Arguments, Puppet, runtime};
 struct Adder;
 
 enum Message {
-    /// Adds, and answers the new sum.
+    /// Adds to the sum and replies with the new sum.
     Add(u64, RpcReplyPort<u64>),
 }
 
@@ -42,7 +42,7 @@ impl Actor for Adder {
 }
 
 async fn ask(adder: &ActorRef<Message>, amount: u64) -> u64 {
-    // `call` without a timeout: the cheapest form it has.
+    // `call` without a timeout is ractor's cheapest form of call.
     adder
         .call(|reply| Message::Add(amount, reply), None)
         .await
@@ -50,7 +50,7 @@ async fn ask(adder: &ActorRef<Message>, amount: u64) -> u64 {
         .expect("the adder answers every call")
 }
 
-/// One caller, one call after the other.
+/// Makes sequential calls from one task.
 pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let (adder, _task) = runtime

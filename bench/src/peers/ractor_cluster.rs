@@ -1,9 +1,9 @@
-//! ractor_cluster, remote casts: two processes, one sender, one counting actor.
+//! The ractor_cluster baseline for remote casts: a sender and a counting actor in two processes.
 //!
-//! Configuration: plain TCP without TLS (its default and its fastest; ours has TLS on), no span
-//! propagation, the counter found through a process group as its documentation shows. Its queues
-//! are unbounded, so the sender never waits; the round ends when the counter has counted the last
-//! message.
+//! Configuration: plain TCP without TLS, which is its default and its fastest mode (Purlin has TLS
+//! on), and no span propagation. The sender finds the counter through a process group, as ractor's
+//! documentation shows. The queues are unbounded, so the sender never waits. The round ends when
+//! the counter has counted the last message.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -30,9 +30,9 @@ pub(crate) fn start(workshop: &Workshop) -> Result<Rig, Failure> {
 
 #[derive(RactorClusterMessage)]
 enum Message {
-    /// One of the messages that are counted.
+    /// A message to count.
     Count(Vec<u8>),
-    /// Answers how many there were.
+    /// Requests the number of messages counted.
     #[rpc]
     Total(RpcReplyPort<u64>),
 }
@@ -125,7 +125,8 @@ pub(crate) fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), F
     Ok(())
 }
 
-/// The other node's group member appears some time after the connection.
+/// Waits for the remote counter to appear in its process group, which happens some time after
+/// connecting.
 async fn find_counter() -> Result<ActorRef<Message>, Failure> {
     for _ in 0..1_000 {
         if let Some(cell) = ractor::pg::get_members(&GROUP.to_owned()).into_iter().next() {

@@ -1,4 +1,4 @@
-//! The floor of every remote call: 16 bytes there and back over a bare tokio TCP connection.
+//! The lower bound for a remote call: a 16-byte round trip over a bare tokio TCP connection.
 //!
 //! Configuration: two processes on loopback, `TCP_NODELAY` on both ends, no TLS, no framing, both
 //! ends in spawned tasks of the runtime that every Rust contender uses.
@@ -11,7 +11,7 @@ use crate::puppet::{Arguments, Puppet, runtime};
 use crate::rig::Rig;
 use crate::workshop::Workshop;
 
-/// As large as what a remote call carries in the other contenders.
+/// The same size as the other contenders' remote call payload.
 const PAYLOAD: [u8; 16] = [7; 16];
 
 /// An echo server and one client that waits for each answer.
@@ -42,7 +42,7 @@ pub(crate) fn server(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Sends and waits.
+/// Sends one payload at a time and waits for its echo.
 pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let address = arguments.address(0)?;
