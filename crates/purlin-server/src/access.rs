@@ -1,10 +1,9 @@
-//! Who may do what: bearer token, loopback, Host and Origin.
+//! Access control, based on the bearer token, the peer address and the Host and Origin headers.
 //!
-//! A console on loopback is reachable by more than its owner: any web page the owner visits can
-//! make the browser send requests to `127.0.0.1`, and a name that resolves to loopback (DNS
-//! rebinding) even lets that page read the answers. So "the peer is on this machine" is not enough;
-//! a request without the token must also have *addressed this node as itself* and not come from a
-//! page of somebody else.
+//! Listening on loopback does not limit access to the local user. Any web page that the user visits
+//! can make the browser send requests to `127.0.0.1`. With a name that resolves to loopback (DNS
+//! rebinding), the page can also read the responses. A request without the token must therefore
+//! name this node in its Host header, and a write must not come from a foreign origin.
 //!
 //! | class | token | loopback without token | from elsewhere without token |
 //! |---|---|---|---|
@@ -13,9 +12,10 @@
 //! | [`Access::Write`] | served | served if Host *and* Origin (if any) are this node's own | refused |
 //! | [`Access::Admin`] | served | refused | refused |
 //!
-//! A request that a proxy marked as forwarded is never treated as loopback: its true sender is not. But
-//! proxies need not mark what they forward, and nginx does not by default. So [`Loopback`] says whether
-//! "loopback without token" holds at all; by default it ends when the cluster leaves this machine.
+//! A request that a proxy marked as forwarded is never treated as loopback, because its client may
+//! be anywhere. Proxies need not add such a mark, and nginx does not by default. [`Loopback`]
+//! therefore controls whether loopback requests without a token are served at all. By default they
+//! are served until the cluster has a node on a non-loopback address.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -32,10 +32,10 @@ use ring::{
 
 use crate::problem::{Problem, TOKEN_WRONG};
 
-/// The fewest characters a token may have. 128 bits in base64 need 22; below that guessing pays.
+/// The minimum length of a token: 128 bits in base64. Shorter tokens are too easy to guess.
 pub const TOKEN_CHARS_MIN: usize = 22;
 
-/// The most characters a token may have, so that a header never grows past the head's bound.
+/// The maximum length of a token. It keeps the header within the size limit of a request head.
 pub const TOKEN_CHARS_MAX: usize = 1024;
 
 /// The secret that administrators present as `Authorization: Bearer ...`.
@@ -53,7 +53,7 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// Why a text cannot be a token. The text itself is never repeated.
+/// Why a token is invalid. The error never contains the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
@@ -62,10 +62,11 @@ pub enum TokenError {
         "a token of {chars} characters is outside the bounds {TOKEN_CHARS_MIN} to {TOKEN_CHARS_MAX}"
     )]
     Length {
-        /// How many characters it has.
+        /// The length of the rejected token.
         chars: usize,
     },
-    /// Holds a space, a control character or anything outside ASCII, which no header carries.
+    /// Contains a space, a control character or a non-ASCII character, none of which a bearer
+    /// header can carry.
     #[error("a token may hold only printable ASCII without spaces")]
     Character,
     /// The operating system gave no random bytes.
@@ -74,12 +75,12 @@ pub enum TokenError {
 }
 
 impl Token {
-    /// Takes `text` (a byte-order mark and surrounding white space are cut) as the token.
+    /// Creates a token from `text`, trimming a byte-order mark and surrounding white space.
     ///
     /// # Errors
-    /// [`TokenError`] when the text is too short to be a secret or cannot travel in a header.
+    /// [`TokenError`] if the text is too short to be a secret or cannot be sent in a header.
     pub fn new(text: &str) -> Result<Self, TokenError> {
-        // Editors of Windows put a byte-order mark in front of what they save.
+        // Windows editors may save files with a byte-order mark.
         let text = text.trim_start_matches('\u{feff}').trim();
         if !(TOKEN_CHARS_MIN..=TOKEN_CHARS_MAX).contains(&text.len()) {
             return Err(TokenError::Length { chars: text.chars().count() });
@@ -94,20 +95,20 @@ impl Token {
         Ok(Self { key, tag })
     }
 
-    /// Whether `presented` is the token, in time that depends on neither text's content.
+    /// Whether `presented` is the token. The time taken does not depend on the content of either.
     #[must_use]
     pub fn is(&self, presented: &[u8]) -> bool {
-        // Comparing two tags under a key nobody else knows hides where the texts differ.
+        // Comparing HMAC tags under a secret key hides the position at which the inputs differ.
         hmac::verify(&self.key, presented, self.tag.as_ref()).is_ok()
     }
 }
 
-/// How much trust a route asks for. One of these stands beside every route.
+/// The access level that a route requires. Every route has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Says nothing about the cluster: health, the console's static files.
+    /// Reveals nothing about the cluster: health checks and the console's static files.
     Open,
-    /// Shows state and changes none.
+    /// Reads state without changing it.
     Read,
     /// Changes what applications see: publishing, replicated state, flags.
     Write,
@@ -115,31 +116,32 @@ pub(crate) enum Access {
     Admin,
 }
 
-/// The facts about one request that decide.
+/// The parts of a request that the access check uses.
 #[derive(Debug)]
 pub(crate) struct Caller<'a> {
     pub(crate) peer: SocketAddr,
     pub(crate) headers: &'a HeaderMap,
 }
 
-/// What a node knows about itself when it decides.
+/// Checks requests against this node's token, addresses and loopback policy.
 #[derive(Debug)]
 pub(crate) struct Gate {
     token: Option<Token>,
     port: u16,
-    /// Lower-case host parts (no port) that mean this node, loopback names excepted.
+    /// This node's host names, in lower case and without a port. Loopback names need not be listed.
     own_hosts: Vec<String>,
     loopback: Loopback,
-    /// Whether a node of the cluster was ever beyond loopback.
+    /// Whether any node of the cluster has ever had a non-loopback address.
     has_left_loopback: AtomicBool,
 }
 
-/// Marks of a proxy: whoever set one speaks for somebody who may be anywhere.
+/// Headers that proxies add. A request with one of them may come from anywhere.
 const FORWARDED: [&str; 5] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
 
 impl Gate {
-    /// A gate for a node bound to `bound` that is also known as `advertised` (`host:port` or a host).
+    /// Creates a gate for a node bound to `bound`. `advertised` lists its other names, as `host` or
+    /// `host:port`.
     pub(crate) fn new(token: Option<Token>, bound: SocketAddr, advertised: &[String]) -> Self {
         let mut own_hosts: Vec<String> =
             advertised.iter().map(|name| split_port(name).0.to_ascii_lowercase()).collect();
@@ -151,13 +153,13 @@ impl Gate {
         Self { token, port, own_hosts, loopback: Loopback::Auto, has_left_loopback }
     }
 
-    /// The same gate, which trusts clients on loopback as `loopback` says.
+    /// Sets the policy for loopback clients without a token.
     pub(crate) fn trusting(mut self, loopback: Loopback) -> Self {
         self.loopback = loopback;
         self
     }
 
-    /// Remembers that a node of the cluster is beyond this machine's loopback.
+    /// Records that a node of the cluster has a non-loopback address.
     pub(crate) fn leave_loopback(&self) {
         let is_news = !self.has_left_loopback.swap(true, Ordering::Relaxed);
         if is_news && self.token.is_none() && self.loopback == Loopback::Auto {
@@ -176,13 +178,12 @@ impl Gate {
         }
     }
 
-    /// Lets the request pass, or says in a problem document why not and what to send instead.
+    /// Allows the request, or returns a problem that explains the refusal and what to send instead.
     pub(crate) fn check(&self, access: Access, caller: &Caller<'_>) -> Result<(), Problem> {
         if access == Access::Open {
             return Ok(());
         }
-        // Without a token of its own a node has nothing to hold a presented one against; a client
-        // that sends one anyway is judged as if it had not.
+        // A node without a token cannot verify one, so it ignores any token that the client sends.
         match (&self.token, bearer(caller.headers)) {
             (Some(token), Some(presented)) if token.is(presented) => Ok(()),
             (Some(_), Some(_)) => Err(refused(
@@ -194,7 +195,7 @@ impl Gate {
         }
     }
 
-    /// Whether the request brings this node's token; if not, what to say of what it may not see.
+    /// Checks that the request carries this node's token. The error is a hint on how to get access.
     pub(crate) fn check_token(&self, headers: &HeaderMap) -> Result<(), String> {
         match (&self.token, bearer(headers)) {
             (Some(token), Some(presented)) if token.is(presented) => Ok(()),
@@ -236,7 +237,7 @@ impl Gate {
         }
         if let Some(origin) = headers.get(header::ORIGIN) {
             let origin = origin.to_str().unwrap_or("(not text)");
-            // TLS in front of the node is a proxy's, and proxied requests bring the token.
+            // Only `http://` is accepted: TLS implies a proxy, and proxied requests need the token.
             let own = origin.strip_prefix("http://").is_some_and(|it| self.is_own_authority(it));
             if !own {
                 return Err(foreign("origin", origin, "this node's own origin, or none"));
@@ -244,8 +245,8 @@ impl Gate {
         }
         match header_text(headers, &"sec-fetch-site".parse().expect("a valid header name")) {
             None | Some("same-origin" | "none") => Ok(()),
-            // Two spellings of this node (localhost, 127.0.0.1) count as cross-site to a browser;
-            // only the Origin check above can tell, and without an Origin there is no telling.
+            // A browser treats two names of this node (localhost, 127.0.0.1) as cross-site. Only
+            // the Origin check above recognises that case, so an Origin header is required.
             Some(_) if headers.contains_key(header::ORIGIN) => Ok(()),
             Some(site) => Err(foreign("sec-fetch-site", site, "same-origin or none")),
         }

@@ -1,4 +1,4 @@
-//! How groups stand, as this node sees them, and as the others do when somebody asks for all.
+//! Reports the status of the Raft groups of this node or of all members.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use purlin_net::rpc::Method;
 
 use crate::shapes::{RaftGroupReport, RaftGroupsReport, RaftNodeReport};
 
-/// How long other nodes have to answer.
+/// The timeout for replies from other nodes.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 
-/// JSON on the wire: what a later release adds to a group is skipped by this one.
+/// The reply is JSON, so this release ignores fields that a later release adds.
 const GROUPS: Method<(), Vec<u8>> = Method::new("purlin.groups");
 
-/// Answers the questions of other nodes from now on.
+/// Registers the RPC handler that reports this node's groups to other nodes.
 pub(crate) fn answer(node: &Node) {
-    // Not the node itself: it holds what answers, and would never be dropped.
+    // The node owns the handler, so capturing the node would create a reference cycle.
     let raft = node.raft().cloned();
     let served = node.rpc().serve(GROUPS, move |_, ()| {
         let groups = serde_json::to_vec(&groups(raft.as_ref()));
@@ -32,7 +32,7 @@ fn groups(raft: Option<&Raft>) -> Vec<RaftGroupReport> {
     statuses.iter().map(RaftGroupReport::from).collect()
 }
 
-/// Those of this node.
+/// Reports the groups of this node.
 pub(crate) fn here(node: &Node) -> RaftGroupsReport {
     RaftGroupsReport {
         node: node.id().name.to_string(),
@@ -43,7 +43,7 @@ pub(crate) fn here(node: &Node) -> RaftGroupsReport {
     }
 }
 
-/// Those of every member; one that does not answer is there with the reason.
+/// Collects the groups of every member. A member that does not reply is listed with the error.
 pub(crate) async fn everywhere(node: &Node) -> Vec<RaftNodeReport> {
     let (name, own) = (node.id().name.to_string(), groups(node.raft()));
     let mut nodes = vec![RaftNodeReport { node: name, groups: own, problem: None }];

@@ -1,8 +1,8 @@
-//! What is wrong now: one sentence for each, with the cause and the effect.
+//! Alarms: current problems, each described in one sentence with its cause and effect.
 //!
-//! `GET /v1/alarms`, readiness, `purlin status` and the console's first page show the same sentences. What
-//! only a node can know of itself (its disk, its certificate) is asked of every node; the rest follows from
-//! what the answering node knows of the cluster.
+//! `GET /v1/alarms`, the readiness check, `purlin status` and the console's first page show the
+//! same sentences. Local alarms, such as those for disks and certificates, are collected from every
+//! node. The others are derived from this node's view of the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,31 +28,32 @@ use purlin_net::{Transport, rpc::Method};
 
 use crate::shapes::{AlarmReport, AlarmsReport, Severity};
 
-/// JSON on the wire: what a later release adds to an alarm is skipped by this one.
+/// The reply is JSON, so this release ignores fields that a later release adds.
 const ALARMS: Method<(), Vec<u8>> = Method::new("purlin.alarms");
 
-/// How long other nodes have to answer.
+/// The timeout for replies from other nodes.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Free space below which no further segment of a log fits.
+/// Free space below which no new log segment fits.
 const FULL_BELOW_BYTES: u64 = 16 << 20;
 
 /// Free space below which an operator should act before the disk is full.
 const SCARCE_BELOW_BYTES: u64 = 512 << 20;
 
-/// Programs that are looked at.
+/// The maximum number of programs that are checked.
 const PROGRAMS_READ_MAX: usize = 1_000;
 
-/// Programs that are named one by one; further ones are counted.
+/// The maximum number of failing programs that get their own alarm. The rest are only counted.
 const PROGRAMS_NAMED_MAX: usize = 5;
 
-/// How long a node that has seen no leader since its start counts as ready. Orchestrators start the next
-/// node of a new cluster only when the one before is ready, so a majority cannot be asked for at once.
+/// How long after its start a node that has seen no leader counts as ready. Orchestrators start the
+/// next node of a new cluster only when the previous one is ready, so readiness cannot require a
+/// majority from the start.
 const START_GRACE: Duration = Duration::from_secs(30);
 
-/// Answers the questions of other nodes from now on.
+/// Registers the RPC handler that reports this node's local alarms to other nodes.
 pub(crate) fn answer(node: &Node) {
-    // Not the node itself: it holds what answers, and would never be dropped.
+    // The node owns the handler, so capturing the node would create a reference cycle.
     let own = Own::of(node);
     let served = node.rpc().serve(ALARMS, move |_, ()| {
         let alarms = serde_json::to_vec(&own.alarms()).expect("alarms are plain data");
@@ -63,7 +64,7 @@ pub(crate) fn answer(node: &Node) {
     }
 }
 
-/// Every alarm of the cluster that this node knows or is told, errors first.
+/// Collects the cluster-wide alarms and the local alarms of every member, errors first.
 pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     let mut alarms = of_cluster(node);
     alarms.extend(Own::of(node).alarms());
@@ -80,7 +81,7 @@ pub(crate) async fn everywhere(node: &Node) -> AlarmsReport {
     AlarmsReport { node: node.id().name.to_string(), alarms, unanswered }
 }
 
-/// Why this node should get no new work, a sentence each.
+/// Returns the reasons why this node is not ready for new work, one sentence each.
 pub(crate) fn unready(node: &Node) -> Vec<String> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let has_started =
@@ -101,7 +102,7 @@ pub(crate) fn unready(node: &Node) -> Vec<String> {
     reasons
 }
 
-/// What one node knows of itself alone.
+/// The parts of a node from which its local alarms are computed.
 struct Own {
     node: NodeName,
     data_dir: PathBuf,
@@ -146,8 +147,8 @@ impl Own {
     }
 }
 
-/// Whether the disk under `data_dir` is full or nearly so. `None` also for a folder that is not there: a node
-/// without one stores nothing.
+/// Returns an alarm if the disk of `data_dir` is full or nearly full. Returns `None` if the
+/// directory does not exist, because such a node stores nothing.
 #[cfg(unix)]
 fn disk_alarm(data_dir: &Path) -> Option<(Severity, String)> {
     let disk = nix::sys::statvfs::statvfs(data_dir).ok()?;
@@ -170,13 +171,13 @@ fn disk_alarm(data_dir: &Path) -> Option<(Severity, String)> {
     })
 }
 
-/// Free space is known on Unix alone.
+/// Free space is checked only on Unix.
 #[cfg(not(unix))]
 fn disk_alarm(_: &Path) -> Option<(Severity, String)> {
     None
 }
 
-/// What follows from this node's view of the members and the records of programs.
+/// Derives the cluster-wide alarms from this node's view of members, groups and programs.
 fn of_cluster(node: &Node) -> Vec<AlarmReport> {
     let groups = node.raft().map(Raft::statuses).unwrap_or_default();
     let mut alarms = without_majority(node, &groups);
@@ -184,13 +185,12 @@ fn of_cluster(node: &Node) -> Vec<AlarmReport> {
     alarms
 }
 
-/// How the voters of a group stand in this node's view.
+/// The membership states of a group's voters in this node's view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Voters {
     all: BTreeSet<NodeName>,
-    /// Those that answer.
     alive: BTreeSet<NodeName>,
-    /// Those that may still answer: alive or suspect.
+    /// The number of voters that are alive or suspect.
     possible: usize,
 }
 
@@ -209,15 +209,15 @@ impl Voters {
         self.all.len() / 2 + 1
     }
 
-    /// Whether a group with these voters can decide nothing. `has_leader` is `None` when this node is no
-    /// member of the group and cannot know.
+    /// Whether a group with these voters has lost its majority. `has_leader` is `None` if this node
+    /// is not a member of the group.
     fn lack_majority(&self, has_leader: Option<bool>) -> bool {
-        // A suspect may be merely slow; that the leader is gone, too, leaves no doubt.
+        // A suspect may only be slow. It counts as missing only if the group also has no leader.
         self.possible < self.quorum()
             || (has_leader == Some(false) && self.alive.len() < self.quorum())
     }
 
-    /// The effect on the groups called `names`, which have these voters.
+    /// Builds the alarm text for the groups in `names`, which all have these voters.
     fn sentence(&self, names: &[&str], keeps_coordination: bool) -> String {
         let missing: Vec<&str> = self.all.difference(&self.alive).map(NodeName::as_str).collect();
         let effect = match (keeps_coordination, names) {
@@ -240,7 +240,8 @@ impl Voters {
     }
 }
 
-/// Groups that can decide nothing, those with the same voters in one alarm.
+/// Returns alarms for groups without a majority or a leader. Groups that lack a majority of the
+/// same voters share one alarm.
 fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
     let view = node.cluster().view();
     let coordination = node.coordination().map(|group| group.name().to_owned());
@@ -249,7 +250,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
     let mut leaderless = Vec::new();
     for group in groups {
         let is_coordination = coordination.as_ref() == Some(&group.name);
-        // A group that has not begun knows no voters yet.
+        // A group that is not initialised yet has no voters.
         let voters = match group.voters.is_empty() && is_coordination {
             true => configured,
             false => &group.voters,
@@ -262,7 +263,7 @@ fn without_majority(node: &Node, groups: &[GroupStatus]) -> Vec<AlarmReport> {
             leaderless.push(group.name.as_str());
         }
     }
-    // Where this node is no member of the group, the configuration names the voters.
+    // If this node is not a member of the coordination group, use the configured voters.
     if let Some(name) = &coordination
         && !groups.iter().any(|group| group.name == *name)
         && Voters::of(configured, &view).lack_majority(None)
@@ -304,7 +305,7 @@ fn does_not_run(status: &ChildStatus) -> bool {
     )
 }
 
-/// Programs that do not run, with the reason.
+/// Returns alarms for programs that are not running, with the reason.
 fn failing_programs(node: &Node) -> Vec<AlarmReport> {
     let Ok(programs) = node.supervisor(PROGRAMS) else { return Vec::new() };
     let failing: Vec<Listed> = programs

@@ -1,4 +1,4 @@
-//! What every handler shares, and the guard that stands in front of each of them.
+//! The state that all handlers share, and the middleware that runs before them.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -27,7 +27,7 @@ use crate::{
     telemetry::{self, MetricsError},
 };
 
-/// The one thing handlers are given.
+/// The state passed to every handler.
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) host: Host,
@@ -42,7 +42,7 @@ pub(crate) struct App {
     pub(crate) streams: Arc<Semaphore>,
 }
 
-/// A place among the open streams; dropping it gives the place back.
+/// A permit for one open event stream. Dropping it releases the permit.
 #[derive(Debug)]
 pub(crate) struct StreamPlace {
     _permit: OwnedSemaphorePermit,
@@ -55,7 +55,7 @@ impl Drop for StreamPlace {
 }
 
 impl App {
-    /// What the handlers of `node` share, served at `local_addr`.
+    /// Creates the handler state for `node`, served at `local_addr`.
     pub(crate) fn new(
         node: Node,
         config: HttpConfig,
@@ -86,12 +86,12 @@ impl App {
         }
     }
 
-    /// What this process costs now.
+    /// Reads the current resource usage of this process.
     pub(crate) fn process_cost(&self) -> ProcessCost {
         self.cost.read(self.clock.now())
     }
 
-    /// Takes a place for one more event stream, or refuses.
+    /// Acquires a permit for an event stream, or returns 503 at the limit.
     pub(crate) fn stream_place(&self) -> Result<StreamPlace, Problem> {
         match Arc::clone(&self.streams).try_acquire_owned() {
             Ok(permit) => {
@@ -109,7 +109,7 @@ impl App {
     }
 }
 
-/// What the guard knows about the route it stands before.
+/// The per-route state of the guard middleware.
 #[derive(Debug, Clone)]
 pub(crate) struct Guarded {
     pub(crate) app: Arc<App>,
@@ -117,8 +117,8 @@ pub(crate) struct Guarded {
     pub(crate) access: Access,
 }
 
-/// Checks authority, then measures. Labels are route templates: their number is fixed, however
-/// many topics or nodes clients ask for.
+/// Checks access, runs the handler and records metrics. The labels are route templates, so their
+/// cardinality does not grow with the topics or nodes that clients request.
 pub(crate) async fn guard(
     State(guarded): State<Guarded>,
     request: Request,
@@ -156,7 +156,7 @@ fn method_word(method: &Method) -> &'static str {
     }
 }
 
-/// Headers that every response carries, errors included.
+/// Adds the security headers to every response, errors included.
 pub(crate) async fn harden(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     harden_headers(response.headers_mut());

@@ -1,39 +1,40 @@
-//! The bounds and identity of the HTTP side of a node.
+//! The HTTP server's configuration: address, token and limits.
 
 use std::{net::SocketAddr, num::NonZeroUsize, time::Duration};
 
 use crate::access::Token;
 
-/// How a node serves HTTP. Start from [`HttpConfig::new`] and change what differs.
+/// The configuration of a node's HTTP server. Start from [`HttpConfig::new`] and override fields.
 ///
-/// Every bound has a stated behaviour: too many connections and too many streams get 503, too large a
-/// message gets 413, a head that takes too long is cut off. Health is always answered.
+/// Connections and streams above their limits get 503, and an oversized message gets 413. A
+/// connection whose request head times out is closed. Health checks are always answered.
 #[derive(Debug, Clone)]
 pub struct HttpConfig {
     /// Where to listen. Without [`HttpConfig::token`] only a loopback address is accepted.
     pub bind: SocketAddr,
-    /// The secret for everything beyond loopback and for administrative acts anywhere.
+    /// The bearer token. Non-loopback clients always need it, and so do administrative requests.
     pub token: Option<Token>,
-    /// Further hosts (`node1.example` or `node1.example:4900`) under which clients may address
-    /// this node without a token from loopback: names it is known by in `/etc/hosts`, say.
+    /// Additional host names (`node1.example` or `node1.example:4900`) by which loopback clients
+    /// may address this node without a token, such as its names in `/etc/hosts`.
     pub own_names: Vec<String>,
-    /// The largest message, and the longest line of a streamed body. Less keeps clients from
-    /// making this node hold as much as its peers may; more than the node's own message limit
-    /// (the default) has no effect.
+    /// The maximum size of a message, and of a line in a streamed body. The default is the node's
+    /// own message limit. A lower value restricts HTTP clients only; a higher one has no effect.
     pub message_bytes_max: Option<NonZeroUsize>,
-    /// Open connections. Each costs ~10 KiB idle. Default 1024 (guess); less if the process may open fewer
-    /// than twice as many files.
+    /// The maximum number of open connections. An idle one uses about 10 KiB. Default 1024 (a
+    /// guess). It is capped at half of the process's open file limit.
     pub connections_max: usize,
-    /// Open event streams, which hold subscriptions. Default 256 (guess); below
-    /// [`HttpConfig::connections_max`], so that watchers cannot shut out requests.
+    /// The maximum number of open event streams, which hold subscriptions. Default 256 (a guess).
+    /// Keep it below [`HttpConfig::connections_max`], so that streams cannot use up all
+    /// connections.
     pub streams_max: usize,
-    /// How long a client may take to send a request head, idle time on a kept connection included.
-    /// Default 60 s: longer keeps idle clients connected, shorter frees connections earlier.
+    /// The timeout for receiving a request head, including idle time on a keep-alive connection.
+    /// Default 60 s. A longer timeout keeps idle clients connected; a shorter one frees connections
+    /// earlier.
     pub head_within: Duration,
-    /// How long a client may take over a body that is not streamed line by line. Default 30 s.
+    /// The timeout for receiving a body that is not streamed line by line. Default 30 s.
     pub body_within: Duration,
-    /// How long [`crate::Server::shutdown`] waits for open requests before it cuts them off.
-    /// Default 10 s; keep it below the process supervisor's kill timeout.
+    /// How long [`crate::Server::shutdown`] waits for open requests before it aborts them. Default
+    /// 10 s. Keep it below the process supervisor's kill timeout.
     pub shutdown_within: Duration,
 }
 
@@ -54,7 +55,7 @@ impl HttpConfig {
         }
     }
 
-    /// The same with a token.
+    /// Sets the bearer token.
     #[must_use]
     pub fn with_token(mut self, token: Token) -> Self {
         self.token = Some(token);

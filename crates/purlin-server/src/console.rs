@@ -1,7 +1,7 @@
-//! The console's files: one page, its styles, its modules. Embedded, so that the binary is enough.
+//! The console's page, styles and JavaScript modules, embedded in the binary.
 //!
-//! They are public because a browser cannot send a token when it loads a page, and they hold
-//! nothing about the cluster: every fact comes through the API, with whatever token the page has.
+//! These files are public because a browser cannot send a token when it loads a page. They contain
+//! no cluster data. The page fetches all data through the API, with its token if it has one.
 
 use askama::Template;
 use axum::{
@@ -24,12 +24,12 @@ struct Page {
     version: &'static str,
 }
 
-/// What a browser may do on behalf of this page: run and fetch what this node serves, nothing
-/// else. No inline script, no other origin, no frame around it.
+/// The Content Security Policy. The page may run and fetch only what this node serves. Inline
+/// scripts, other origins and framing are forbidden.
 pub(crate) const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The page itself.
+/// Renders the console page.
 pub(crate) fn page() -> Response {
     let text = Page { version: env!("CARGO_PKG_VERSION") }
         .render()
@@ -41,7 +41,7 @@ pub(crate) fn page() -> Response {
     response
 }
 
-/// One of the page's files, or 304 if the browser has this very version.
+/// Serves a console file, or 304 if the browser has cached this version.
 pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
     let Some(file) = Assets::get(name) else {
         return Problem::new(
@@ -70,13 +70,13 @@ pub(crate) fn asset(name: &str, request: &HeaderMap) -> Response {
         HeaderValue::try_from(file.metadata.mimetype()).expect("a media type is a header value");
     headers.insert(header::CONTENT_TYPE, media);
     headers.insert(header::ETAG, tag);
-    // Always ask whether it is still current: modules import each other by bare names.
+    // Always revalidate, because modules import each other by unversioned names.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
-/// Whether the browser says that it has the version `tag` (RFC 9110, section 13.1.2): a list of tags,
-/// in one header or several, weak ones too, or `*`.
+/// Whether `If-None-Match` matches `tag` (RFC 9110, section 13.1.2). Accepts tag lists in one or
+/// several headers, weak tags and `*`.
 fn has_tag(request: &HeaderMap, tag: &[u8]) -> bool {
     let lists = request.get_all(header::IF_NONE_MATCH).into_iter();
     lists.flat_map(|list| list.as_bytes().split(|&byte| byte == b',')).any(|one| {

@@ -1,4 +1,4 @@
-//! What keys, locks and elections share: refusals as problem documents, and entries as JSON.
+//! Converts errors of keys, locks and elections to problem documents, and entries to JSON.
 
 use axum::http::StatusCode;
 use purlin::agreement::{
@@ -11,7 +11,7 @@ use purlin_core::Advice;
 
 use crate::{problem::Problem, shapes::KvEntry, state::text_or_base64};
 
-/// A key as clients see it; `now` is the group's own time.
+/// Converts an entry to its JSON form. `now` is the group's log time.
 pub(crate) fn entry(key: &str, entry: &Entry, now: Option<LogTime>) -> KvEntry {
     let (value, value_base64) = text_or_base64(&entry.value);
     KvEntry {
@@ -28,7 +28,7 @@ pub(crate) fn entry(key: &str, entry: &Entry, now: Option<LogTime>) -> KvEntry {
     }
 }
 
-/// There is no coordination group that this node could ask.
+/// 503: this node has no coordination group configured.
 pub(crate) fn not_enabled() -> Problem {
     let detail = "raft.voters names nobody on this node: keys, locks and elections are elsewhere";
     Problem::new(
@@ -54,7 +54,7 @@ pub(crate) fn kv_refused(error: &KvError) -> Problem {
     }
 }
 
-/// 409: the key is in another version.
+/// 409: the key does not have the expected version.
 pub(crate) fn version_mismatch(version: u64, detail: String) -> Problem {
     let title = "The value there has another version";
     Problem::new(StatusCode::CONFLICT, "version_mismatch", title, detail)
@@ -73,7 +73,7 @@ pub(crate) fn lock_refused(error: &LockError) -> Problem {
     .ended(error.outcome(), &error.advice())
 }
 
-/// 410: the lease is over.
+/// 410: the lease has ended or never existed.
 pub(crate) fn lease_over(detail: &str) -> Problem {
     Problem::new(StatusCode::GONE, "lease_over", "The lease is over, or never was", detail)
 }

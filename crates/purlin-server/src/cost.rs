@@ -1,4 +1,4 @@
-//! What this process costs, read from `/proc` when somebody asks.
+//! The resource usage of this process, read from `/proc` on request.
 //!
 //! Nothing is sampled in the background: an idle node stays idle. On systems without `/proc` the
 //! figures are absent rather than zero.
@@ -14,15 +14,15 @@ use crate::shapes::ProcessCost;
 /// architecture this builds for (proc(5), time(7)).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Reads the process's cost and remembers the last reading, to tell the share of a core since.
+/// Reads resource usage. Keeps the previous reading to compute CPU utilisation.
 #[derive(Debug, Default)]
 pub(crate) struct CostMeter {
     last: Mutex<Option<(Instant, f64, Option<f64>)>>,
 }
 
 impl CostMeter {
-    /// The cost now. The share of a core is averaged since the previous reading that is at least
-    /// half a second old, because ticks are too coarse below that.
+    /// Reads the current usage. CPU utilisation is averaged over at least half a second, because
+    /// ticks are too coarse for shorter intervals.
     pub(crate) fn read(&self, now: Instant) -> ProcessCost {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let cpu_seconds =

@@ -1,12 +1,12 @@
-//! What every request passes between its connection and the router.
+//! Request processing between the connection and the router.
 //!
-//! - **Names that URLs lose.** URL parsers take the path segments `.` and `..` out, also when they are
-//!   written `%2E`, so that a request would reach another object. Clients write `%FF.` and `%FF..`
-//!   instead: the byte FF occurs in no text, so these stand for nothing else.
-//! - **Bodies that are not read to their end.** A connection that is closed while its client still
-//!   sends is reset, and the client never sees the answer. So the rest of a body is read and dropped
-//!   for a while after an early answer.
-//! - **Panics.** One in a handler is answered with 500 and counted.
+//! - **Dot segments.** URL parsers remove the path segments `.` and `..`, even when written with
+//!   `%2E`, so the request would reach another object. Clients write `%FF.` and `%FF..` instead.
+//!   This is unambiguous because the byte FF never occurs in UTF-8.
+//! - **Unread bodies.** Closing a connection while the client is sending resets it, and the client
+//!   never sees the response. After an early response, the rest of the body is therefore read and
+//!   discarded for a limited time.
+//! - **Panics.** A panic in a handler is counted and answered with 500.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -32,10 +32,10 @@ use tower::Service as _;
 
 use crate::{app::harden_headers, problem::Problem, traced::Traced};
 
-/// How long the rest of a body is read after the answer was given.
+/// How long the rest of a body is read after an early response.
 const READ_ON_FOR: Duration = Duration::from_secs(10);
 
-/// Has `router` answer `request`.
+/// Restores dot segments in `request`, wraps its body and passes it to `router`.
 pub(crate) async fn answer(
     router: Router,
     mut request: Request<Incoming>,
@@ -47,7 +47,7 @@ pub(crate) async fn answer(
     handle(router, Unread::of(request, closing)).await
 }
 
-/// Has `router` answer `request`, with 500 if it panics.
+/// Passes `request` to `router`. Responds with 500 if the handler panics.
 pub(crate) async fn handle<B>(mut router: Router, request: Request<B>) -> Response
 where
     B: HttpBody<Data = Bytes> + Send + 'static,
@@ -66,7 +66,7 @@ where
     }
 }
 
-/// The last resort: no request may make a handler panic.
+/// Records a handler panic and builds the 500 response. Any such panic is a bug.
 fn panicked(path: &str) -> Response {
     metrics::counter!("purlin_server_panics_total").increment(1);
     tracing::error!(path, "a request made its handler panic");
@@ -82,7 +82,7 @@ fn panicked(path: &str) -> Response {
     response
 }
 
-/// The same address with `.` and `..` for `%FF.` and `%FF..`; `None` if it has none of these.
+/// Replaces the segments `%FF.` and `%FF..` with `.` and `..`. Returns `None` if there are none.
 fn restore_dots(uri: &Uri) -> Option<Uri> {
     let restored = |segment: &str| match segment.as_bytes() {
         [b'%', b'f' | b'F', b'f' | b'F', b'.'] => Some("."),
@@ -103,10 +103,10 @@ fn restore_dots(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// The body of a request, which is read on for a while when its handler drops it too early.
+/// A request body that is read and discarded for a limited time if its handler drops it early.
 struct Unread {
     body: Option<Incoming>,
-    /// Whether the client sends nothing before it is told to go on, and was not told yet.
+    /// Whether the client is still waiting for `100 Continue` before it sends the body.
     awaits_continue: bool,
     closing: CancellationToken,
 }
@@ -147,7 +147,7 @@ impl HttpBody for Unread {
 impl Drop for Unread {
     fn drop(&mut self) {
         let Some(body) = self.body.take() else { return };
-        // There is no runtime any more when the process ends.
+        // The runtime may already have shut down when the process exits.
         if !self.awaits_continue
             && !body.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -157,7 +157,7 @@ impl Drop for Unread {
     }
 }
 
-/// Reads and drops what is left. When it gives up, the connection is closed.
+/// Reads and discards the rest of `body`. On timeout or shutdown, the connection is closed.
 async fn read_on(mut body: Incoming, closing: CancellationToken) {
     let reading = async { while let Some(Ok(_)) = body.frame().await {} };
     tokio::select! {
@@ -167,7 +167,7 @@ async fn read_on(mut body: Incoming, closing: CancellationToken) {
     }
 }
 
-/// Refuses a request on a connection beyond the bound.
+/// Responds with 503 to a request on a connection above the connection limit.
 pub(crate) fn refuse_crowded(
     request: Request<Incoming>,
     connections_max: usize,

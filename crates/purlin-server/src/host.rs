@@ -1,4 +1,4 @@
-//! The node behind the API: translates its parts into the shapes of this crate, and nothing else.
+//! Gives handlers access to the node and converts its state to this crate's JSON types.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -38,10 +38,10 @@ use crate::{
     state,
 };
 
-/// The most topics a listing has: the busiest.
+/// The maximum number of topics in a listing. The busiest are listed.
 const TOPICS_MAX: usize = 256;
 
-/// See the module.
+/// The node that this server exposes.
 #[derive(Debug)]
 pub(crate) struct Host {
     node: Node,
@@ -57,17 +57,17 @@ impl Host {
         Self { node, origins }
     }
 
-    /// Who is behind the tags that stored writes carry.
+    /// The map from the node tags in stored writes to node names.
     pub(crate) fn origins(&self) -> &Origins {
         &self.origins
     }
 
-    /// Remembers the members there are, so that their writes can be named once they are gone, and
-    /// calls `leave_loopback` when one of them is beyond this machine's loopback. Never returns.
+    /// Records every member, so that its writes can be attributed after it has left. Calls
+    /// `leave_loopback` when a member has a non-loopback address. Never returns.
     pub(crate) async fn note_members(&self, leave_loopback: impl Fn()) {
         let mut views = self.view_changes();
         let mut view = self.node.cluster().view();
-        // The node itself is noted before this begins.
+        // This node was recorded in `new` but has not been persisted yet.
         let mut has_new = true;
         loop {
             has_new |= self.origins.note(&view);
@@ -81,7 +81,7 @@ impl Host {
         }
     }
 
-    /// Writes down whose writes can be named, so that they can be after a restart.
+    /// Persists the known writers, so that their writes can be attributed after a restart.
     async fn record_writers(&self) {
         let Some(data) = self.node.data_dir().cloned() else { return };
         let writers = self.origins.all();
@@ -91,7 +91,7 @@ impl Host {
         }
     }
 
-    /// Whether the configuration has this node talk to others beyond loopback.
+    /// Whether the cluster configuration contains a non-loopback address or seed.
     pub(crate) fn is_meant_for_other_machines(&self) -> bool {
         names_other_machines(&self.node.config().cluster)
     }
@@ -108,7 +108,7 @@ impl Host {
         self.node.ephemeral()
     }
 
-    /// Keys, locks and elections, if this node takes part in agreement.
+    /// Returns the client for keys, locks and elections, or 503 if none is configured.
     pub(crate) fn coordinator(&self) -> Result<&Coordinator, Problem> {
         self.node.coordinator().ok_or_else(not_enabled)
     }
@@ -130,7 +130,7 @@ impl Host {
         self.node.id()
     }
 
-    /// `host:port` as the node tells its peers, if it does.
+    /// The HTTP address (`host:port`) that this node advertises, if any.
     pub(crate) fn http_addr(&self) -> Option<String> {
         Some(self.me(&self.node.cluster().view())?.meta.http_addr?.to_string())
     }
@@ -148,14 +148,15 @@ impl Host {
         }
     }
 
-    /// Begins the drain, or hurries the one under way. Once this returns, the node is not ready.
+    /// Starts a drain, or shortens the deadline of one in progress. Once this returns, the node is
+    /// not ready.
     pub(crate) async fn begin_drain(&self, deadline: Option<Duration>) -> DrainReport {
         let within = deadline.unwrap_or_else(|| self.node.config().node.drain_deadline);
         let node = self.node.clone();
-        // The node ends in a task of its own; whoever asked sees it leave in the members.
+        // The drain runs in its own task. The client sees its completion in the member list.
         tokio::spawn(async move { node.drain(Some(within)).await });
         let mut progress = self.node.cluster().drain_progress();
-        // An error means that the membership is gone: then the node has ended already.
+        // An error means that the sender was dropped, so the node has already stopped.
         drop(progress.wait_for(|progress| progress.phase != DrainPhase::Serving).await);
         DrainReport {
             node: self.id().name.to_string(),
@@ -165,7 +166,7 @@ impl Host {
         }
     }
 
-    /// Lets the other nodes ask this one about its links.
+    /// Registers the RPC handlers for ping, links, processes, groups and alarms.
     pub(crate) fn answer_questions(&self) {
         links::answer(&self.node);
         processes::answer(&self.node);
@@ -173,12 +174,12 @@ impl Host {
         alarms::answer(&self.node);
     }
 
-    /// What is wrong in the cluster now.
+    /// Collects the current alarms of the cluster.
     pub(crate) async fn alarms_report(&self) -> AlarmsReport {
         alarms::everywhere(&self.node).await
     }
 
-    /// Why this node should get no new work, a sentence each.
+    /// Returns the reasons why this node is not ready for new work, one sentence each.
     pub(crate) fn unready(&self) -> Vec<String> {
         alarms::unready(&self.node)
     }
@@ -235,7 +236,7 @@ impl Host {
         }
     }
 
-    /// The story of the cluster, after event number `seq`.
+    /// Returns the membership events after sequence number `seq`.
     pub(crate) fn events_after(&self, seq: u64) -> Events {
         self.node.cluster().events_after(seq)
     }
@@ -260,7 +261,7 @@ impl Host {
         self.node.raft()
     }
 
-    /// How groups stand here, and with `everywhere` on every member.
+    /// Reports this node's Raft groups and, with `everywhere`, those of every member.
     pub(crate) async fn raft_groups(&self, everywhere: bool) -> RaftGroupsReport {
         let mut report = agreement::here(&self.node);
         if everywhere {
@@ -269,7 +270,8 @@ impl Host {
         report
     }
 
-    /// As [`Host::raft_groups`], and who is in `group` or would be.
+    /// Like [`Host::raft_groups`], and adds the new members of `group` (proposed ones unless
+    /// `done`).
     pub(crate) async fn raft_members(
         &self,
         group: String,
@@ -286,7 +288,7 @@ impl Host {
         self.node.supervisors()
     }
 
-    /// Names that only this node knows.
+    /// Lists the names in this node's local registry.
     pub(crate) fn local_registry(&self, prefix: &str) -> RegistryReport {
         registry_report(self.node.processes(), prefix)
     }
@@ -304,7 +306,7 @@ impl Host {
         topics_report(self.node.pubsub())
     }
 
-    /// Sets the gauges that are only worth setting when somebody reads them.
+    /// Updates the gauges that are computed only when metrics are scraped.
     pub(crate) fn measure(&self, process: &ProcessCost) {
         self.node.rpc().rpc().publish_metrics();
         self.node.caches().publish_metrics();
@@ -352,7 +354,7 @@ fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// For gauges and rates, where the 53 bits of a double are plenty.
+/// Converts a count for a gauge or rate, where 53 bits of precision are enough.
 fn to_f64(count: u64) -> f64 {
     let (high, low) = (count >> 32, count & u64::from(u32::MAX));
     let part = |half: u64| f64::from(u32::try_from(half).expect("half of 64 bits are 32"));

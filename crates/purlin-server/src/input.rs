@@ -1,6 +1,6 @@
-//! Reading what clients send: query parameters, path texts, bodies. Every refusal names the input,
-//! its value and the bound, and an unknown parameter is refused rather than ignored: an option
-//! that is silently dropped looks exactly like one that was obeyed.
+//! Parses query parameters, path segments and bodies. Every error names the input, its value and
+//! the bound. Unknown parameters are refused, because a client cannot distinguish an ignored option
+//! from an applied one.
 
 use std::{fmt::Display, ops::RangeInclusive, str::FromStr, time::Duration};
 
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::problem::Problem;
 
-/// The names in the path, decoded. One that is not text is refused with a problem document.
+/// Extracts decoded path parameters. Invalid UTF-8 is refused with a problem document.
 #[derive(Debug)]
 pub(crate) struct Path<T>(pub(crate) T);
 
@@ -111,7 +111,7 @@ impl Params {
     }
 }
 
-/// The values of `name`, the one parameter of a route that takes it several times.
+/// Returns all values of the repeatable query parameter `name`. Other parameters are refused.
 pub(crate) fn repeated(uri: &Uri, name: &str) -> Result<Vec<String>, Problem> {
     let mut values = Vec::new();
     for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
@@ -135,7 +135,7 @@ fn decode_query(field: &str, text: &str) -> Result<String, Problem> {
     }
 }
 
-/// Decodes a piece of the path, slashes and all.
+/// Percent-decodes a part of the path, which may contain slashes.
 pub(crate) fn decode_path(field: &str, raw: &str) -> Result<String, Problem> {
     match percent_decode_str(raw).decode_utf8() {
         Ok(decoded) => Ok(decoded.into_owned()),
@@ -153,7 +153,8 @@ pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
     Some(text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
 }
 
-/// Refuses a body encoded in a way nobody here undoes: publishing gzip bytes by mistake helps no one.
+/// Refuses any content encoding but `identity`. The server does not decompress, so it would publish
+/// or store the compressed bytes.
 pub(crate) fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     match headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("(not text)"))
     {
@@ -162,7 +163,7 @@ pub(crate) fn refuse_encoded(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// 415: the body is of a kind this route does not read.
+/// 415: this route does not support the body's media type or encoding.
 pub(crate) fn unsupported(field: &str, value: &str, bound: &str) -> Problem {
     Problem::new(
         StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -173,7 +174,7 @@ pub(crate) fn unsupported(field: &str, value: &str, bound: &str) -> Problem {
     .about(field, value, bound)
 }
 
-/// Reads a whole body of at most `bytes_max` within `within`.
+/// Reads a whole body of at most `bytes_max` bytes, with the timeout `within`.
 pub(crate) async fn whole_body(
     what: &str,
     body: Body,
@@ -194,7 +195,7 @@ pub(crate) async fn whole_body(
     }
 }
 
-/// 408: the body did not come to its end.
+/// 408: the body was not received completely.
 pub(crate) fn cut_off(detail: String) -> Problem {
     Problem::new(
         StatusCode::REQUEST_TIMEOUT,

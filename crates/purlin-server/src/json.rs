@@ -1,8 +1,8 @@
-//! JSON bodies of requests: one reader for every route that takes one.
+//! The extractor for JSON request bodies, used by every route that takes one.
 //!
-//! What is not a JSON object is refused with a sentence. An empty body is no object: clients send
-//! one when the file they were to send is missing, and it must not replace anything. A JSON array
-//! is none either, although serde reads structs from arrays.
+//! Anything but a JSON object is refused. That includes an empty body: clients send one when their
+//! input file is missing, and it must not overwrite anything. It also includes arrays, although
+//! serde can read structs from them.
 
 use std::{fmt, sync::Arc};
 
@@ -26,16 +26,16 @@ use crate::{
     problem::Problem,
 };
 
-/// The most bytes of a JSON body. A text of a mebibyte in it may be escaped.
+/// The size limit of a JSON body. It allows for escapes in a string of 1 MiB.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// How many bytes of a refused body a problem document repeats.
 const EXCERPT_BYTES: usize = 512;
 
-/// What text of UTF-8 may begin with; it says nothing and is skipped.
+/// The UTF-8 byte-order mark, which is skipped.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The JSON object that a request has as its body. `Option<JsonObject>` where it may be left out.
+/// A request body that is a JSON object. Use `Option<JsonObject>` if the body is optional.
 #[derive(Debug)]
 pub(crate) struct JsonObject {
     fields: Map<String, Value>,
@@ -67,7 +67,8 @@ async fn receive(request: Request, app: &App) -> Result<Option<JsonObject>, Prob
     JsonObject::parse(&whole_body("the request", body, BODY_BYTES_MAX, within).await?)
 }
 
-/// Clients such as curl and `fetch` name a form or plain text unless they are told otherwise.
+/// Checks the content type. Forms and plain text are accepted because curl and `fetch` send these
+/// types by default.
 fn check_media(headers: &HeaderMap) -> Result<(), Problem> {
     refuse_encoded(headers)?;
     match media_type(headers).as_deref() {
@@ -85,7 +86,7 @@ fn check_media(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 impl JsonObject {
-    /// Reads a body; `None` if there is nothing in it.
+    /// Parses a body. Returns `None` if it is empty or only white space.
     pub(crate) fn parse(body: &[u8]) -> Result<Option<Self>, Problem> {
         let text = body.strip_prefix(MARK).unwrap_or(body);
         if text.trim_ascii().is_empty() {
@@ -107,17 +108,17 @@ impl JsonObject {
         }
     }
 
-    /// Takes a field out, so that [`JsonObject::read`] does not see it.
+    /// Removes and returns a field, so that [`JsonObject::read`] does not see it.
     pub(crate) fn take(&mut self, field: &str) -> Option<Value> {
         self.fields.remove(field)
     }
 
-    /// Whether there is such a field.
+    /// Whether the object contains `field`.
     pub(crate) fn has(&self, field: &str) -> bool {
         self.fields.contains_key(field)
     }
 
-    /// Reads the object as `T`. `bound` says in a few words what this route takes.
+    /// Deserializes the object as `T`. `bound` describes the expected body in the error.
     pub(crate) fn read<T: DeserializeOwned>(self, bound: &str) -> Result<T, Problem> {
         T::deserialize(Strict(Value::Object(self.fields))).map_err(|error| {
             let detail = format!("the body cannot be used: {error}");
@@ -126,7 +127,7 @@ impl JsonObject {
     }
 }
 
-/// A body that was left out where it may be: an object without fields.
+/// An empty object, used when an optional body is omitted.
 impl Default for JsonObject {
     fn default() -> Self {
         Self { fields: Map::new(), excerpt: "{}".to_owned() }
@@ -144,7 +145,7 @@ fn kind_of(value: &Value) -> &'static str {
     }
 }
 
-/// JSON in which no object has a field twice: whoever reads it would choose one of the two.
+/// A JSON value whose deserializer rejects duplicate fields instead of silently choosing one.
 struct Unique(Value);
 
 impl<'de> Deserialize<'de> for Unique {
@@ -210,7 +211,7 @@ impl<'de> Visitor<'de> for UniqueVisitor {
     }
 }
 
-/// A value of which structs are read from objects only, at every depth.
+/// A deserializer that reads structs only from objects, never from arrays, at every depth.
 struct Strict(Value);
 
 impl<'de> IntoDeserializer<'de, serde_json::Error> for Strict {

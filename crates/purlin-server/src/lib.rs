@@ -1,17 +1,17 @@
 //! The HTTP API and the web console of a node.
 //!
-//! Services in other languages and operators see a cluster through this crate: JSON under `/v1`,
-//! Server-Sent Events for whatever goes on, Prometheus text at `/metrics`, a description of it all
-//! at `/openapi.json`, and one page at `/`. Every node serves all of it, about the cluster as *that*
-//! node sees it.
+//! This crate is the interface for operators and for services in other languages. It serves JSON
+//! under `/v1`, Server-Sent Events for changes, Prometheus text at `/metrics`, the API description
+//! at `/openapi.json` and the console at `/`. Every node serves all of these, from its own view of
+//! the cluster.
 //!
-//! Start reading at [`routes`]' table: a route exists by standing in it, with the trust it asks for
-//! ([`access`]). [`shapes`] holds every JSON body. Errors are [`problem`] documents that keep "not
-//! done" apart from "unknown".
+//! Start reading at the table in [`routes`], which lists every route with its required access level
+//! ([`access`]). [`shapes`] defines every JSON body. Errors are [`problem`] documents that
+//! distinguish "not done" from "unknown".
 //!
-//! - Nothing here decides anything about the cluster; it asks the node's parts and translates.
-//! - Nothing runs while nobody asks: sampling (rates, links) starts with the first watcher and
-//!   stops with the last; the only standing tasks wait for a connection or an event.
+//! - This crate makes no decisions about the cluster. It calls the node and converts the results.
+//! - Sampling of rates and links starts with the first watching client and stops with the last. The
+//!   permanent tasks only wait for connections and events, and do periodic metrics upkeep.
 
 mod access;
 mod agreement;

@@ -1,16 +1,17 @@
-//! Cuts a streamed body into messages, one per line, wherever its chunks happen to end.
+//! Splits a streamed body into one message per line, regardless of chunk boundaries.
 //!
-//! A line is everything before a line feed, byte for byte: a carriage return belongs to it, and an
-//! empty line is an empty message. So what a subscriber prints, one message per line, is the same
-//! file again. Lines inside one chunk are slices of it, not copies.
+//! A line is every byte before a line feed, including a carriage return. An empty line is an empty
+//! message. A subscriber that prints one message per line therefore reproduces the original file.
+//! Lines inside one chunk are slices of it, not copies.
 
 use bytes::{Bytes, BytesMut};
 
-/// A line was longer than the bound; nothing of it was used.
+/// A line exceeded the size limit. No part of it was emitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LineTooLong;
 
-/// The unfinished line at the end of what was fed so far. Holds at most `bytes_max` plus one chunk.
+/// Splits chunks into lines and buffers the unfinished last line. Holds at most `bytes_max` plus
+/// one chunk.
 #[derive(Debug)]
 pub(crate) struct Lines {
     unfinished: BytesMut,

@@ -1,7 +1,7 @@
-//! Questions between the HTTP sides of nodes: a ping, and "whom can you talk to?".
+//! RPCs that ping a member and query its links to other members.
 //!
-//! One node sees only its own ends of links. A drawing of the cluster that shows a one-way fault
-//! needs both, so every node asks the others, over the cluster's own calls.
+//! A node sees only its own end of each link. Showing a one-way fault needs both ends, so the node
+//! queries the other members over the cluster transport.
 
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ use crate::{
 const PING: Method<(), ()> = Method::new("purlin.ping");
 const LINKS: Method<(), Vec<Link>> = Method::new("purlin.links");
 
-/// How long members have to say whom they can talk to. Healthy ones need a millisecond.
+/// The timeout for members to report their links. A healthy member needs about a millisecond.
 const LINKS_WITHIN: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(3);
 
-/// One end of a link as it travels between nodes.
+/// The wire form of one node's view of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Link {
     to: NodeName,
@@ -61,17 +61,18 @@ impl LinkState {
     }
 }
 
-/// Answers the questions of other nodes from now on.
+/// Registers the RPC handlers for ping and links.
 pub(crate) fn answer(node: &Node) {
     let rpc = node.rpc();
-    // Not the node itself: it holds what answers, and would never be dropped, its data dir with it.
+    // The node owns the handler. Capturing the node would create a reference cycle, and its data
+    // directory would never be released.
     let (cluster, transport) = (node.cluster().clone(), node.transport().clone());
     let served = rpc.serve(PING, |_, ()| async { Ok(()) }).and_then(|()| {
         let links = move || own_links(&cluster, &transport);
         rpc.serve(LINKS, move |_, ()| std::future::ready(Ok(links())))
     });
     if let Err(error) = served {
-        // A second HTTP side of the same node: the first one answers, the same way.
+        // Another HTTP server on this node has already registered the same handlers.
         tracing::debug!(%error, "links are answered already");
     }
 }
@@ -103,7 +104,8 @@ fn report(name: &NodeName, links: Vec<Link>) -> NodeLinks {
     NodeLinks { name: name.to_string(), links: links.into_iter().map(link).collect() }
 }
 
-/// Asks every member that is thought to be there. Those that are not connected are not waited for.
+/// Collects the links of every reachable member. A member without a connection is listed in
+/// `silent` without waiting for it.
 pub(crate) async fn collect(node: &Node) -> LinksReport {
     let view = node.cluster().view();
     let me = &node.id().name;
@@ -129,7 +131,7 @@ pub(crate) async fn collect(node: &Node) -> LinksReport {
     LinksReport { nodes, silent }
 }
 
-/// Calls `name` and waits for any answer.
+/// Pings the member `name` and measures the round-trip time.
 pub(crate) async fn ping(node: &Node, name: &NodeName) -> Result<PingReport, Problem> {
     let member = node.cluster().member(name).ok_or_else(|| no_such_member(node, name))?;
     let started = node.clock().now();
@@ -140,14 +142,14 @@ pub(crate) async fn ping(node: &Node, name: &NodeName) -> Result<PingReport, Pro
             unreachable(StatusCode::SERVICE_UNAVAILABLE, detail)
         })?;
         match node.rpc().rpc().call(&peer, PING, &(), PING_WITHIN).await {
-            // A node that serves no HTTP answers that it knows no such method: an answer, too.
+            // A node without an HTTP server replies with `NoMethod`, which also completes the ping.
             Ok(()) | Err(CallError::NoMethod(_)) => {}
             Err(error) => {
                 let status = match error {
                     CallError::Deadline => StatusCode::GATEWAY_TIMEOUT,
                     _ => StatusCode::SERVICE_UNAVAILABLE,
                 };
-                // A ping changes nothing, so even one that may have arrived was not "done".
+                // A ping changes nothing, so the outcome is "not done" even if it arrived.
                 let advice = error.advice();
                 return Err(unreachable(status, format!("{name}: {error}"))
                     .ended(Outcome::NotDone, &advice));

@@ -1,9 +1,9 @@
-//! The listening socket: accepting, bounding and gracefully ending connections.
+//! The listener: accepts connections, limits them and shuts them down gracefully.
 //!
-//! Written over hyper directly because three bounds matter here that a plain accept loop does not
-//! give: how many connections there are, how long a client may take over its request head (an
-//! idle connection counts as one that has not begun), and how long the end may take. Beyond the first
-//! bound a connection is answered once, with 503 or, if that was asked, with the node's health.
+//! It uses hyper directly to enforce three bounds that a plain accept loop lacks: the number of
+//! connections, the time to send a request head (including idle time), and the time to shut down. A
+//! connection above the limit gets one response: 503, or the result of a health check if it
+//! requested one.
 
 use std::{
     collections::VecDeque, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, pin::pin,
@@ -25,7 +25,7 @@ use crate::{
     refusals::{Answer, Explained, Turn},
 };
 
-/// Who sent a request; put into every request's extensions.
+/// The client's address, stored in every request's extensions.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerAddr(pub(crate) SocketAddr);
 
@@ -37,21 +37,21 @@ pub(crate) struct Bounds {
     pub(crate) head_bytes_max: usize,
 }
 
-/// The two steps of an ending: `closing` lets open requests finish, `cut` drops what is left.
+/// The two stages of a shutdown: `closing` lets open requests finish, and `cut` aborts the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ending {
     pub(crate) closing: CancellationToken,
     pub(crate) cut: CancellationToken,
 }
 
-/// How long a client beyond the bound of connections has to send its request.
+/// The request head timeout for connections above the connection limit.
 const CROWDED_HEAD_WITHIN: Duration = Duration::from_secs(2);
 
-/// How many clients beyond the bound of connections are answered at the same time. When one more
-/// comes, the one that has been there longest is cut off: it has most likely sent nothing.
+/// The maximum number of connections served above the connection limit. Another one closes the
+/// oldest, which has most likely sent nothing.
 const CROWDED_MAX: usize = 128;
 
-/// Serves connections until told to end; the tasks of open ones are in `open`.
+/// Accepts connections until shutdown, and spawns a task in `open` for each.
 pub(crate) async fn run(
     listener: TcpListener,
     router: Router,
@@ -80,7 +80,7 @@ pub(crate) async fn run(
         let place = Arc::clone(&room).try_acquire_owned().ok();
         let cut = match &place {
             Some(_) => cut.clone(),
-            // Health is answered all the same: otherwise idle clients could make a node look dead.
+            // Still answer health checks, or idle clients could make the node appear down.
             None => {
                 if crowd.len() == CROWDED_MAX {
                     crowd.pop_front().inspect(CancellationToken::cancel);
@@ -123,7 +123,8 @@ struct Connection {
     router: Router,
     bounds: Bounds,
     closing: CancellationToken,
-    /// Whether it is beyond the bound: then it has one request, and only health is answered.
+    /// Whether the connection is above the limit. It then gets one request, and only health checks
+    /// succeed.
     is_crowded: bool,
     turn: Arc<Turn>,
 }
@@ -131,7 +132,7 @@ struct Connection {
 impl Connection {
     async fn serve(self, stream: TcpStream) {
         let (peer, bounds, closing) = (self.peer, self.bounds, self.closing.clone());
-        // Events are small and each is wanted now. Failing to set it costs latency, nothing else.
+        // Events are small and latency-sensitive. Failing to set this only adds latency.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
         }

@@ -1,4 +1,4 @@
-//! The console's stream: one shared sampler while anybody watches, nothing otherwise.
+//! The console's event stream. One shared sampler runs while at least one client is connected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,10 +17,10 @@ use crate::{
     timeline::TimelineReader,
 };
 
-/// How often a watched node looks at itself. Membership changes do not wait for it.
+/// The sampling interval. Membership changes are sent immediately.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// One look at everything that changes without telling.
+/// A snapshot of the state that has no change notifications and must be polled.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
     node: NodeReport,
@@ -30,7 +30,7 @@ pub(crate) struct Sample {
     state: StateReport,
 }
 
-/// Samples while there are watchers. Ten consoles cost one round of questions per second.
+/// Samples while there are watchers. All consoles share one round of queries per second.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler {
     samples: watch::Sender<Option<Arc<Sample>>>,
@@ -50,7 +50,7 @@ impl Sampler {
         samples
     }
 
-    /// Whether the last watcher has gone; the sampling task then ends.
+    /// Whether no watchers remain. If so, marks the sampler as stopped, and its task must exit.
     fn is_over(&self) -> bool {
         let mut is_running = self.is_running.lock();
         *is_running = self.samples.receiver_count() > 0;
@@ -83,7 +83,7 @@ async fn sample(app: Arc<App>) {
     }
 }
 
-/// One watcher.
+/// The event source for one client of `/v1/live`.
 pub(crate) struct LiveSource {
     app: Arc<App>,
     reader: TimelineReader,
@@ -123,7 +123,7 @@ impl LiveSource {
         }
     }
 
-    /// Says that flags changed, once for all changes that came together.
+    /// Writes one `flags` event for all pending flag changes.
     fn write_flags(&mut self, frames: &mut Frames) {
         self.flags = self.flags.resubscribe();
         let changes = self.app.host.flags().set().changes();
@@ -159,11 +159,11 @@ impl Source for LiveSource {
         self.reader.write(frames, Some("event"));
         while frames.is_empty() {
             tokio::select! {
-                // None of these comes so often that another has to wait.
+                // No branch fires often enough to starve the others.
                 biased;
                 _ = self.views.changed() => {}
                 changed = self.flags.recv() => {
-                    // Missed ones count like any other: the console reads the flags again.
+                    // Treat lag like a change: the console reloads the flags in either case.
                     if matches!(changed, Err(broadcast::error::RecvError::Closed)) {
                         std::future::pending::<()>().await;
                     }

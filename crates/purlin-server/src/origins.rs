@@ -1,4 +1,5 @@
-//! Which node is behind a tag: stored writes carry 8 bytes for the life of a node that made them.
+//! Maps node tags to node names. A stored write identifies its writer's incarnation by an 8-byte
+//! tag.
 
 use std::collections::HashMap;
 
@@ -6,36 +7,36 @@ use parking_lot::RwLock;
 use purlin_cluster::view::View;
 use purlin_core::{NodeId, NodeName, hlc::NodeTag};
 
-/// How many lives are remembered; beyond that the oldest knowledge starts anew with the present
+/// The limit on recorded incarnations. Above it, the map is cleared and refilled from the current
 /// members.
 const LIVES_MAX: usize = 65_536;
 
-/// The lives of nodes this node has met, also in its own earlier lives.
+/// The incarnations that this node has seen, including those from before its own restarts.
 #[derive(Debug, Default)]
 pub(crate) struct Origins {
     names: RwLock<HashMap<NodeTag, NodeName>>,
 }
 
 impl Origins {
-    /// Remembers who is in `view`, so that their writes can be named after they are gone. Whether
-    /// any of them is new.
+    /// Records the members of `view`, so that their writes can be attributed after they have left.
+    /// Returns whether any is new.
     pub(crate) fn note(&self, view: &View) -> bool {
         let lives = view.members.iter().map(|member| &member.id);
         self.note_named(lives.map(|id| (NodeTag::of(id), id.name.clone())))
     }
 
-    /// The name of the node behind `tag`; the tag itself if it was never met.
+    /// Returns the node name for `tag`, or the tag in hex if it is unknown.
     pub(crate) fn name(&self, tag: NodeTag) -> String {
         let names = self.names.read();
         names.get(&tag).map_or_else(|| format!("{:016x}", tag.0), NodeName::to_string)
     }
 
-    /// Remembers one life.
+    /// Records one incarnation.
     pub(crate) fn note_one(&self, id: &NodeId) {
         self.note_named([(NodeTag::of(id), id.name.clone())]);
     }
 
-    /// Remembers lives by their tags. Whether any of them is new.
+    /// Records incarnations by their tags. Returns whether any is new.
     pub(crate) fn note_named(&self, lives: impl IntoIterator<Item = (NodeTag, NodeName)>) -> bool {
         let mut names = self.names.write();
         if names.len() > LIVES_MAX {
@@ -46,7 +47,7 @@ impl Origins {
         names.len() != before
     }
 
-    /// All that is remembered, in order of the tags.
+    /// Returns all recorded incarnations, sorted by tag.
     pub(crate) fn all(&self) -> Vec<(NodeTag, NodeName)> {
         let names = self.names.read();
         let mut all: Vec<_> = names.iter().map(|(tag, name)| (*tag, name.clone())).collect();

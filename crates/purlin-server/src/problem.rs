@@ -1,9 +1,9 @@
-//! What a refused or failed request gets back: an RFC 9457 problem document.
+//! Error responses, as RFC 9457 problem documents.
 //!
-//! A status code alone cannot tell a caller whether repeating the request is safe. So every error
-//! body also says `code` (a stable word to branch on), `outcome` (`not_done` or `unknown`) and
-//! `advice` (`retry`, `retry_elsewhere`, `same_request_id_only` or `give_up`), and, where an input
-//! was at fault, which `field` held which `value` against which `bound`.
+//! A status code alone does not show whether a retry is safe. Every error body therefore has a
+//! `code` (a stable identifier), an `outcome` (`not_done` or `unknown`) and an `advice` (`retry`,
+//! `retry_elsewhere`, `same_request_id_only` or `give_up`). For an invalid input it also has the
+//! `field`, its `value` and the violated `bound`.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use utoipa::{
 /// The media type of a problem document (RFC 9457, section 6.1).
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-/// A problem document as it stands on the wire.
+/// The body of an error response (RFC 9457).
 ///
 /// Clients branch on `code`, `outcome` and `advice`; `title` and `detail` are for people and may
 /// be reworded.
@@ -37,15 +37,15 @@ pub struct ProblemDocument {
     pub status: u16,
     /// What happened this time, with the values and bounds involved.
     pub detail: String,
-    /// A stable word for programs, such as `token_required`.
+    /// A stable, machine-readable error code, such as `token_required`.
     pub code: String,
-    /// `not_done`: nothing was changed. `unknown`: it may have run.
+    /// `not_done`: nothing was changed. `unknown`: the request may have taken effect.
     #[schema(example = "not_done")]
     pub outcome: String,
     /// `retry`, `retry_elsewhere`, `same_request_id_only` or `give_up`.
     #[schema(example = "give_up")]
     pub advice: String,
-    /// With `retry_elsewhere`: the node to go to, if one is known to be better.
+    /// With `retry_elsewhere`: the node to retry on, if a better one is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advice_node: Option<String>,
     /// The input at fault: a query parameter, header, path segment or body field.
@@ -54,13 +54,13 @@ pub struct ProblemDocument {
     /// The offending value, shortened to 120 characters; never a secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// What the value was held against: a limit with its unit, or the allowed values.
+    /// The violated constraint: a limit with its unit, or the allowed values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bound: Option<String>,
     /// For a body of many messages: how many were published before the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<u64>,
-    /// With `version_mismatch`: the version that is there; absent when there is no value.
+    /// With `version_mismatch`: the current version. Omitted if there is no value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// With `wrong_kind`: the kind that the name holds.
@@ -71,21 +71,22 @@ pub struct ProblemDocument {
     pub kind_asked: Option<String>,
 }
 
-/// An error on its way out of a handler; becomes a [`ProblemDocument`].
+/// An error returned by a handler. It is sent as a [`ProblemDocument`].
 #[derive(Debug, Clone)]
 pub(crate) struct Problem {
     status: StatusCode,
     document: Box<ProblemDocument>,
 }
 
-/// The code of a refusal for a token that is not this node's.
+/// The error code for a wrong bearer token.
 pub(crate) const TOKEN_WRONG: &str = "token_wrong";
 
-/// The longest `value` a document repeats: enough to recognise, too little to be a copy.
+/// The maximum length of `value` in a document: enough to recognise the input without echoing all
+/// of it.
 const VALUE_CHARS_MAX: usize = 120;
 
 impl Problem {
-    /// A problem of kind `code`; not done and pointless to repeat until said otherwise.
+    /// Creates a problem with the outcome `not_done` and the advice `give_up`.
     pub(crate) fn new(
         status: StatusCode,
         code: &str,
@@ -112,7 +113,7 @@ impl Problem {
         Self { status, document: Box::new(document) }
     }
 
-    /// An input that cannot be used as it stands.
+    /// 422: an input is invalid.
     pub(crate) fn bad_input(
         field: &str,
         value: &str,
@@ -128,7 +129,7 @@ impl Problem {
         .about(field, value, bound)
     }
 
-    /// A body above its bound. Nothing of the offending message was used.
+    /// 413: a body or message exceeds its limit. No part of it was used.
     pub(crate) fn too_large(what: &str, bytes_max: usize) -> Self {
         let mut problem = Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -141,7 +142,7 @@ impl Problem {
         problem
     }
 
-    /// The same problem with what may have happened and what to do next.
+    /// Sets the outcome and the retry advice.
     pub(crate) fn ended(mut self, outcome: Outcome, advice: &Advice) -> Self {
         outcome.as_str().clone_into(&mut self.document.outcome);
         advice.as_str().clone_into(&mut self.document.advice);
@@ -155,7 +156,7 @@ impl Problem {
         self
     }
 
-    /// The same problem, naming the input at fault.
+    /// Sets the invalid field, its value and the violated bound.
     pub(crate) fn about(mut self, field: &str, value: &str, bound: &str) -> Self {
         self.document.field = Some(field.to_owned());
         self.document.value = Some(value.chars().take(VALUE_CHARS_MAX).collect());
@@ -163,26 +164,26 @@ impl Problem {
         self
     }
 
-    /// The same problem, saying how many messages of the body went out before it.
+    /// Sets the number of messages that were published before the error.
     pub(crate) fn after_publishing(mut self, published: u64) -> Self {
         self.document.published = Some(published);
         self
     }
 
-    /// The same problem, saying which version is there.
+    /// Sets the current version of the value.
     pub(crate) fn found_version(mut self, version: Option<String>) -> Self {
         self.document.version = version;
         self
     }
 
-    /// The same problem, saying which kind is there and which one was asked for.
+    /// Sets the stored kind and the requested kind.
     pub(crate) fn between_kinds(mut self, held: &str, asked: &str) -> Self {
         self.document.kind_held = Some(held.to_owned());
         self.document.kind_asked = Some(asked.to_owned());
         self
     }
 
-    /// The document as it is sent.
+    /// Serializes the document.
     pub(crate) fn into_json(self) -> Vec<u8> {
         serde_json::to_vec(&self.document)
             .expect("a problem document holds only strings and numbers")
@@ -194,13 +195,13 @@ impl Problem {
     }
 }
 
-/// How requests that only look may be refused, for the API description.
+/// The error responses of read requests, for the API description.
 pub(crate) struct ReadRefusals;
 
-/// How requests that change replicated state may be refused, for the API description.
+/// The error responses of writes to replicated state, for the API description.
 pub(crate) struct WriteRefusals;
 
-/// How orders to a group may be refused, for the API description.
+/// The error responses of Raft management requests, for the API description.
 pub(crate) struct GroupRefusals;
 
 impl utoipa::IntoResponses for ReadRefusals {

@@ -1,7 +1,6 @@
-//! The processes of this node, and of the others when somebody asks for all.
+//! Lists the processes of this node or of all members.
 //!
-//! Each node searches its own and sends only what fits: a million processes elsewhere cost the
-//! asking node no more than a page.
+//! Each node filters its own processes and sends at most one page, however many it runs.
 
 use std::time::Duration;
 
@@ -14,25 +13,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::shapes::{NodeProcessesReport, ProcessReport, ProcessesReport};
 
-/// The most rows a node lists of its own.
+/// The maximum number of processes listed per node.
 pub(crate) const ROWS_MAX: usize = 10_000;
 /// How many processes are asked for a summary, and how long each may take.
 const SUMMARIES_MAX: usize = 256;
 const SUMMARY_WITHIN: Duration = Duration::from_millis(250);
-/// How long other nodes have to answer.
+/// The timeout for replies from other nodes.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 
-/// JSON on the wire: what a later release adds to a row is skipped by this one.
+/// The reply is JSON, so this release ignores fields that a later release adds.
 const PROCESSES: Method<Ask, Vec<u8>> = Method::new("purlin.processes");
 
-/// Which processes are asked for.
+/// A query for processes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Ask {
-    /// Part of the name, kind or identity, in any case.
+    /// A case-insensitive substring of the name, kind or pid.
     pub(crate) search: String,
-    /// How many at most.
+    /// The maximum number of results.
     pub(crate) limit: usize,
-    /// Whether they are asked for their state, too.
+    /// Whether to request state summaries from the processes.
     pub(crate) summaries: bool,
 }
 
@@ -46,9 +45,9 @@ impl Ask {
     }
 }
 
-/// Answers the questions of other nodes from now on.
+/// Registers the RPC handler that lists this node's processes for other nodes.
 pub(crate) fn answer(node: &Node) {
-    // Not the node itself: it holds what answers, and would never be dropped.
+    // The node owns the handler, so capturing the node would create a reference cycle.
     let processes = node.processes().clone();
     let served = node.rpc().serve(PROCESSES, move |_, ask: Ask| {
         let processes = processes.clone();
@@ -62,7 +61,7 @@ pub(crate) fn answer(node: &Node) {
     }
 }
 
-/// Those of this node, oldest first.
+/// Lists the matching processes of this node, oldest first.
 pub(crate) async fn here(processes: &Processes, ask: &Ask) -> ProcessesReport {
     let ask = Ask { search: ask.search.to_lowercase(), ..*ask };
     let all = processes.all();
@@ -82,7 +81,8 @@ pub(crate) async fn here(processes: &Processes, ask: &Ask) -> ProcessesReport {
     }
 }
 
-/// Those of every member; one that does not answer is there with the reason.
+/// Lists the matching processes of every member. A member that does not reply is listed with the
+/// error.
 pub(crate) async fn everywhere(node: &Node, ask: &Ask) -> Vec<NodeProcessesReport> {
     let all = Selector::all();
     let (own, others) = tokio::join!(

@@ -1,8 +1,9 @@
 //! Problem documents for requests that hyper refuses before any handler sees them.
 //!
-//! hyper answers a head that it cannot read by itself, with an empty body, and has no setting for
-//! that answer. But it writes anything else only after it has handed a request over. So whatever it
-//! writes while it waits for a request is such a refusal, and a document goes out in its place.
+//! hyper responds to a malformed request head with an empty body, which cannot be configured. It
+//! writes all other responses only after passing a request to the service. Anything that it writes
+//! while waiting for a request is therefore such a refusal, and is replaced with a problem
+//! document.
 
 use std::{
     io::{self, IoSlice},
@@ -28,22 +29,23 @@ use tokio::{
 
 use crate::{app::harden_headers, problem::Problem};
 
-/// How long what a refused client still sends is read, so that the answer is not lost in a reset.
+/// How long to keep reading from a refused client, so that a TCP reset does not discard the
+/// response.
 const READ_ON_FOR: Duration = Duration::from_secs(2);
 
-/// Whose turn it is on a connection.
+/// The phase of a connection's request-response cycle.
 #[derive(Debug, Default)]
 pub(crate) struct Turn(AtomicU8);
 
 /// hyper waits for a request, or reads one.
 const READING: u8 = 0;
-/// A handler has the request, or its answer is being sent.
+/// A handler is running, or its response is being sent.
 const ANSWERING: u8 = 1;
-/// The whole answer is with hyper; the next flush ends it.
+/// hyper has the whole response. The next flush returns the connection to `READING`.
 const ANSWERED: u8 = 2;
 
 impl Turn {
-    /// A request was handed over.
+    /// Records that hyper has passed a request to the service.
     pub(crate) fn begin(&self) {
         self.0.store(ANSWERING, Ordering::Relaxed);
     }
@@ -59,7 +61,7 @@ impl Turn {
     }
 }
 
-/// The body of an answer; when hyper has taken all of it, the turn ends with the next flush.
+/// A response body that sets the connection's phase to `ANSWERED` when hyper drops it.
 #[derive(Debug)]
 pub(crate) struct Answer {
     body: Body,
@@ -104,9 +106,9 @@ pub(crate) struct Explained<S> {
     stream: S,
     turn: Arc<Turn>,
     head_bytes_max: usize,
-    /// What is sent in place of hyper's answer.
+    /// The unsent bytes of the response that replaces hyper's.
     refusal: Option<Bytes>,
-    /// Until when the rest of a refused request is read.
+    /// The deadline for reading the rest of a refused request.
     reads_on: Option<Pin<Box<Sleep>>>,
 }
 
@@ -115,7 +117,7 @@ impl<S> Explained<S> {
         Self { stream, turn, head_bytes_max, refusal: None, reads_on: None }
     }
 
-    /// Keeps hyper's answer back and has its document sent with the next flush.
+    /// Discards hyper's response and queues a problem document for the next flush.
     fn explain(&mut self, head: &[u8]) {
         if self.refusal.is_none() {
             self.refusal = Some(document(head, self.head_bytes_max));
@@ -136,7 +138,7 @@ impl<S: AsyncWrite + Unpin> Explained<S> {
     }
 }
 
-/// The answer that explains the one hyper would give.
+/// Builds a problem response with the status and date of hyper's response `head`.
 fn document(head: &[u8], head_bytes_max: usize) -> Bytes {
     let head = String::from_utf8_lossy(head);
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());

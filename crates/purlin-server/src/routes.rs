@@ -1,8 +1,7 @@
 //! The table of routes, and the router and API description made from it.
 //!
-//! A route exists by standing in [`TABLE`], beside the trust it asks for. Its description comes from
-//! the handler's own attributes; a test holds that the two agree, so nothing is served undescribed
-//! and nothing described is missing.
+//! [`TABLE`] lists every route with its required access level. The API description comes from the
+//! handlers' attributes. A test checks that both contain the same paths.
 
 mod caches;
 mod cluster;
@@ -53,7 +52,8 @@ use crate::{
 struct Route {
     /// The path as clients and the API description know it.
     template: &'static str,
-    /// The same as the router matches it; differs where a topic may hold slashes.
+    /// The pattern that the router matches. It differs from `template` if a parameter may contain
+    /// slashes.
     path: &'static str,
     access: Access,
     handler: fn() -> MethodRouter<Arc<App>>,
@@ -67,7 +67,7 @@ const fn route(
     Route { template, path: template, access, handler }
 }
 
-/// A route whose last segment may hold slashes, so that the router matches another path.
+/// Defines a route whose last parameter may contain slashes and needs a wildcard `path`.
 const fn wide(
     template: &'static str,
     path: &'static str,
@@ -77,10 +77,10 @@ const fn wide(
     Route { template, path, access, handler }
 }
 
-/// The route that opens others, and not itself.
+/// The route that multiplexes other routes' streams. It cannot be nested.
 const STREAMS: &str = "/v1/streams";
 
-/// Every route there is.
+/// All routes.
 const TABLE: &[Route] = &[
     route("/v1/node", Access::Read, || get(cluster::node)),
     route("/v1/members", Access::Read, || get(cluster::members)),
@@ -154,7 +154,7 @@ const TABLE: &[Route] = &[
     wide("/v1/flags/{name}", "/v1/flags/{*rest}", Access::Write, || {
         put(flags::put).delete(flags::remove)
     }),
-    // Serves BESIDE too: the router cannot tell the two apart when names hold slashes.
+    // Also serves `BESIDE`: the router cannot distinguish the two, as names may contain slashes.
     wide("/v1/flags/{name}/evaluate", "/v1/flags/{*rest}", Access::Write, || post(flags::act)),
     route("/v1/kv", Access::Read, || get(kv::list)),
     wide("/v1/kv/{key}", "/v1/kv/{*rest}", Access::Read, || get(kv::get)),
@@ -236,11 +236,11 @@ const TABLE: &[Route] = &[
     route("/console/{file}", Access::Open, || get(operate::asset)),
 ];
 
-/// Described routes that a row of another template serves.
+/// Routes in the API description that are served by another template's row.
 #[cfg(test)]
 const BESIDE: &[&str] = &["/v1/flags/{name}/kill"];
 
-/// The router over [`TABLE`], guarded and hardened.
+/// Builds the router from [`TABLE`], with access checks and security headers.
 pub(crate) fn router(app: &Arc<App>) -> Router {
     let others = Streams(assemble(app, TABLE.iter().filter(|row| row.path != STREAMS), None));
     assemble(app, TABLE.iter(), Some(&others))

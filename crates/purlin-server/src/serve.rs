@@ -1,4 +1,4 @@
-//! Starting and ending the HTTP side of a node.
+//! Starts and stops a node's HTTP server.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -18,28 +18,28 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The address is reachable from other machines and nobody would have to show a token.
-    /// Configure one, or bind loopback.
+    /// The address is reachable from other machines and no token is set. Configure a token, or bind
+    /// a loopback address.
     #[error(
         "http.bind {bind} is reachable beyond this machine and no token is set: set http.token_file, or bind 127.0.0.1"
     )]
     OpenBeyondLoopback {
-        /// The address asked for.
+        /// The requested address.
         bind: SocketAddr,
     },
     /// The address cannot be bound; most often another program has the port.
     #[error("cannot listen on http.bind {bind}: {source}; choose another with http.bind")]
     Bind {
-        /// The address asked for.
+        /// The requested address.
         bind: SocketAddr,
-        /// What the operating system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// An address that is taken but not served yet.
+/// A bound listener that does not serve requests yet.
 ///
-/// A node tells its peers where its HTTP is, so the port is settled before the node starts.
+/// A node advertises its HTTP address, so the port must be known before the node starts.
 #[derive(Debug)]
 pub struct Bound {
     listener: TcpListener,
@@ -48,10 +48,11 @@ pub struct Bound {
     loopback: Loopback,
 }
 
-/// Takes the address of `config` without serving it yet. Clients that connect now wait.
+/// Binds the address in `config`. Clients that connect wait until serving starts.
 ///
 /// # Errors
-/// [`ServeError`] when the address is taken, or open to other machines without a token.
+/// [`ServeError`] if the address cannot be bound, or is reachable from other machines and no token
+/// is set.
 pub async fn bind(config: HttpConfig) -> Result<Bound, ServeError> {
     let bind = config.bind;
     if config.token.is_none() && !bind.ip().to_canonical().is_loopback() {
@@ -63,7 +64,7 @@ pub async fn bind(config: HttpConfig) -> Result<Bound, ServeError> {
     Ok(Bound { listener, local_addr, config, loopback: Loopback::Auto })
 }
 
-/// A clone of the descriptor keeps the port taken beyond [`Server::shutdown`].
+/// A clone of the descriptor keeps the port bound after [`Server::shutdown`].
 #[cfg(unix)]
 impl std::os::fd::AsFd for Bound {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
@@ -78,14 +79,14 @@ impl Bound {
         self.local_addr
     }
 
-    /// Whether clients on this machine need the token too; [`Loopback::Auto`] unless this is called.
+    /// Sets whether loopback clients need the token. The default is [`Loopback::Auto`].
     #[must_use]
     pub fn loopback(mut self, loopback: Loopback) -> Self {
         self.loopback = loopback;
         self
     }
 
-    /// Serves `node` here until [`Server::shutdown`]. The node lives on after that.
+    /// Serves `node` until [`Server::shutdown`], which does not stop the node.
     #[must_use]
     pub fn serve(self, node: Node) -> Server {
         let recorder = telemetry::recorder();
@@ -115,7 +116,7 @@ impl Bound {
     }
 }
 
-/// The most connections that leave half of the files this process may open to the node itself.
+/// Caps `connections_max` at half of the open file limit, leaving the other half to the node.
 fn within_open_files(connections_max: usize) -> usize {
     let Some(files_max) = open_files_max() else { return connections_max };
     let fits = connections_max.min((files_max / 2).max(1));
@@ -154,7 +155,7 @@ async fn keep_metrics_small(
     }
 }
 
-/// Serves `node` over HTTP as `config` says. See [`bind`] for settling the port first.
+/// Serves `node` over HTTP. Use [`bind`] to learn the port before the node starts.
 ///
 /// # Errors
 /// As [`bind`].
@@ -162,7 +163,7 @@ pub async fn serve(node: Node, config: HttpConfig) -> Result<Server, ServeError>
     Ok(bind(config).await?.serve(node))
 }
 
-/// The running HTTP side of a node.
+/// A node's running HTTP server.
 ///
 /// Dropping it stops serving too, without waiting for open requests.
 #[derive(Debug)]
@@ -174,17 +175,17 @@ pub struct Server {
 }
 
 impl Server {
-    /// Where it listens.
+    /// The address that the server listens on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Stops accepting, ends every event stream with an `end` event, lets open requests finish
-    /// for at most [`HttpConfig::shutdown_within`], and returns. `false` if some were cut off.
+    /// Stops accepting connections, ends every event stream with an `end` event, and waits up to
+    /// [`HttpConfig::shutdown_within`] for open requests. Returns `false` if some were aborted.
     ///
     /// # Cancel safety
-    /// Dropping the future still stops accepting and ends the streams; it only does not wait.
+    /// If the future is dropped, the server still stops accepting and ends its streams.
     pub async fn shutdown(self) -> bool {
         self.ending.closing.cancel();
         self.tasks.close();

@@ -1,8 +1,9 @@
-//! Every JSON body this API sends or takes, one type each.
+//! The types of all JSON request and response bodies.
 //!
-//! These are promises to clients in any language: fields are added, never renamed or re-typed.
-//! The same types are the schemas of `/openapi.json`. Times are Unix milliseconds (`_at_ms`) or
-//! durations in the unit their name ends in; absent facts are `null`, not left out.
+//! These types are a contract with clients in any language: fields may be added, but never renamed
+//! or given another type. They are also the schemas of `/openapi.json`. Times are Unix milliseconds
+//! (`_at_ms`), and a duration's name ends in its unit. A missing value is `null`, except in fields
+//! marked `skip_serializing_if`, which are omitted.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +60,7 @@ use utoipa::{
     openapi::{KnownFormat, ObjectBuilder, RefOr, Schema, SchemaFormat, schema::Type},
 };
 
-/// A body that is not JSON but the bytes themselves, for the API description.
+/// The schema of a raw binary body, for the API description.
 #[derive(Debug, Clone, Copy)]
 pub struct Binary;
 
@@ -79,40 +80,40 @@ impl ToSchema for Binary {}
 /// An event `N/refused` of `/v1/streams`: the stream was not opened.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RefusedStream {
-    /// The status that its own route answered with.
+    /// The HTTP status returned by the stream's route.
     pub status: u16,
-    /// The problem document of that answer.
+    /// The problem document returned by the stream's route.
     #[schema(value_type = crate::problem::ProblemDocument)]
     pub problem: serde_json::Value,
 }
 
-/// `GET /v1/node`: the node that answers, as it sees itself.
+/// `GET /v1/node`: the identity and state of this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NodeReport {
-    /// What operators call it.
+    /// The node's name.
     #[schema(example = "n1")]
     pub name: String,
     /// `name@incarnation`.
     #[schema(example = "n1@1763617920000")]
     pub id: String,
-    /// This process start; grows with every restart.
+    /// Identifies one start of the node. It increases with every restart.
     pub incarnation: u64,
-    /// The cluster it belongs to.
+    /// The cluster's name.
     pub cluster: String,
     /// `running`, `draining` or `left`.
     #[schema(example = "running")]
     pub state: String,
     /// The release, as `purlin --version` prints it.
     pub version: String,
-    /// Where other nodes reach it: `host:port`.
+    /// The address for traffic between nodes, as `host:port`.
     pub cluster_addr: String,
-    /// Where this API is: `host:port`.
+    /// The address of this API, as `host:port`.
     pub http_addr: Option<String>,
     /// Failure domain inside the region.
     pub zone: Option<String>,
-    /// Where it stands.
+    /// The node's region.
     pub region: Option<String>,
-    /// What it is for, in the operator's words.
+    /// The roles that the operator assigned to the node.
     pub roles: Vec<String>,
     /// Free-form labels.
     pub labels: BTreeMap<String, String>,
@@ -122,24 +123,25 @@ pub struct NodeReport {
     pub epoch: u64,
     /// Members in this node's view, by state.
     pub members: MemberCounts,
-    /// What the process costs.
+    /// The resource usage of the process.
     pub process: ProcessCost,
 }
 
 /// How many members are in each state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberCounts {
-    /// Answer, or are vouched for.
+    /// Members that respond to direct or indirect probes.
     pub alive: usize,
-    /// Did not answer; have time to refute.
+    /// Members that failed a probe and can still refute the suspicion.
     pub suspect: usize,
-    /// Judged unreachable.
+    /// Members declared unreachable.
     pub down: usize,
-    /// Left in peace.
+    /// Members that left gracefully.
     pub left: usize,
 }
 
-/// What the operating system says of this process. `null` where it says nothing.
+/// The resource usage of this process. A field is `null` if the operating system does not report
+/// it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProcessCost {
     /// Resident memory.
@@ -148,7 +150,7 @@ pub struct ProcessCost {
     pub cpu_seconds: Option<f64>,
     /// Share of one core since the previous report, in percent.
     pub cpu_percent: Option<f64>,
-    /// Threads.
+    /// The number of threads.
     pub threads: Option<u64>,
 }
 
@@ -157,115 +159,119 @@ pub struct ProcessCost {
 pub struct MembersReport {
     /// Grows with every change of *this* node's view; not comparable between nodes.
     pub epoch: u64,
-    /// Every member this node remembers, itself included, by name.
+    /// All members in this node's view, including itself, in name order.
     pub members: Vec<MemberReport>,
 }
 
 /// One member as another node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberReport {
-    /// What operators call it.
+    /// The node's name.
     #[schema(example = "n2")]
     pub name: String,
     /// `name@incarnation`.
     #[schema(example = "n2@1763617920037")]
     pub id: String,
-    /// The process start meant; a restarted node has a higher one.
+    /// Identifies one start of the node. It increases with every restart.
     pub incarnation: u64,
     /// `alive`, `suspect`, `down` or `left`.
     #[schema(example = "alive")]
     pub state: String,
-    /// Where nodes reach it: `host:port`.
+    /// The address for traffic between nodes, as `host:port`.
     pub cluster_addr: String,
-    /// Where its HTTP API is, if it said so.
+    /// The address of the member's HTTP API, if it advertises one.
     pub http_addr: Option<String>,
     /// Failure domain inside the region.
     pub zone: Option<String>,
-    /// Where it stands.
+    /// The node's region.
     pub region: Option<String>,
-    /// What it is for.
+    /// The roles that the operator assigned to the node.
     pub roles: Vec<String>,
     /// Free-form labels.
     pub labels: BTreeMap<String, String>,
-    /// Whether it takes no new work because it is about to leave.
+    /// Whether the member is draining: it accepts no new work and is about to leave.
     pub draining: bool,
-    /// Smoothed round trip from the answering node, in microseconds; `null` to itself or if never
-    /// measured.
+    /// The smoothed round-trip time from this node, in microseconds. `null` for this node, or if
+    /// never measured.
     pub rtt_us: Option<u64>,
-    /// Why it is `down`: `silent`, `refused` or `superseded`.
+    /// Why the member is `down`: `silent` (it stopped responding), `refused` (it refuses
+    /// connections) or `superseded` (a newer incarnation joined).
     pub why: Option<String>,
-    /// The release it runs.
+    /// The release that the member runs.
     pub version: Option<String>,
-    /// Names of the members that get no answer from it, while it is `suspect` or `down`.
+    /// The members that suspect this one, while it is `suspect` or `down`.
     pub suspected_by: Vec<String>,
 }
 
-/// One event of `GET /v1/events`: something the answering node saw happen.
+/// An event of `GET /v1/events`: a membership change that this node observed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventReport {
-    /// Counts this node's events from 1; also the end of the SSE id.
+    /// The sequence number on this node, from 1. It is also the last part of the SSE id.
     pub seq: u64,
-    /// When, by this node's wall clock.
+    /// When this node observed the event, in Unix milliseconds by its own clock.
     pub at_ms: u64,
-    /// A stable word: `joined`, `suspected`, `refuted`, `down`, `left`, `meta_changed`, `draining`
-    /// and what later releases add.
+    /// The event type: `joined`, `suspected`, `refuted`, `down`, `left`, `meta_changed` or
+    /// `draining`. These are stable; later releases may add more.
     #[schema(example = "suspected")]
     pub kind: String,
-    /// The member it is about.
+    /// The affected member.
     pub node: Option<String>,
-    /// Its incarnation.
+    /// The affected member's incarnation.
     pub incarnation: Option<u64>,
-    /// The epoch of the first view that shows it.
+    /// The epoch of the first view that includes the change.
     pub epoch: u64,
-    /// One short sentence for people.
+    /// A short human-readable summary.
     #[schema(example = "n3 is suspect")]
     pub text: String,
-    /// More for people: by whom, why.
+    /// Human-readable details, such as the reason or the suspecting member.
     pub detail: Option<String>,
-    /// Mood for colouring: `alive`, `suspect`, `down`, `left` or `plain`.
+    /// A hint for the display colour: `alive`, `suspect`, `down`, `left` or `plain`.
     #[schema(example = "suspect")]
     pub tone: String,
 }
 
-/// The data of a `gap` event: events existed that this stream can no longer show.
+/// The data of a `gap` event: the stream cannot deliver some events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GapReport {
-    /// `forgotten`: older than what the node keeps. `restarted`: the id is of an earlier life.
+    /// `forgotten`: the node no longer retains the events. `restarted`: the id is from another
+    /// incarnation. `compacted`: the key-value changes were compacted. `unreachable`: the node with
+    /// a program's output does not respond.
     pub reason: String,
-    /// How many are missing, if it can be known.
+    /// The number of missing events, if known.
     pub missed: Option<u64>,
 }
 
-/// Answer to `POST /v1/topics/{topic}`: this node accepted the messages and sent them on.
+/// Response to `POST /v1/topics/{topic}`: this node accepted and forwarded the messages.
 ///
-/// Delivery is at most once: subscribers that connect later, or are cut off now, do not get them.
+/// Delivery is at most once. Subscribers that connect later or are unreachable now do not receive
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PublishReport {
-    /// Where to.
+    /// The topic.
     pub topic: String,
-    /// How many messages: 1, or the lines of a streamed body.
+    /// The number of messages published: 1, or the number of lines in a streamed body.
     pub published: u64,
-    /// Their payload bytes together.
+    /// The total payload size of these messages.
     pub bytes: u64,
     /// Subscriptions on this node that got the last message.
     pub local_subscribers: u64,
     /// Other nodes the last message was sent to.
     pub remote_nodes: u64,
-    /// Messages that were kept from some other node because it could not be reached.
+    /// Messages that were not sent to at least one node because it was unreachable.
     pub undelivered: u64,
-    /// One sentence for people.
+    /// A short human-readable summary.
     pub summary: String,
 }
 
 /// The data of the `ready` event, the first of every topic stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StreamReport {
-    /// What is listened to.
+    /// The subscribed topic or pattern.
     pub pattern: String,
     /// `push-back`, `drop-oldest`, `conflate` or `disconnect`.
     #[schema(example = "push-back")]
     pub policy: String,
-    /// How many messages may wait for this reader.
+    /// The maximum number of messages buffered for this client.
     pub buffer: u32,
     /// Whether every connected node already knew of the subscription when the stream began: if
     /// not, the first messages published on others may be missed.
@@ -275,12 +281,13 @@ pub struct StreamReport {
 /// The data of a `message` event of `GET /v1/topics/{pattern}/stream`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MessageReport {
-    /// The topic it was published to.
+    /// The topic that the message was published to.
     pub topic: String,
     /// The payload, if it is UTF-8 text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
-    /// The payload in base64 (RFC 4648, padded), if it is not text. Exactly one of the two is there.
+    /// The payload in base64 (RFC 4648, padded), if it is not UTF-8. Exactly one of `payload` and
+    /// `payload_base64` is present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payload_base64: Option<String>,
     /// The id of the publishing node.
@@ -290,14 +297,14 @@ pub struct MessageReport {
     pub headers: BTreeMap<String, String>,
 }
 
-/// The data of a `lag` event: messages were lost right here in the stream.
+/// The data of a `lag` event: messages were lost at this point in the stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LagReport {
-    /// How many, since the previous message.
+    /// The number of messages lost since the previous message.
     pub missed: u64,
 }
 
-/// `GET /v1/topics`: what flows through the answering node.
+/// `GET /v1/topics`: this node's traffic per topic.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct TopicsReport {
     /// Messages per second over all topics, as last sampled.
@@ -315,83 +322,86 @@ pub struct TopicReport {
     pub rate_per_s: f64,
     /// Messages since this node started (published here, or received for a subscriber here).
     pub messages: u64,
-    /// Their payload bytes.
+    /// The total payload size of these messages.
     pub bytes: u64,
     /// Subscriptions on this node to exactly this topic; those of patterns are not counted.
     pub local_subscribers: u64,
-    /// Messages queued for subscribers here, patterns included: one for ten of them counts ten times.
+    /// Messages queued for local subscribers, including pattern subscribers. A message counts once
+    /// per subscriber.
     pub delivered: u64,
     /// Messages dropped or replaced in subscribers' queues here.
     pub lost: u64,
-    /// One line for people.
+    /// A short human-readable summary.
     pub summary: String,
 }
 
 /// `GET /v1/processes`: the processes of the answering node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProcessesReport {
-    /// The node they run on.
+    /// The node that runs the processes.
     pub node: String,
-    /// Those that were asked for, oldest first.
+    /// The matching processes, oldest first.
     pub processes: Vec<ProcessReport>,
-    /// Whether there were more than that.
+    /// Whether more results exist than are listed.
     pub truncated: bool,
-    /// How many run on the node, asked for or not.
+    /// The total number of processes on the node, matching or not.
     pub running: u64,
-    /// With `?everywhere=true`: those of every member, the answering node included.
+    /// With `?everywhere=true`: the processes of every member, including this node.
     pub nodes: Vec<NodeProcessesReport>,
 }
 
 /// The processes of one member, or why they are not known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeProcessesReport {
-    /// The node they run on.
+    /// The node that runs the processes.
     pub node: String,
-    /// Those that were asked for, oldest first.
+    /// The matching processes, oldest first.
     pub processes: Vec<ProcessReport>,
-    /// Whether there were more than that.
+    /// Whether more results exist than are listed.
     pub truncated: bool,
-    /// How many run on the node, asked for or not; `null` if it did not answer.
+    /// The total number of processes on the node, matching or not. `null` if the node did not
+    /// reply.
     pub running: Option<u64>,
-    /// Why nothing is known of it.
+    /// The error, if the node could not be queried.
     pub problem: Option<String>,
 }
 
-/// One process, seen from outside; counts are a moment old.
+/// The status of one process. The counts may be slightly out of date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProcessReport {
-    /// `node@incarnation#number`: unique in the cluster, for ever.
+    /// `node@incarnation#number`: unique in the cluster and never reused.
     #[schema(example = "n1@1763617920000#7")]
     pub pid: String,
-    /// The unique name it was started with.
+    /// The unique name that the process was started with, if any.
     pub name: Option<String>,
-    /// What kind of server it is.
+    /// The process's server type.
     pub kind: String,
-    /// Where it is in its life, in one word.
+    /// The lifecycle phase: `starting`, `running`, `draining` or `terminating`.
     pub phase: String,
-    /// The message it is at; `null` while it waits.
+    /// The message being handled, or `null` if the process is idle.
     pub handling: Option<String>,
-    /// Messages waiting.
+    /// The number of messages in the mailbox.
     pub mailbox_messages: u64,
-    /// How many may wait.
+    /// The mailbox's capacity in messages.
     pub mailbox_messages_max: u64,
-    /// Their bytes, as far as known.
+    /// The size of the messages in the mailbox, where known.
     pub mailbox_bytes: u64,
     /// Messages handled so far.
     pub handled: u64,
-    /// Messages dropped to make room for newer ones.
+    /// Messages dropped from a full mailbox in favour of newer ones.
     pub dropped: u64,
-    /// How often its supervisor started it again.
+    /// How often its supervisor has restarted the process.
     pub restarts: u64,
-    /// How long it has lived.
+    /// The time since the process started.
     pub age_ms: u64,
-    /// Whether other nodes may send to it.
+    /// Whether other nodes may send messages to the process.
     pub remote: bool,
-    /// With `?summaries=true`: its state in its own words; `null` if it was too busy to say.
+    /// With `?summaries=true`: the process's own summary of its state. `null` if it did not reply
+    /// in time.
     pub summary: Option<String>,
 }
 
-/// `GET /v1/config`: what the node was told, key by key.
+/// `GET /v1/config`: the node's effective configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ConfigReport {
     /// Every key, in the order of the documentation.
@@ -404,71 +414,71 @@ pub struct ConfigKey {
     /// `section.key`, as in `purlin.toml`.
     #[schema(example = "http.bind")]
     pub key: String,
-    /// The value in effect; `null` if there is none. Secrets stand in files; the value is the
-    /// file's name.
+    /// The effective value, or `null` if unset. For a secret, this is the name of its file.
     pub value: Option<String>,
-    /// Who set it: `default`, a file, a variable or a flag.
+    /// The source of the value: `default`, a file, an environment variable or a flag.
     pub origin: String,
 }
 
-/// `GET /v1/ping/{node}`: one round trip through the cluster's transport and back.
+/// `GET /v1/ping/{node}`: the result of a ping over the cluster transport.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PingReport {
-    /// Who was asked.
+    /// The pinged member.
     pub node: String,
-    /// Which life answered.
+    /// The incarnation that replied.
     pub incarnation: u64,
-    /// From this node's handler and back, in microseconds: more than the bare link's round trip.
+    /// The round-trip time measured in the handler, in microseconds. It exceeds the link's own
+    /// round-trip time.
     pub rtt_us: u64,
 }
 
-/// Body of `POST /v1/drain`; an empty body means all defaults. The query may say the same.
+/// Body of `POST /v1/drain`. An empty body selects the defaults. The query accepts the same field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// The most time handing over may take before the node leaves anyway: 1 to 3,600,000.
-    /// Default: the node's configuration.
+    /// The time allowed for handoff, after which the node leaves anyway: 1 to 3,600,000. Default:
+    /// the node's configuration.
     #[serde(default)]
     pub deadline_ms: Option<u64>,
 }
 
-/// Answer to `POST /v1/drain` (202): the drain has begun. It is over when this incarnation's state
-/// is `left` in any other node's members.
+/// Response to `POST /v1/drain` (202): the drain has started. It is complete when any other node
+/// lists this incarnation as `left`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DrainReport {
-    /// The node that drains: the one asked.
+    /// The draining node, which received the request.
     pub node: String,
-    /// The life that will have left.
+    /// The incarnation that is leaving.
     pub incarnation: u64,
-    /// `draining`; the same if it was already.
+    /// Always `draining`, even if a drain was already in progress.
     #[schema(example = "draining")]
     pub state: String,
-    /// How long handing over may take, from now.
+    /// The time allowed for handoff, from now.
     pub deadline_ms: u64,
 }
 
-/// `GET /v1/links`: who can talk to whom, asked of every reachable member.
+/// `GET /v1/links`: the links between members, as each reachable member reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinksReport {
-    /// One entry per member that answered, by name.
+    /// One entry per member that replied, in name order.
     pub nodes: Vec<NodeLinks>,
-    /// Members that are thought to be there but did not answer in time.
+    /// Members considered reachable that are not connected or did not reply in time.
     pub silent: Vec<String>,
 }
 
 /// The links of one node as that node sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeLinks {
-    /// Whose links.
+    /// The node's name.
     pub name: String,
-    /// One per other member, by name.
+    /// One link per other member, in name order.
     pub links: Vec<LinkReport>,
 }
 
 /// One end's view of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LinkReport {
-    /// The far end.
+    /// The node at the other end.
     pub to: String,
     /// `up`, `suspect` or `down`.
     #[schema(example = "up")]
@@ -487,20 +497,21 @@ pub struct HealthReport {
 /// The data of `end`, the last event of every stream: why it ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct End {
-    /// `shutdown`: the node stops, go to another. `finished`: there is no more. `slow`: the reader
-    /// was too slow for the policy it chose. `closed`: the source went away, come back later.
+    /// `shutdown`: the node is stopping; connect to another. `finished`: there are no more events.
+    /// `slow`: the client was too slow for its chosen policy. `closed`: the event source is
+    /// unavailable; reconnect later.
     #[schema(example = "shutdown")]
     pub reason: String,
-    /// More about it, for people.
+    /// A human-readable explanation.
     pub detail: String,
 }
 
 /// `GET /v1/caches`: the caches of the answering node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CachesReport {
-    /// One per cache, by name.
+    /// The caches, in name order.
     pub caches: Vec<CacheReport>,
-    /// With `everywhere`: those of every member, the answering one included, by name.
+    /// With `everywhere`: the caches of every member, including this node, ordered by node name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeCachesReport>,
 }
@@ -508,83 +519,84 @@ pub struct CachesReport {
 /// The caches of one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeCachesReport {
-    /// Whose.
+    /// The node's name.
     #[schema(example = "n1")]
     pub node: String,
-    /// One per cache, by name.
+    /// The caches, in name order.
     pub caches: Vec<CacheReport>,
-    /// Why it did not answer.
+    /// The error, if the node could not be queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 
-/// `GET /v1/caches/{cache}`: what a cache holds on the answering node, and did since it was opened
-/// there.
+/// `GET /v1/caches/{cache}`: a cache's size on this node, and its counters since it was opened
+/// here.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CacheReport {
-    /// Its name.
+    /// The cache's name.
     #[schema(example = "cart")]
     pub name: String,
     /// `local`, `near`, `partitioned` or `replicated`.
     #[schema(example = "partitioned")]
     pub kind: String,
-    /// Entries held here, memories of removals included.
+    /// Entries stored on this node, including tombstones.
     pub entries: u64,
-    /// Bytes held here, keys and overhead included.
+    /// Bytes stored on this node, including keys and overhead.
     pub bytes: u64,
-    /// The most it holds here.
+    /// The size limit on this node.
     pub bytes_max: u64,
-    /// Bytes of copies held here in front of other nodes.
+    /// The size of near copies: local copies of entries that other nodes own.
     pub near_bytes: u64,
-    /// Hits that such a copy served.
+    /// Hits served from a near copy.
     pub near_hits: u64,
-    /// Reads from here that found a value.
+    /// Reads through this node that found a value.
     pub hits: u64,
-    /// Reads from here that found none.
+    /// Reads through this node that found no value.
     pub misses: u64,
-    /// Values given out after their time while they were loaded anew.
+    /// Expired values served while they were being reloaded.
     pub stale_hits: u64,
-    /// Writes from here.
+    /// Writes through this node.
     pub writes: u64,
-    /// Removals from here.
+    /// Removals through this node.
     pub removes: u64,
-    /// Entries pushed out for lack of room.
+    /// Entries evicted because the cache was full.
     pub evictions: u64,
-    /// Entries whose time was over.
+    /// Entries that expired.
     pub expirations: u64,
-    /// Values refused for their size.
+    /// Values refused as too large.
     pub refused_too_large: u64,
     /// Loads run here.
     pub loads: u64,
     /// Loads that failed.
     pub load_failures: u64,
-    /// Readers who shared somebody else's load.
+    /// Reads that shared a load already in progress.
     pub loads_shared: u64,
-    /// Entries of a near cache held back because a writer was not heard in time.
+    /// Near entries not served because a writer did not respond in time, so an invalidation may
+    /// have been missed.
     pub distrusted: u64,
-    /// Second replicas asked because the first was slow.
+    /// Hedged reads: requests to a second replica because the first was slow.
     pub hedges: u64,
     /// Entries sent to other nodes because the members changed.
     pub moved: u64,
-    /// Reads that found a value only where it was before the members changed.
+    /// Reads that found a value only on its owner from before a membership change.
     pub found_elsewhere: u64,
     /// Writes that did not reach every node they should have.
     pub writes_incomplete: u64,
-    /// The keys most read from here lately, the hottest first; at most 32.
+    /// Up to 32 keys most often read through this node recently, most frequent first.
     #[serde(default)]
     pub hottest: Vec<HotKeyReport>,
 }
 
-/// A key and its part of the reads.
+/// A frequently read key and its share of the reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HotKeyReport {
     /// The key, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key, if it is not.
+    /// The key in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// At least so many of a thousand reads lately were of it.
+    /// A lower bound on the key's share of recent reads, in thousandths.
     pub per_mille: u16,
 }
 
@@ -633,20 +645,20 @@ impl From<purlin::cache::CacheStats> for CacheReport {
     }
 }
 
-/// `POST /v1/caches/{cache}/{key}`: what became of the value.
+/// Response to `POST /v1/caches/{cache}/{key}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CacheAnswer {
-    /// `false` only when there was no value to take or to give a new life.
+    /// `false` only if `take` or `touch` found no value.
     pub done: bool,
-    /// The value taken, or the sum.
+    /// The value removed by `take`, or the result of `increment`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The value taken, when it is not text.
+    /// The value removed by `take` in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
 }
 
-/// `PUT` and `DELETE /v1/caches/{cache}/{key}`, `DELETE /v1/caches/{cache}`: whether it was done.
+/// Response to `PUT` and `DELETE /v1/caches/{cache}/{key}`, and to `DELETE /v1/caches/{cache}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CacheWritten {
     /// `false` only when the condition of the request did not hold.

@@ -1,9 +1,9 @@
-//! Server-Sent Events: framing, keep-alive and an end that is said aloud.
+//! Server-Sent Events: framing, keep-alive and an explicit end.
 //!
-//! A stream that just stops looks the same as a lost network. So every stream here ends with an
-//! `end` event that says why, and a silent one sends a comment every [`KEEP_ALIVE`], which lets
-//! both ends notice a dead peer. Messages that are ready together leave in one chunk: one write
-//! carries hundreds of small events.
+//! A client cannot distinguish a stream that just stops from a network failure. Every stream
+//! therefore ends with an `end` event that gives the reason. An idle stream sends a comment every
+//! [`KEEP_ALIVE`], so both ends can detect a broken connection. Events that are ready together are
+//! batched, so one write can carry hundreds of small events.
 
 use std::{convert::Infallible, fmt::Write as _, future::Future, pin::pin, time::Duration};
 
@@ -22,14 +22,14 @@ use crate::shapes::End;
 /// The media type of Server-Sent Events.
 pub(crate) const MEDIA_TYPE: &str = "text/event-stream";
 
-/// How long a stream may be silent before a comment is sent. Below the 30 s at which common
-/// proxies close a silent connection.
+/// How long a stream may be idle before a comment is sent. Common proxies close idle connections
+/// after 30 s.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// A chunk is handed to the connection once it holds this many bytes, even if more is ready.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
 
-/// A growing piece of an event stream.
+/// A buffer of encoded events.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
     text: Vec<u8>,
@@ -102,21 +102,21 @@ impl End {
     }
 }
 
-/// What a [`Source`] has to say next.
+/// Whether a [`Source`] continues or has ended.
 #[derive(Debug)]
 pub(crate) enum Next {
     /// Frames were appended; send them.
     More,
-    /// Frames may have been appended; send them, then this end.
+    /// Send any appended frames, then this `end` event.
     Ended(End),
 }
 
-/// Where the events of one stream come from.
+/// Produces the events of one stream.
 pub(crate) trait Source: Send + 'static {
-    /// Waits for something to say and appends it to `frames`, as much as is ready and fits.
+    /// Waits for events, then appends to `frames` as many as are ready and fit.
     ///
     /// # Cancel safety
-    /// Implementations lose nothing when the future is dropped while it waits.
+    /// Implementations must lose no events if the future is dropped while it waits.
     fn fill(&mut self, frames: &mut Frames) -> impl Future<Output = Next> + Send;
 }
 
@@ -127,10 +127,10 @@ struct Running<S> {
     ended: bool,
 }
 
-/// Answers with the events of `source` until it ends, the client goes, or `closing` is cancelled.
+/// Streams the events of `source` until it ends, the client disconnects or `closing` is cancelled.
 pub(crate) fn respond<S: Source>(source: S, closing: CancellationToken) -> Response {
     let mut frames = Frames::default();
-    // Something at once, so that a client sees the stream open before the first event.
+    // Send a comment immediately, so that the client sees the stream open before the first event.
     frames.comment("purlin");
     let running = Running { source, closing, frames, ended: false };
     let body = Body::from_stream(stream::unfold(running, step));
@@ -138,13 +138,14 @@ pub(crate) fn respond<S: Source>(source: S, closing: CancellationToken) -> Respo
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // nginx buffers streams unless told not to.
+    // nginx buffers streams by default.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-/// As [`respond`], for a client that comes back after an event it names. If nothing follows that, the
-/// answer is 204: a browser's `EventSource` opens a stream that has ended again and again until then.
+/// Like [`respond`], for a client that resumes with `Last-Event-ID`. Responds with 204 if the
+/// stream has ended without further events, because a browser's `EventSource` keeps reconnecting
+/// until it gets 204.
 pub(crate) fn respond_again<S: Source>(mut source: S, closing: CancellationToken) -> Response {
     let mut frames = Frames::default();
     let next = source.fill(&mut frames).now_or_never();
@@ -155,7 +156,7 @@ pub(crate) fn respond_again<S: Source>(mut source: S, closing: CancellationToken
     }
 }
 
-/// A source that was asked once before its stream began.
+/// A source with the result of a `fill` call made before the response started.
 struct Begun<S> {
     begun: Option<(Frames, Next)>,
     source: S,

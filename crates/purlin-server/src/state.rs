@@ -1,4 +1,5 @@
-//! Replicated state in the shapes of this crate: what handlers and the console's stream share.
+//! Pagination, JSON conversion and errors for replicated state, used by handlers and the console's
+//! stream.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -20,17 +21,18 @@ use crate::{
 };
 use axum::http::StatusCode;
 
-/// The most rows of a page, and how many there are when nobody says.
+/// The maximum and the default number of rows per page.
 pub(crate) const PAGE_MAX: u32 = 10_000;
 const PAGE_DEFAULT: u32 = 1_000;
 
 /// A page ends once its keys and values together have this many bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// How keys that are not text stand in a cursor.
+/// The prefix of a cursor whose key is encoded in base64.
 const BASE64: &str = "base64:";
 
-/// Bytes as JSON can hold them: exactly one of the two is there.
+/// Returns `bytes` as text if they are UTF-8, otherwise as base64. Exactly one of the pair is
+/// `Some`.
 pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Some(text.to_owned()), None),
@@ -38,7 +40,7 @@ pub(crate) fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
     }
 }
 
-/// Where a page begins and how long it is.
+/// The cursor and row limit of a requested page.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) after: Option<Vec<u8>>,
@@ -57,8 +59,8 @@ impl Page {
         Ok(Self { after, limit: usize::try_from(limit).expect("a page has at most 10,000 rows") })
     }
 
-    /// Cuts rows, one more than asked for, to a page: by number and by bytes. Returns the cursor
-    /// of the next page if there is one.
+    /// Truncates `rows`, fetched with `limit + 1`, to the row and byte limits. Returns the cursor
+    /// of the next page, if any.
     pub(crate) fn cut<T>(
         &self,
         rows: &mut Vec<T>,
@@ -98,7 +100,7 @@ fn cursor_bytes(text: &str) -> Result<Vec<u8>, Problem> {
     }
 }
 
-/// One entry with its key as callers know it.
+/// Converts an entry to its JSON form. `key` is the client's key, without any storage prefix.
 pub(crate) fn entry(
     key: &[u8],
     written: &Written,
@@ -118,12 +120,12 @@ pub(crate) fn entry(
     }
 }
 
-/// How long a value still counts at `now`.
+/// Returns a value's remaining time to live at `now`, if it expires.
 pub(crate) fn expires_in_ms(written: &Written, now: WallTime) -> Option<u64> {
     written.expires.map(|at| at.as_millis().saturating_sub(now.as_millis()))
 }
 
-/// One row of a catalogue.
+/// Converts a catalogue row to its JSON form.
 pub(crate) fn named(row: &NamedState, origins: &Origins) -> NamedStateReport {
     let (name, name_base64) = text_or_base64(&row.name);
     NamedStateReport {
@@ -139,7 +141,7 @@ pub(crate) fn named(row: &NamedState, origins: &Origins) -> NamedStateReport {
     }
 }
 
-/// How a set stands.
+/// Reports the status of a replica set.
 pub(crate) fn set_report(set: &ReplicaSet) -> ReplicaSetReport {
     let status = set.status();
     let SetStatus { name, keys, keeps, wants, lag, context, counters, unsent, unpersisted } =
@@ -193,12 +195,12 @@ pub(crate) fn set_report(set: &ReplicaSet) -> ReplicaSetReport {
     }
 }
 
-/// The prefixes of an interest as JSON can hold them; one that is empty means every key.
+/// Converts the prefixes of `interest` to strings. An empty prefix matches every key.
 fn prefixes(interest: &Interest) -> Vec<String> {
     interest.iter().map(|prefix| cursor(prefix)).collect()
 }
 
-/// A refused write or name as a problem document.
+/// Converts a replicated state error to a problem.
 pub(crate) fn refused(error: &StateError) -> Problem {
     let conflict = |code, title| Problem::new(StatusCode::CONFLICT, code, title, error.to_string());
     let bad = |field, value: &str, bound: &str| {
@@ -283,7 +285,7 @@ pub(crate) fn refused(error: &StateError) -> Problem {
     problem.ended(error.outcome(), &error.advice())
 }
 
-/// The name holds nothing.
+/// 404: no value exists under `name`.
 pub(crate) fn absent(field: &str, name: &str) -> Problem {
     Problem::new(
         StatusCode::NOT_FOUND,
@@ -294,9 +296,10 @@ pub(crate) fn absent(field: &str, name: &str) -> Problem {
     .about(field, name, "something that was written")
 }
 
-/// Waits until what was just written is on disk, for sets that are kept there.
+/// Waits until earlier writes are on disk, if the set is durable.
 ///
-/// `again` is what a client may do if that fails: the write holds in memory and was sent on.
+/// `again` is the retry advice on failure. The write is then still applied in memory and
+/// replicated.
 pub(crate) async fn persisted(set: &ReplicaSet, again: &Advice) -> Result<(), Problem> {
     set.persisted().await.map_err(|error| not_persisted(&error, again))
 }

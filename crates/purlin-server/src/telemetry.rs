@@ -1,4 +1,4 @@
-//! The node's metrics in Prometheus text form, and the meters of this crate itself.
+//! The Prometheus recorder, and the descriptions of this crate's metrics.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -14,7 +14,7 @@ pub enum MetricsError {
     AnotherRecorder,
 }
 
-/// Histogram bounds in seconds: from an in-memory answer to a drain.
+/// Histogram bucket bounds in seconds, covering durations from an in-memory read to a drain.
 const SECONDS: [f64; 15] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
     30.0,

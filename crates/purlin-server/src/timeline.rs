@@ -1,9 +1,8 @@
-//! One reader's place in the story of the cluster, as the answering node learned it.
+//! A resumable reader of the membership events that this node has observed.
 //!
-//! Every event has an id, `incarnation.seq`. A reader that comes back names the last one it saw and
-//! gets exactly what followed, as long as the node remembers it; otherwise a `gap` says so. The
-//! story is kept in memory only: after a restart the incarnation in the id differs, and the reader
-//! learns of that too.
+//! Every event has the id `incarnation.seq`. A client that reconnects sends its last id and
+//! receives exactly the later events, or a `gap` if the node no longer retains them. Events are
+//! kept only in memory. After a restart the incarnation differs, which also produces a `gap`.
 
 use std::sync::Arc;
 
@@ -18,26 +17,26 @@ use crate::{
     sse::Frames,
 };
 
-/// Where a reader that saw `id` last goes on.
+/// The position at which a client's stream starts, derived from its last event id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// It is new: from the oldest event that is remembered.
+    /// The client sent no id.
     Start,
-    /// After this event of this life.
+    /// Resume after this sequence number of the current incarnation.
     After(u64),
-    /// Its id is of another life of this node: from the start, after saying so.
+    /// The id is from another incarnation, so the stream cannot resume and starts over.
     OtherLife,
 }
 
 impl Place {
-    /// Reads a `Last-Event-ID`; `None` if it is no id of ours.
+    /// Parses a `Last-Event-ID`. Returns `None` if it is malformed.
     pub(crate) fn parse(id: &str, me: Incarnation) -> Option<Self> {
         let (incarnation, seq) = id.split_once('.')?;
         let (incarnation, seq): (u64, u64) = (incarnation.parse().ok()?, seq.parse().ok()?);
         Some(if incarnation == me.0 { Self::After(seq) } else { Self::OtherLife })
     }
 
-    /// The number of the last event that is not wanted.
+    /// The sequence number after which reading starts. 0 starts at the oldest retained event.
     pub(crate) fn seq(self) -> u64 {
         match self {
             Self::Start | Self::OtherLife => 0,
@@ -46,7 +45,7 @@ impl Place {
     }
 }
 
-/// See the module.
+/// Writes membership events to one client's stream.
 #[derive(Debug)]
 pub(crate) struct TimelineReader {
     events: Events,
@@ -55,12 +54,13 @@ pub(crate) struct TimelineReader {
 }
 
 impl TimelineReader {
-    /// Goes on at `place` in the story of the node's life `me`; `events` must stand there.
+    /// Creates a reader for the incarnation `me`. `events` must already be positioned at `place`.
     pub(crate) fn new(events: Events, me: Incarnation, place: Place) -> Self {
         Self { events, me, place }
     }
 
-    /// Appends what is known already; events are named `name`, or each by its kind.
+    /// Appends the available events, up to one chunk. Each is named `name`, or by its kind if
+    /// `None`.
     pub(crate) fn write(&mut self, frames: &mut Frames, name: Option<&str>) {
         if self.place == Place::OtherLife {
             frames.json("gap", None, &GapReport { reason: "restarted".to_owned(), missed: None });
@@ -76,12 +76,12 @@ impl TimelineReader {
     /// Waits for the next event.
     ///
     /// # Cancel safety
-    /// Skips none when dropped.
+    /// Dropping the future loses no event.
     pub(crate) async fn next(&mut self) -> Result<Arc<ClusterEvent>, Missed> {
         self.events.next().await
     }
 
-    /// Appends what [`TimelineReader::next`] gave.
+    /// Appends a result of [`TimelineReader::next`].
     pub(crate) fn write_one(
         &mut self,
         frames: &mut Frames,
@@ -94,7 +94,7 @@ impl TimelineReader {
                 let id = format!("{}.{}", self.me, event.seq);
                 frames.json(name.unwrap_or(&report.kind), Some(&id), &report);
             }
-            // Nobody who begins at the beginning was promised the beginning.
+            // A new client expects only the retained events, so this is not a gap.
             Err(_) if self.place == Place::Start => {}
             Err(missed) => {
                 let missed = missed.last - missed.first + 1;

@@ -1,5 +1,5 @@
-//! The trace that a request belongs to (W3C Trace Context, level 1): calls that its handler makes belong
-//! to it too, and a message that it publishes carries it to the subscribers.
+//! Trace propagation (W3C Trace Context, level 1). A request's trace is passed on to the calls that
+//! its handler makes and the messages that it publishes.
 
 use axum::http::HeaderMap;
 use purlin_core::{TraceContext, TraceState};
@@ -8,7 +8,7 @@ use purlin_pubsub::{Publication, message::HEADERS_BYTES_MAX};
 const PARENT: &str = "traceparent";
 const STATE: &str = "tracestate";
 
-/// What the headers of a request say of its trace.
+/// The trace context from a request's headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Traced {
     pub(crate) parent: Option<TraceContext>,
@@ -16,7 +16,8 @@ pub(crate) struct Traced {
 }
 
 impl Traced {
-    /// Reads the two headers. One that is malformed counts as absent, and so does a state without parent.
+    /// Parses `traceparent` and `tracestate`. Ignores a malformed header, and a state without a
+    /// parent.
     pub(crate) fn read(headers: &HeaderMap) -> Self {
         let mut parents = headers.get_all(PARENT).iter();
         let parent = match (parents.next(), parents.next()) {
@@ -24,14 +25,14 @@ impl Traced {
             _ => None,
         };
         let Some(parent) = parent else { return Self::default() };
-        // Several headers are one list.
+        // Repeated `tracestate` headers form one list.
         let lists: Option<Vec<&str>> =
             headers.get_all(STATE).iter().map(|list| list.to_str().ok()).collect();
         let state = lists.and_then(|lists| lists.join(",").parse().ok());
         Self { parent: Some(parent), state }
     }
 
-    /// Adds both to the headers of a message, as far as there is room for them.
+    /// Adds `traceparent` and then `tracestate` to a message, while they fit its header size limit.
     pub(crate) fn on(&self, mut publication: Publication) -> Publication {
         let parent = self.parent.map(|parent| parent.to_string());
         let state = self.state.as_ref().map(ToString::to_string);

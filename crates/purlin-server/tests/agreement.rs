@@ -1,4 +1,4 @@
-//! Keys, locks and elections over HTTP, at a node that votes and at one that does not.
+//! Keys, locks and elections over HTTP, on voters and on a node outside the group.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
 
@@ -9,7 +9,7 @@ use purlin::agreement::coordination::Coordination;
 use serde_json::{Value, json};
 use world::{TOKEN, World, eventually};
 
-/// The fourth of four nodes, which has no vote and no copy.
+/// The index of the fourth node, which is neither a voter nor a learner.
 const OUTSIDE: usize = 3;
 
 async fn put(world: &World, at: usize, key: &str, value: &str) -> u64 {
@@ -53,7 +53,7 @@ async fn voters_are_spread_over_zones_with_the_fewest_changes_and_a_dry_run_chan
     let before = main().await;
     assert_eq!(before["zones"], json!({"n1": "zone-n1", "n2": "zone-n1", "n3": "zone-n3"}));
     assert_eq!(before["critical_zones"], json!(["zone-n1"]));
-    // Whoever is asked, its leader chooses.
+    // The leader chooses the members, whichever node receives the request.
     let ask = async |body: &Value| {
         let request = world.http.post(format!("{}/v1/raft/members", world.url(OUTSIDE)));
         let answer = request.bearer_auth(TOKEN).body(body.to_string()).send().await.unwrap();
@@ -115,7 +115,7 @@ async fn a_node_without_a_vote_serves_lists_watches_and_elections_as_the_others_
         assert_eq!(change.data["revision"], *revision);
         last = change.id;
     }
-    // A reader that comes back gets what followed, whichever node it asks.
+    // A client can resume the watch on any node.
     let half = revisions[1].to_string();
     for at in [0, OUTSIDE] {
         let mut resumed = world.open_after(at, "/v1/kv-watch?prefix=a/", Some(&half)).await;
@@ -140,7 +140,7 @@ async fn a_node_without_a_vote_serves_lists_watches_and_elections_as_the_others_
         let one = world.get(&format!("{url}/v1/locks/door")).await;
         assert_eq!(one, locks["locks"][0]);
     }
-    // Only a leader knows how far the others are; any node gathers that.
+    // Only the leader knows its followers' progress, but any node can collect it.
     eventually("all voters are known, and that they keep up", async || {
         let report = world.get(&format!("{outside}/v1/raft/groups?everywhere=true")).await;
         let nodes = report["nodes"].as_array().unwrap();
@@ -155,14 +155,15 @@ async fn a_node_without_a_vote_serves_lists_watches_and_elections_as_the_others_
     world.stop().await;
 }
 
-/// A client that knows nothing but `/openapi.json`.
+/// A client based only on `/openapi.json`.
 struct Described {
     description: Value,
 }
 
 impl Described {
-    /// The address of an operation. What is called `name` has the name of its route, because one name
-    /// holds one kind of value; other names are `a`, unless only some words are names there.
+    /// Builds a path and query for an operation. The parameter `name` is set to the route's name,
+    /// because a name can hold only one kind of value. Other parameters are `a`, unless the route
+    /// accepts only specific values.
     fn address(&self, path: &str, operation: &Value) -> String {
         let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
         let value = |name: &str| match (name, path) {
@@ -188,7 +189,7 @@ impl Described {
         if query.is_empty() { address } else { format!("{address}?{}", query.join("&")) }
     }
 
-    /// Says what is wrong with an answer, if anything is.
+    /// Checks a response against the API description. Returns the mismatch, if any.
     fn check(&self, operation: &Value, status: &str, media: &str, body: &[u8]) -> Option<String> {
         let response = &operation["responses"][status];
         if response.is_null() {
@@ -205,7 +206,8 @@ impl Described {
         self.fault(&content["schema"], &body, "")
     }
 
-    /// Says what in `value` is not as `schema` has it: as much of JSON Schema as the description uses.
+    /// Returns the first violation of `schema` in `value`. Supports only the subset of JSON Schema
+    /// that the description uses.
     fn fault(&self, schema: &Value, value: &Value, at: &str) -> Option<String> {
         if let Some(reference) = schema["$ref"].as_str() {
             let schema = self.description.pointer(reference.trim_start_matches('#')).unwrap();
@@ -294,7 +296,7 @@ async fn a_client_made_from_the_description_gets_what_it_promises() {
         let status = answer.status();
         let media = answer.headers().get("content-type").map_or("", |it| it.to_str().unwrap());
         let media = media.split(';').next().unwrap().to_owned();
-        // A stream has no end to wait for.
+        // Do not read a stream's body, which never ends.
         let is_stream = media == "text/event-stream";
         let body = if is_stream { bytes::Bytes::new() } else { answer.bytes().await.unwrap() };
         wrong.extend(

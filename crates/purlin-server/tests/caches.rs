@@ -64,7 +64,7 @@ async fn numbers_are_counted_values_taken_and_caches_cleared_from_any_node() {
     assert_eq!(world.ask(2, Method::POST, take, "").await.1, json!({"done": false}));
     assert_eq!(world.ask(0, Method::PUT, present, "y").await.1, json!({"written": false}));
 
-    // Who is busy may be silent for once.
+    // Retry, because a busy node may miss the timeout.
     let all = world::eventually("all answer", async || {
         let (_, all) = world.ask(0, Method::GET, "/v1/caches?everywhere=true", "").await;
         let nodes = all["nodes"].as_array()?.clone();

@@ -1,6 +1,6 @@
-//! Pages of the console as a person sees them: in a headless browser, on a real cluster.
+//! Tests the console's pages in a headless browser, against a real cluster.
 //!
-//! With `PURLIN_PICTURES=DIR` each test leaves pictures of its page there: light, dark, narrow.
+//! With `PURLIN_PICTURES=DIR`, tests save light, dark and narrow screenshots to that directory.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
 #![expect(clippy::print_stdout, reason = "a skipped test says so")]
@@ -34,7 +34,7 @@ fn browser() -> Option<Browser> {
     }
 }
 
-/// A browser, and so many nodes that know each other.
+/// Starts a browser and a cluster of `nodes` nodes. Returns `None` if there is no browser.
 async fn scene(nodes: usize) -> Option<(Browser, World)> {
     let browser = browser()?;
     let world = World::start(nodes).await;
@@ -42,7 +42,7 @@ async fn scene(nodes: usize) -> Option<(Browser, World)> {
     Some((browser, world))
 }
 
-/// Looks at the page in light and dark, wide and narrow: nothing may stick out.
+/// Checks that the page does not overflow, in both colour schemes and at several widths.
 fn look_at(page: &Page, name: &str) {
     let folder = std::env::var_os("PURLIN_PICTURES").map(PathBuf::from);
     for (width, height, dark, how) in [
@@ -74,7 +74,7 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
     let dir = tempfile::tempdir().unwrap();
     let world = World::start_agreeing(4, 3, dir.path()).await;
     world.all_alive().await;
-    // From the node without a vote: it has no copy of anything it shows.
+    // Use the node outside the group, which has no local copy of the data.
     let on = world.node(3).coordinator().unwrap().clone();
     for n in 0..150 {
         on.kv().put(&format!("shop/{n:03}"), format!("cart {n}")).await.unwrap();
@@ -130,7 +130,8 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
         page.types("#agreed-prefix", " ");
     });
 
-    // A voter that can be heard and does not hear: it deposes nobody, and the page says what it looks like.
+    // A voter that can send but not receive must not depose the leader. The page explains the
+    // one-way partition.
     let raft = |at: usize| world.node(at).raft().unwrap();
     let leads = |at: &usize| raft(*at).statuses()[0].role == Role::Leader;
     let leader = eventually("one leads", async || (0..3).find(leads)).await;
@@ -150,7 +151,7 @@ async fn the_agreement_page_shows_who_leads_what_is_held_and_which_way_a_cut_goe
         world.node(at).transport().faults().clear();
     }
     block_in_place(|| page.sees_no("#groups-why", "do not hear"));
-    // Leaders that change again and again while everybody is there have a cause, too.
+    // The page also explains frequent leader changes while all voters are alive.
     for round in 0..4 {
         let to = world.node(round % 3).id().name.clone();
         eventually("it leads", async || {
@@ -186,7 +187,7 @@ async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
     let _desk = track(&world, 1, "room/7", "ada", &[("device", "desk")]);
     let _street = track(&world, 2, "street", "zoe", &[]);
     let _docs = [0, 1].map(|at| track(&world, at, "docs/plan", "max", &[("cursor", "12:3")]));
-    // Whoever arrives later would be somebody who came.
+    // Wait for replication first. A presence that arrived later would be shown as a join.
     eventually("n1 knows of all", async || {
         let counts = ["room/7", "street", "docs/plan"];
         let counts = counts.map(|topic| world.node(0).presence().count(topic));
@@ -195,7 +196,7 @@ async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
     .await;
     let page = block_in_place(|| browser.open(&format!("{}/#presence", world.url(0))));
     block_in_place(|| {
-        // The fullest topic is shown to whoever has not chosen one.
+        // The largest topic is selected by default.
         page.sees("#rooms", "room/7");
         page.sees("#rooms", "n1 5 · n2 4 · n3 3");
         page.sees("#h-wall", "room/7");
@@ -203,7 +204,7 @@ async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
         page.sees("#wall", "device=desk");
         page.sees("#comings-empty", "Nobody has come or gone since.");
     });
-    // Somebody changes, comes and goes.
+    // An update, a join and a leave.
     ada.update(Metadata::from_iter([("device", "phone"), ("status", "away")])).unwrap();
     block_in_place(|| page.sees("#comings", "status online → away"));
     let lou = track(&world, 1, "room/7", "lou", &[("device", "watch")]);
@@ -222,14 +223,14 @@ async fn the_presence_wall_shows_who_is_where_and_how_they_come_and_go() {
     });
     drop(lou);
     block_in_place(|| page.sees("#comings", "said goodbye, on n2"));
-    // A node goes, and what was there goes with it once its clients had time to come back.
+    // A stopped node's presences disappear after their clients have had time to reconnect.
     world.stop_node(2).await;
     block_in_place(|| {
         page.sees_no("#wall-nodes", "n3");
         page.sees_no("#rooms", "street");
         page.sees("#comings", "on n3");
     });
-    // Another topic, by the list and by the address.
+    // Select another topic, first from the list and then by URL.
     block_in_place(|| {
         page.click("#rooms li:nth-child(2) button");
         page.sees("#h-wall", "docs/plan");
@@ -313,7 +314,7 @@ async fn children_are_seen_where_they_run_and_a_plan_is_shown_before_it_is_made(
         page.types("#children-prefix", "b");
         page.sees_no("#children", "ada");
     });
-    // One that failed too often is let out when somebody says so twice.
+    // Releasing a quarantined child needs a click and a confirmation.
     let quarantine = Intensity { restarts_max: 0, within: std::time::Duration::from_secs(600) };
     let options = ChildOptions { quarantine, ..ChildOptions::default() };
     carts.start_child::<Carts>("b/sick", &(), options).await.unwrap();
@@ -345,7 +346,7 @@ async fn children_are_seen_where_they_run_and_a_plan_is_shown_before_it_is_made(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
     let Some(browser) = browser() else { return };
-    // The pages of presence show three streams each, and a browser opens six connections to a host.
+    // Each presence page uses three streams, and a browser opens at most six connections per host.
     let world = World::start_with(1, |config| config.streams_max = 12).await;
     let _ada = track(&world, 0, "room/7", "ada", &[("device", "phone")]);
     let url = format!("{}/#presence/room%2F7", world.url(0));
@@ -366,7 +367,7 @@ async fn tabs_do_not_keep_each_other_waiting_and_a_hidden_one_has_no_stream() {
         ));
     };
     block_in_place(|| pages.iter().for_each(|page| hide(page, true)));
-    // Every place is free: as many streams as there may be are open at once.
+    // The hidden pages have closed all their streams if `streams_max` new ones can be opened.
     eventually("the hidden pages are gone", async || {
         let mut streams = Vec::new();
         for _ in 0..12 {

@@ -255,7 +255,7 @@ async fn any_payload_crosses_to_a_subscriber_on_another_node_unharmed() {
     let payloads: [&[u8]; 5] =
         [b"plain", b"two\nlines\r\n", b"", b"\xff\x00\x01", "grün \u{2028} \"quoted\"".as_bytes()];
     for (at, payload) in payloads.iter().enumerate() {
-        // Slashes as they are, and escaped.
+        // Alternate between literal and escaped slashes.
         let path = if at % 2 == 0 { "any/thing" } else { "any%2Fthing" };
         let report = world.post(0, &format!("/v1/topics/{path}"), payload).await;
         assert_eq!(
@@ -319,7 +319,7 @@ async fn a_slow_reader_is_told_how_much_it_missed() {
     let world = World::start(1).await;
     let mut stream = world.open(0, "/v1/topics/flood/stream?policy=drop-oldest&buffer=4").await;
     assert_eq!(stream.next().await.unwrap().data["buffer"], 4);
-    // Far more than the sockets' buffers hold, while nobody reads.
+    // Publish far more than the socket buffers hold, while the client is not reading.
     let line = "y".repeat(8 * 1024);
     let body: String = (0..4096).map(|_| format!("{line}\n")).collect();
     let report = world.post(0, "/v1/topics/flood?split=lines", body.as_bytes()).await;
@@ -346,7 +346,7 @@ async fn events_resume_after_the_last_id_and_end_with_a_reason() {
     let id = joined.id.clone().unwrap();
     drop(first);
     world.stop_node(1).await;
-    // The same events twice: once resumed, once from the start, and nothing in between is lost.
+    // Compare a resumed stream with a complete one, to check that resuming loses no event.
     let mut resumed = world.open_after(0, "/v1/events", Some(&id)).await;
     let left = eventually_event(&mut resumed, "left", "n2").await;
     let mut whole = world.open(0, "/v1/events?follow=false").await;
@@ -479,7 +479,7 @@ async fn a_reader_that_pauses_slows_the_publisher_on_another_node_and_misses_not
 async fn raw(world: &World, bytes: &[u8]) -> String {
     let addr = world.url(0).strip_prefix("http://").unwrap();
     let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
-    // The node may close before it has read everything; what it answered counts.
+    // The node may close the connection before reading everything. Only its response matters.
     stream.write_all(bytes).await.ok();
     let mut answer = Vec::new();
     let reading = stream.read_to_end(&mut answer);
@@ -518,7 +518,7 @@ async fn garbage_and_half_requests_end_their_connection_and_nothing_else() {
     assert_eq!(world.get(&format!("{}/v1/node", world.url(0))).await["name"], "n1");
     world.stop().await;
 
-    // Half a head, and then nothing: cut off when its time is up.
+    // A connection with an incomplete request head is closed at the timeout.
     let world =
         World::start_with(1, |config| config.head_within = Duration::from_millis(300)).await;
     for bytes in [&b"GET /v1/node HT"[..], b""] {
@@ -553,7 +553,7 @@ async fn a_client_that_sends_all_of_a_body_too_large_reads_why_it_was_refused() 
             "{method} {path} HTTP/1.1\r\nhost: {addr}\r\nconnection: close\r\n{length}\r\n"
         );
         stream.write_all(head.as_bytes()).await.unwrap();
-        // As clients do that read nothing before they have sent everything.
+        // Imitate a client that sends the whole body before it reads.
         stream.write_all(&body).await.expect("the node reads on");
         stream
             .write_all(if length.contains("chunked") { b"\r\n0\r\n\r\n" } else { b"" })
@@ -642,7 +642,7 @@ async fn several_streams_share_one_connection_and_a_refused_one_ends_none() {
         }
     };
     assert_eq!(message.payload(), b"hello");
-    // Behind `#` stands what was seen: exactly what followed is sent.
+    // The id after `#` is the last event received. Only later events are sent.
     let id = seen.iter().find(|event| event.name == "0/joined").unwrap().id.clone().unwrap();
     let mut again =
         world.open(0, &format!("/v1/streams?open=/v1/events?follow=false%23{id}")).await;
@@ -674,11 +674,11 @@ async fn streams_above_their_bound_are_refused_and_places_come_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn beyond_loopback_everything_but_health_and_the_page_needs_the_token() {
-    // A route to anywhere tells this machine's address; nothing is sent.
+    // Connecting a UDP socket reveals this machine's address without sending anything.
     let probe = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     let here = match probe.connect("192.0.2.1:9").and_then(|()| probe.local_addr()) {
         Ok(addr) if !addr.ip().is_loopback() && !addr.ip().is_unspecified() => addr.ip(),
-        // A machine with nothing but loopback has no beyond; the rule itself has unit tests.
+        // Skip on a machine that has only loopback. Unit tests also cover the rule.
         Ok(_) | Err(_) => return,
     };
     let world = World::start_with(1, |config| config.bind = "0.0.0.0:0".parse().unwrap()).await;

@@ -47,7 +47,7 @@ async fn a_name_registered_on_one_node_is_listed_and_found_on_every_other() {
     assert_eq!((&found["node"], &found["kind"]), (&json!("n1"), &json!("Cart")));
     assert_eq!(found["metadata"], json!({"n": "4"}));
     assert!(found["version"].is_string() && found["unique"] == true);
-    // In pages, once all are there.
+    // Test pagination once all names have been replicated.
     eventually("n2 knows the others", async || {
         let all = world.get(&format!("{url}?prefix=cart%2F")).await;
         (all["entries"].as_array().unwrap().len() == 5).then_some(())
@@ -59,7 +59,7 @@ async fn a_name_registered_on_one_node_is_listed_and_found_on_every_other() {
     let page = world.get(&format!("{url}?prefix=cart%2F&limit=3&after=cart%2F2")).await;
     assert_eq!(page["entries"][0]["name"], "cart/3");
     assert_eq!((&page["truncated"], &page["next"]), (&json!(false), &json!(null)));
-    // Shared keys, other scopes, and names of one node.
+    // Shared keys, other scopes and local names.
     eventually("the rest has arrived", async || {
         let night = world.get(&format!("{url}?scope=night")).await;
         let shared = world.get(&format!("{url}?shared=true")).await;
@@ -113,7 +113,7 @@ async fn changes_of_names_and_groups_are_streamed_with_reasons_and_resumed_by_id
     let left = groups.next().await.unwrap();
     assert_eq!((&left.data["why"], &left.data["now"]), (&json!("crashed"), &json!(null)));
     assert_eq!(left.data["error"], "failed: no room");
-    // Whoever comes back hears exactly what it missed.
+    // A client that resumes receives exactly the events that it missed.
     let path = "/v1/registry-watch?prefix=cart%2F";
     let mut names = world.open_after(1, path, change.id.as_deref()).await;
     assert_eq!(names.next().await.unwrap().name, "ready");
@@ -122,7 +122,7 @@ async fn changes_of_names_and_groups_are_streamed_with_reasons_and_resumed_by_id
         (&gone.data["why"], &gone.data["before"]["name"]),
         (&json!("crashed"), &json!("cart/1"))
     );
-    // An id of another life of the node is told apart.
+    // An id from another incarnation produces a gap.
     let mut names = world.open_after(1, path, Some("1.7")).await;
     assert_eq!(names.next().await.unwrap().name, "gap");
     world.stop().await;
@@ -171,7 +171,7 @@ async fn presence_is_said_on_one_node_listed_on_another_and_streamed_with_reason
     let joined = watch.next().await.unwrap();
     assert_eq!((&joined.data["key"], &joined.data["why"]), (&json!("ada"), &json!("registered")));
     assert_eq!(joined.data["now"]["metadata"], json!({"device": "phone"}));
-    // Another tab, and somebody who does not renew.
+    // Add a second session of the same key, and a presence that is not renewed.
     put(1, "/v1/presence/room%2F7/ada?session=tab&ttl_ms=60000", "").await;
     put(1, "/v1/presence/room%2F7/bob/x?ttl_ms=100", "").await;
     assert_eq!(watch.next().await.unwrap().data["key"], "ada");
@@ -185,19 +185,19 @@ async fn presence_is_said_on_one_node_listed_on_another_and_streamed_with_reason
     assert_eq!(one["entries"].as_array().unwrap().len(), 2);
     let topics = world.get(&url("/v1/presence?prefix=room")).await;
     assert_eq!(topics["topics"], json!([{"topic": "room/7", "count": 2}]));
-    // A page at a time.
+    // Pagination.
     let page = world.get(&url("/v1/presence/room%2F7?limit=1")).await;
     let next = page["next"].as_str().unwrap();
     let page = world.get(&url(&format!("/v1/presence/room%2F7?limit=1&after={next}"))).await;
     assert_eq!((page["entries"].as_array().unwrap().len(), &page["next"]), (1, &json!(null)));
-    // Only the node that keeps it ends it.
+    // Only the node that owns a presence can remove it.
     let end = "/v1/presence/room%2F7/ada?session=phone";
     for (at, removed) in [(1, false), (0, true), (0, false)] {
         let gone = world.http.delete(format!("{}{end}", world.url(at))).send().await.unwrap();
         assert_eq!(gone.json::<Value>().await.unwrap(), json!({"removed": removed}), "{at}");
     }
     assert_eq!(watch.next().await.unwrap().data["why"], "unregistered");
-    // What cannot be is refused.
+    // Invalid input is refused.
     for (path, body, field) in [
         ("/v1/presence/room/ada?ttl_ms=99", "", "ttl_ms"),
         ("/v1/presence/room/ada", "[1]", "body"),
@@ -209,7 +209,7 @@ async fn presence_is_said_on_one_node_listed_on_another_and_streamed_with_reason
     }
     let long = format!("/v1/presence/room/{}", "k".repeat(1_025));
     assert_eq!(put(0, &long, "").await.0, StatusCode::UNPROCESSABLE_ENTITY);
-    // One key cannot use up the place of all.
+    // A key that reaches its own limit does not block other keys.
     let presence = world.node(0).presence();
     let flood: Vec<_> = (0..1_000)
         .map(|_| presence.track_while_held("flood", "mal", Metadata::default()).unwrap())
@@ -237,7 +237,7 @@ async fn processes_of_every_node_are_searched_and_a_silent_one_is_named() {
     let here = world.get(&format!("{url}?search=cart")).await;
     assert_eq!(here["processes"][0]["pid"], first.pid().to_string());
     assert_eq!((&here["nodes"], &here["truncated"]), (&json!([]), &json!(false)));
-    // Who is busy may be silent for once.
+    // Retry, because a busy node may miss the timeout.
     let everywhere = async |query: String| {
         eventually("both answer", async || {
             let all = world.get(&format!("{url}?everywhere=true&{query}")).await;
@@ -325,7 +325,7 @@ async fn children_are_listed_planned_for_and_followed_on_every_node() {
     let report = known.iter().find(|report| report["name"] == "carts").unwrap();
     assert_eq!(report["children"], 3);
     assert_eq!((&report["gate"], &report["paused"]), (&json!("open"), &json!(false)));
-    // What has happened, and what happens now.
+    // With `recent`, the stream includes past events.
     let mut story = world.open(1, "/v1/supervisors/carts/events?recent=10000").await;
     assert_eq!(story.next().await.unwrap().name, "ready");
     let mut started = std::collections::BTreeSet::new();
@@ -335,7 +335,7 @@ async fn children_are_listed_planned_for_and_followed_on_every_node() {
             started.insert(event.data["id"].as_str().unwrap().to_owned());
         }
     }
-    // Plans are for all to see, moves for those with the token.
+    // Reading a plan needs no token, but controlling rebalancing does.
     let plan = world.get(&format!("{url}/carts/plan")).await;
     assert!(plan["moves"].is_array() && plan["truncated"] == false, "{plan}");
     for act in ["rebalance", "pause", "resume"] {
@@ -445,7 +445,7 @@ async fn a_client_keeps_a_copy_of_a_topic_by_one_stream_and_comes_back_to_it() {
         (&json!(250), &json!("000"))
     );
     let mut last = sync.next().await.unwrap();
-    // What was on its way when the list was made is told between the pages, too.
+    // Changes in flight when the listing began may arrive as diffs between the pages.
     while last.name == "diff" {
         last = sync.next().await.unwrap();
     }
@@ -460,7 +460,7 @@ async fn a_client_keeps_a_copy_of_a_topic_by_one_stream_and_comes_back_to_it() {
     assert_eq!((diff.name.as_str(), &update["entry"]["key"]), ("diff", &json!("007")));
     assert_eq!(update["fields"], json!([{"name": "mood", "before": "calm", "now": "glad"}]));
     assert_eq!(update["was"], update["entry"]["id"]);
-    // Away, and back: only what happened meanwhile.
+    // After reconnecting, the client receives only the changes that it missed.
     drop(sync);
     drop(held);
     let _ada = track("ada", "calm");
@@ -477,7 +477,7 @@ async fn a_client_keeps_a_copy_of_a_topic_by_one_stream_and_comes_back_to_it() {
         leaves += diff.data["leaves"].as_array().unwrap().len();
     }
     assert_eq!((joins, leaves), (vec![json!("ada")], 250));
-    // A place on another node is none here.
+    // An id from another node restarts the stream at the first page.
     let mut sync = world.open_after(0, path, diff.id.as_deref()).await;
     assert_eq!(sync.next().await.unwrap().data["first"], json!(true));
     world.stop().await;

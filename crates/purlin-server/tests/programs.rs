@@ -1,4 +1,5 @@
-//! Programs over real HTTP, on nodes that do not run any: what runs has tests of the binary.
+//! The program routes over real HTTP, on nodes with execution disabled. The binary's tests cover
+//! running programs.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
 

@@ -17,7 +17,7 @@ async fn put(world: &World, at: usize, path: &str, body: &'static str) -> Value 
     answer
 }
 
-/// A flag with its audit trail, which only administrators see, once that has `changes` entries.
+/// Waits until a flag's audit trail, read with the token, has `changes` entries. Returns the flag.
 async fn audited(world: &World, at: usize, path: &str, changes: usize) -> Value {
     eventually(path, async || {
         let request = world.http.get(format!("{}{path}", world.url(at))).bearer_auth(world::TOKEN);
@@ -27,7 +27,7 @@ async fn audited(world: &World, at: usize, path: &str, changes: usize) -> Value 
     .await
 }
 
-/// Waits until node `at` answers `path` as `wanted` wants.
+/// Polls `path` on node `at` until the response satisfies `wanted`.
 async fn seen(
     world: &World,
     at: usize,
@@ -86,7 +86,7 @@ async fn every_kind_written_on_one_node_is_read_on_another() {
     put(&world, 2, "/v1/ephemeral/session/7", "ada").await;
     seen(&world, 0, "/v1/ephemeral/session/7", |_, it| it == "ada").await;
 
-    // A delete removes what was seen there; wait until all of it was.
+    // A delete removes only the writes that the node has received, so wait for all of them.
     seen(&world, 1, "/v1/maps/cart", |_, it| it["entries"] == cart["entries"]).await;
     for path in [
         "/v1/counters/visits/eu",
@@ -214,7 +214,7 @@ async fn ephemeral_values_end_by_themselves_and_conditions_hold_on_the_version_s
     for at in 0..2 {
         seen(&world, at, "/v1/ephemeral/lease/a", |status, _| status == 404).await;
     }
-    // Gone is absent: the condition holds again.
+    // An expired key is absent, so `if_absent` succeeds again.
     put(&world, 1, "/v1/ephemeral/lease/a?if_absent=true", "n2").await;
     world.stop().await;
 }
@@ -263,8 +263,8 @@ async fn listings_come_in_pages_whose_cursors_lead_through_all_of_it() {
     world.stop().await;
 }
 
-/// Changes a flag and sees how long it takes until the change counts everywhere: within the second
-/// that is promised, unless this machine is too busy with something else, time after time.
+/// Checks the guarantee that a flag change takes effect on every node within a second. Tries up to
+/// ten times, because the machine may be busy.
 async fn changes_within_a_second(world: &World) {
     let mut took = Vec::new();
     while took.iter().all(|took| *took >= Duration::from_secs(1)) {
@@ -335,7 +335,7 @@ async fn a_flag_change_counts_on_every_node_within_a_second_and_says_who_and_why
         })
         .await;
     }
-    // An edit that says nothing of the switch leaves it on.
+    // An edit that omits `killed` leaves the kill switch on.
     put(&world, 0, "/v1/flags/shop/new-cart", "{\"otherwise\":\"on\"}").await;
     let flag = audited(&world, 2, "/v1/flags/shop/new-cart", 4).await;
     assert_eq!(flag["killed"], true);
@@ -475,7 +475,7 @@ async fn every_kind_is_made_by_its_type_and_found_by_its_name_on_another_node() 
     seen(&world, 1, "/v1/maps/shop/eu/de/vat", |_, it| it == 19).await;
     assert_eq!(world.ask(1, Method::DELETE, "/v1/maps/shop/eu/de", "").await.1["removed"], true);
     seen(&world, 0, "/v1/maps/shop", |_, it| keys(it) == [all[0], all[2]]).await;
-    // A value in place of a whole map.
+    // Replace a whole submap with a value.
     put(&world, 0, "/v1/maps/shop/eu", "left").await;
     seen(&world, 1, "/v1/maps/shop", |_, it| keys(it) == ["eu"]).await;
 
@@ -499,7 +499,7 @@ async fn every_kind_is_made_by_its_type_and_found_by_its_name_on_another_node() 
     assert_eq!((status.as_u16(), &problem["code"]), (413, &json!("too_large")), "{problem}");
     assert_eq!(world.ask(0, Method::PUT, "/v1/texts/t", vec![0xff]).await.0, 422);
 
-    // What the name holds decides; another type is refused with both named.
+    // A request for a kind other than the stored one is refused, and the error names both.
     seen(&world, 0, "/v1/counters/served", |_, it| it["value"] == 8).await;
     for (path, held, asked) in [
         ("/v1/counters/served?type=counter", "grow_counter", "counter"),
@@ -556,7 +556,7 @@ async fn a_watcher_sees_every_kind_change_in_order_and_from_where() {
     };
 
     world.ask(0, Method::POST, "/v1/counters/unwatched", "{\"by\":1}").await;
-    // One after the other: writes that wait for the same peer travel as one change.
+    // Wait between the writes, because writes queued for the same peer are merged into one change.
     world.ask(0, Method::POST, "/v1/counters/w/c", "{\"by\":2}").await;
     let first = told("counter").await;
     world.ask(0, Method::POST, "/v1/counters/w/c", "{\"by\":3}").await;

@@ -1,4 +1,4 @@
-//! Caches over HTTP: raw values, and what each cache does and holds.
+//! Routes for cache values and cache statistics.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,10 +27,10 @@ const PREFIX: &str = "/v1/caches/";
 /// The longest time to live: a year.
 const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
-/// How long a member may take to tell of its caches.
+/// The timeout for members to report their caches.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 
-/// The caches of this node, those included that others keep entries of here.
+/// Lists this node's caches, including those in which it only stores entries for other nodes.
 #[utoipa::path(
     get, path = "/v1/caches", tag = "caches", operation_id = "caches_list", security((), ("token" = [])),
     params(("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer")),
@@ -60,7 +60,7 @@ pub(super) async fn list(
     Ok(Json(CachesReport { caches: reports(all.stats()), nodes }))
 }
 
-/// What one cache did and holds on this node.
+/// Returns the statistics of a cache on this node.
 #[utoipa::path(
     get, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
     params(("cache" = String, Path, description = "Its name")),
@@ -82,9 +82,9 @@ pub(super) async fn stats(
     Ok(Json(cache.stats().into()))
 }
 
-/// The value under a key, raw; `Purlin-Expires-In-Ms` says how long it counts.
+/// Returns the raw value of a key. `Purlin-Expires-In-Ms` gives its remaining time to live.
 ///
-/// A cache that is not open on this node is looked for on the others.
+/// If the cache is not open on this node, the key is looked up on the other nodes.
 #[utoipa::path(
     get, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_get", security((), ("token" = [])),
     params(
@@ -116,7 +116,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     Ok(response)
 }
 
-/// Writes a value: the body. A cache that is not open yet is opened with the default bounds.
+/// Stores the body as the value of a key. If needed, opens the cache with the default bounds.
 #[utoipa::path(
     put, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_put", security((), ("token" = [])),
     params(
@@ -170,8 +170,8 @@ pub(super) async fn put(
     Ok(Json(CacheWritten { written: written.map_err(|error| refused(&error))? }))
 }
 
-/// Changes a value where it is kept: adds to a number, takes the value away, or gives it a new
-/// life. Each counts once; after an unknown outcome asking again may count twice.
+/// Increments a value, removes and returns it, or resets its time to live, on the node that stores
+/// it. A request applies once, but a retry after an unknown outcome may apply it again.
 #[utoipa::path(
     post, path = "/v1/caches/{cache}/{key}", tag = "caches", security((), ("token" = [])),
     params(
@@ -258,7 +258,7 @@ fn open(app: &App, name: &str, wanted: Option<Kind>) -> Result<RawCache, Problem
     }
 }
 
-/// Removes the value under a key, whether there is one or not.
+/// Removes a key. Succeeds even if the key is absent.
 #[utoipa::path(
     delete, path = "/v1/caches/{cache}/{key}", tag = "caches", operation_id = "caches_remove", security((), ("token" = [])),
     params(
@@ -284,7 +284,7 @@ pub(super) async fn remove(
     Ok(Json(CacheWritten { written: true }))
 }
 
-/// Removes everything of a cache, on all nodes that can be reached.
+/// Clears a cache on all reachable nodes.
 #[utoipa::path(
     delete, path = "/v1/caches/{cache}", tag = "caches", security((), ("token" = [])),
     params(("cache" = String, Path, description = "Its name")),
@@ -308,7 +308,7 @@ pub(super) async fn clear(
     Ok(Json(CacheWritten { written: true }))
 }
 
-/// A cache's name, which is one segment, and the key behind it, slashes and all.
+/// Splits the path into the cache name (one segment) and the key, which may contain slashes.
 fn name_and_key(uri: &Uri) -> Result<(String, String), Problem> {
     let raw = uri.path().strip_prefix(PREFIX).expect("the router matched the prefix");
     let (name, key) = raw.split_once('/').expect("the router matched two segments");

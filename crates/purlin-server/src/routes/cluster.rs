@@ -1,4 +1,4 @@
-//! The cluster as the answering node sees it.
+//! Routes for node status, members, alarms, links, ping and drain.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,10 +19,10 @@ use crate::{
     },
 };
 
-/// A drain may not be given longer than this.
+/// The longest drain deadline that a request may set.
 const DRAIN_MS_MAX: u64 = 3_600_000;
 
-/// This node: who it is and what it costs.
+/// Returns this node's identity, state and resource usage.
 #[utoipa::path(
     get, path = "/v1/node", tag = "cluster", security((), ("token" = [])),
     responses(
@@ -34,7 +34,7 @@ pub(super) async fn node(State(app): State<Arc<App>>) -> Json<NodeReport> {
     Json(app.host.node_report(app.process_cost()))
 }
 
-/// Every member this node knows, with state, round trip and who suspects whom.
+/// Lists the members in this node's view, with state, round-trip time and suspecting members.
 #[utoipa::path(
     get, path = "/v1/members", tag = "cluster", operation_id = "cluster_members", security((), ("token" = [])),
     responses(
@@ -46,8 +46,8 @@ pub(super) async fn members(State(app): State<Arc<App>>) -> Json<MembersReport> 
     Json(app.host.members_report())
 }
 
-/// What is wrong in the cluster now, a sentence each with its effect; every member is asked, for at most a
-/// second.
+/// Lists the cluster's current alarms, each with its effect. Queries every member, with a timeout
+/// of one second.
 #[utoipa::path(
     get, path = "/v1/alarms", tag = "cluster", security((), ("token" = [])),
     responses(
@@ -59,7 +59,7 @@ pub(super) async fn alarms(State(app): State<Arc<App>>) -> Json<AlarmsReport> {
     Json(app.host.alarms_report().await)
 }
 
-/// Who can talk to whom: every reachable member is asked for its own links, for at most a second.
+/// Lists the links between members. Queries every reachable member, with a timeout of one second.
 #[utoipa::path(
     get, path = "/v1/links", tag = "cluster", security((), ("token" = [])),
     responses(
@@ -71,7 +71,7 @@ pub(super) async fn links(State(app): State<Arc<App>>) -> Json<LinksReport> {
     Json(app.host.links_report().await)
 }
 
-/// One round trip to a member and back, through the cluster's own transport.
+/// Measures the round-trip time to a member over the cluster transport.
 #[utoipa::path(
     get, path = "/v1/ping/{node}", tag = "cluster", security((), ("token" = [])),
     params(("node" = String, Path, description = "A member's name")),
@@ -94,9 +94,9 @@ pub(super) async fn ping(
     app.host.ping(&name).await.map(Json)
 }
 
-/// Lets this node go: it takes no new work, hands over what it has, and leaves the cluster.
+/// Drains this node: it stops accepting work, hands off its state and leaves the cluster.
 ///
-/// Answers as soon as the drain has begun. The deadline may stand in the query or in a JSON body.
+/// Responds as soon as the drain has started. Pass the deadline in the query or in a JSON body.
 #[utoipa::path(
     post, path = "/v1/drain", tag = "cluster", security(("token" = [])),
     params(("deadline_ms" = Option<u64>, Query, description = "1 to 3,600,000; default: the node's configuration")),

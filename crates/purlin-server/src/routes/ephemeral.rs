@@ -1,4 +1,4 @@
-//! Ephemeral values: small, everywhere, in memory, and gone when their time is over.
+//! Routes for ephemeral values: small, replicated, in-memory values with an optional time to live.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +23,11 @@ use crate::{
 
 const PREFIX: &str = "/v1/ephemeral/";
 
-/// The longest time to live: a year. Longer is not ephemeral.
+/// The longest time to live: a year.
 const TTL_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
-/// A value, raw, with `Purlin-Version`, `Purlin-Origin` and `Purlin-Expires-In-Ms`.
+/// Returns a raw value, with the headers `Purlin-Version`, `Purlin-Origin` and
+/// `Purlin-Expires-In-Ms`.
 #[utoipa::path(
     get, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_get", security((), ("token" = [])),
     params(("key" = String, Path, description = "Slashes as they are or as %2F")),
@@ -40,8 +41,8 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     written.map(|written| value_response(&app, written)).ok_or_else(|| absent("key", &key))
 }
 
-/// Writes a value: the body. Conditions are checked against what this node has seen; two sides of a
-/// partition may both succeed, and the later write holds.
+/// Stores the body as the value of a key. Conditions are checked only against this node's replica.
+/// Writes on both sides of a partition may succeed, and the later one wins.
 #[utoipa::path(
     put, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_put", security((), ("token" = [])),
     params(
@@ -87,7 +88,7 @@ fn version(params: &Params) -> Result<Option<HlcTimestamp>, Problem> {
     params.get("if_version").map(parse).transpose()
 }
 
-/// Removes a value, as far as it was seen here.
+/// Removes a value. Writes that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/ephemeral/{key}", tag = "ephemeral", operation_id = "ephemeral_remove", security((), ("token" = [])),
     params(
@@ -110,7 +111,7 @@ pub(super) async fn remove(
     Ok(Json(RemovedReport { removed: done.map_err(|error| refused(&error))? }))
 }
 
-/// Values whose keys begin with a prefix, in key order, a page at a time.
+/// Lists a page of the values whose keys start with a prefix, in key order.
 #[utoipa::path(
     get, path = "/v1/ephemeral", tag = "ephemeral", operation_id = "ephemeral_list", security((), ("token" = [])),
     params(
@@ -138,10 +139,11 @@ pub(super) async fn list(
     Ok(Json(EphemeralReport { entries, next }))
 }
 
-/// Changes of ephemeral values, as they happen.
+/// Streams changes to ephemeral values.
 ///
-/// Events: `ready` once, then `change`, and `lag` where this reader was too slow and changes are
-/// missing: list the prefix again then. Changes before `ready` are not told; list first, or after.
+/// Events: `ready` once, then `change`. A `lag` event means that the client was too slow and missed
+/// changes: list the prefix again. Changes before `ready` are not sent, so list the prefix to get
+/// the initial state.
 #[utoipa::path(
     get, path = "/v1/ephemeral-watch", tag = "ephemeral", operation_id = "ephemeral_watch", security((), ("token" = [])),
     params(("prefix" = Option<String>, Query, description = "Only keys that begin with this")),

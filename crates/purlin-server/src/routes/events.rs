@@ -1,4 +1,4 @@
-//! What happens, as it happens.
+//! Routes for the membership event stream and the console's stream.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ use axum::{
 
 pub(super) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// What this node saw happen, oldest first, then as it happens.
+/// Streams membership events: first those that this node retains, oldest first, then new ones.
 ///
-/// Each event is named by its `kind` and carries an id; a reader that comes back with
-/// `Last-Event-ID` gets exactly what followed, after a `gap` event if the node no longer has it all.
+/// Each event is named by its `kind` and has an id. A client that reconnects with `Last-Event-ID`
+/// receives exactly the events after that id. If the node no longer retains them all, it first
+/// sends a `gap` event.
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "cluster_events", security((), ("token" = [])),
     params(
@@ -53,10 +54,11 @@ pub(super) async fn events(
     })
 }
 
-/// Everything a console shows, in one stream: `node`, `members`, `links`, `topics` and `state` whenever
-/// they change (at most once a second), `flags` when flags changed, and `event` for each event of `/v1/events`, with its id.
+/// Streams the console's data. `node` and `topics` are sent every second. `alarms`, `links` and
+/// `state` are sent when they change, at most once a second. `members` and `flags` are sent when
+/// they change. Each event of `/v1/events` is sent as `event`, with its id.
 ///
-/// The node samples only while somebody reads this.
+/// The node samples only while a client is connected to this stream.
 #[utoipa::path(
     get, path = "/v1/live", tag = "console", operation_id = "console_live", security((), ("token" = [])),
     params(("Last-Event-ID" = Option<String>, Header, description = "The id of the last `event` seen")),
@@ -84,7 +86,7 @@ fn reader(app: &App, headers: &HeaderMap) -> Result<TimelineReader, Problem> {
     Ok(TimelineReader::new(app.host.events_after(place.seq()), me, place))
 }
 
-/// Where a reader goes on that comes back with the id of the last event it saw.
+/// Reads the position at which a stream resumes from the `Last-Event-ID` header.
 pub(super) fn place_of(app: &App, headers: &HeaderMap) -> Result<Place, Problem> {
     let me = app.host.id().incarnation;
     match headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("(not text)")) {

@@ -1,4 +1,5 @@
-//! Feature flags: defined anywhere, evaluated where they are asked for, every change accounted for.
+//! Routes for feature flags. Flags are written on any node and evaluated locally. Every change is
+//! audited.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,10 +31,10 @@ use crate::{
 
 const PREFIX: &str = "/v1/flags/";
 
-/// Who changed it, when nobody said.
+/// The author recorded for a change if the request names none.
 const NOBODY: &str = "anonymous";
 
-/// Every flag, by name, with how it stands and its last change.
+/// Lists flags in name order, each with its definition and last change.
 #[utoipa::path(
     get, path = "/v1/flags", tag = "flags", operation_id = "flags_list", security((), ("token" = [])),
     params(
@@ -59,8 +60,8 @@ pub(super) async fn list(
     Ok(Json(FlagsReport { flags: found.iter().map(report).collect(), next }))
 }
 
-/// A flag's definition, and its changes with who, when and why, the newest first. Those are shown
-/// to administrators: without the token `audit_note` says so, and the rest is there all the same.
+/// Returns a flag's definition and its audit trail, newest change first. The audit trail needs the
+/// token. Without the token, the response has `audit_note` instead of `audit`.
 #[utoipa::path(
     get, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "Letters, digits, `-`, `_`, `.` and `/`")),
@@ -84,8 +85,8 @@ pub(super) async fn get(
     Ok(Json(report))
 }
 
-/// Gives a flag a definition, new or in place of the old one. On disk here when it answers, and on
-/// every connected node a round trip later.
+/// Creates or replaces a flag's definition. The change is on this node's disk before the response,
+/// and reaches every connected node one round trip later.
 #[utoipa::path(
     put, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_put", security((), ("token" = [])),
     params(
@@ -115,7 +116,7 @@ pub(super) async fn put(
         check_version(expected, present.as_ref().map(|flag| flag.version))?;
     }
     if !says_killed {
-        // An edit must not take back a kill that its author may not have seen.
+        // An edit must not turn off a kill switch that its author may not have seen.
         flag.killed = present.is_some_and(|present| present.flag.killed);
     }
     let version = flags.define(&name, flag, &reason).map_err(|error| flag_refused(&error))?;
@@ -142,7 +143,7 @@ fn check_version(expected: &str, is: Option<HlcTimestamp>) -> Result<(), Problem
         .found_version(now))
 }
 
-/// Removes a flag: it is off for everybody then. Its history stays.
+/// Removes a flag, which then evaluates to off. Its audit trail is kept.
 #[utoipa::path(
     delete, path = "/v1/flags/{name}", tag = "flags", operation_id = "flags_remove", security((), ("token" = [])),
     params(
@@ -162,14 +163,14 @@ pub(super) async fn remove(
     let name = rest_of(&uri, PREFIX)?;
     let reason = reason(&headers, &mut body.unwrap_or_default())?;
     let flags = app.host.flags();
-    // Their histories are kept beside the flags and are not theirs to remove.
+    // Audit trails are stored in the same set. Validate the name so that they cannot be removed.
     Flag::default().check(&name).map_err(|error| flag_refused(&error.into()))?;
     let removed = flags.remove(&name, &reason).map_err(|error| flag_refused(&error))?;
     persisted(flags.set(), &Advice::Retry).await?;
     Ok(Json(RemovedReport { removed }))
 }
 
-/// Puts the kill switch on or off: while it is on, the flag is off for everybody.
+/// Turns the kill switch on or off. While it is on, the flag is off for all actors.
 #[utoipa::path(
     post, path = "/v1/flags/{name}/kill", tag = "flags", security((), ("token" = [])),
     params(("name" = String, Path, description = "The flag")),
@@ -191,7 +192,8 @@ pub(super) async fn kill(
     Ok(Json(flag_report(&flag, flags.audit(name).first().map(audit_report))))
 }
 
-/// Whether a feature is on for somebody, and why. Local: asks nobody. An unknown flag is off.
+/// Evaluates a flag for an actor and explains the result. Contacts no other node. An unknown flag
+/// is off.
 #[utoipa::path(
     post, path = "/v1/flags/{name}/evaluate", tag = "flags", security((), ("token" = [])),
     params(("name" = String, Path, description = "The flag")),
@@ -215,7 +217,8 @@ pub(super) fn evaluate(
     Ok(Json(explain(answer.on, answer.because, flag.as_deref(), &asker)))
 }
 
-/// `POST` under a flag: names may hold slashes, so the last segment says which act is meant.
+/// Dispatches a `POST` to `kill` or `evaluate` by the last segment, as flag names may contain
+/// slashes.
 pub(super) async fn act(
     State(app): State<Arc<App>>,
     uri: Uri,
@@ -241,7 +244,7 @@ pub(super) async fn act(
     }
 }
 
-/// Who and why: fields of the body, which are taken out of it, else headers.
+/// Removes `who` and `why` from the body and returns them, falling back to the headers.
 fn reason(headers: &HeaderMap, body: &mut JsonObject) -> Result<Reason, Problem> {
     let mut said = |field: &str, header: &str| -> Result<Option<String>, Problem> {
         match body.take(field) {
@@ -342,7 +345,7 @@ fn audit_report(entry: &AuditEntry) -> AuditReport {
     }
 }
 
-/// `on for everybody, 2 rules`
+/// Summarises a flag, for example `on for everybody, 2 rules`.
 fn summary(flag: &Flag) -> String {
     let rules = match flag.rules.len() {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! Numbered events as a stream that resumes: one shape for names, groups, presences and children.
+//! Resumable streams of numbered events, used for names, groups, presences and children.
 
 use std::{future::Future, ops::RangeInclusive, sync::Arc};
 
@@ -18,13 +18,13 @@ use crate::{
     timeline::Place,
 };
 
-/// Events with numbers that a reader follows.
+/// A reader of a sequence of numbered events.
 pub(super) trait Story: Send + 'static {
-    /// One event.
+    /// The event type.
     type Event: Send + Sync;
-    /// Waits for the next.
+    /// Waits for the next event.
     fn next(&mut self) -> impl Future<Output = Result<Arc<Self::Event>, Missed>> + Send;
-    /// The next, if it has happened.
+    /// Returns the next event if one is available.
     fn try_next(&mut self) -> Option<Result<Arc<Self::Event>, Missed>>;
     /// The number of the last event read.
     fn revision(&self) -> u64;
@@ -72,10 +72,11 @@ impl Story for Events {
     }
 }
 
-/// How an event with an id is told.
+/// Writes an event with its id to the stream.
 type Write<E> = fn(&mut Frames, &str, &E);
 
-/// Follows a story. `known` is from where one begins who has seen nothing, to the latest number.
+/// Responds with a resumable event stream. `known` ranges from the revision after which a new
+/// client starts to the latest revision.
 pub(super) fn follow<S: Story>(
     app: &Arc<App>,
     headers: &HeaderMap,
@@ -97,7 +98,7 @@ pub(super) fn follow<S: Story>(
     Ok(sse::respond(source, app.closing.clone()))
 }
 
-/// One reader.
+/// The event source for one client.
 struct Following<S: Story> {
     story: S,
     me: Incarnation,

@@ -1,4 +1,4 @@
-//! What is inside the answering node: processes, configuration.
+//! Routes for inspecting this node's processes and configuration.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     shapes::{ConfigReport, ProcessesReport},
 };
 
-/// The processes of this node, oldest first; with `everywhere` those of every member, too.
+/// Lists this node's processes, oldest first. With `everywhere`, also lists those of every member.
 #[utoipa::path(
     get, path = "/v1/processes", tag = "inspect", security((), ("token" = [])),
     params(
@@ -41,8 +41,8 @@ pub(super) async fn processes(
     Ok(Json(app.host.processes(&ask, everywhere).await))
 }
 
-/// Every configuration key of this node with its value and where that came from. Secrets are files;
-/// their names are shown, their contents never.
+/// Lists this node's configuration keys, each with its value and source. Secrets are stored in
+/// files, and only the file names are shown.
 #[utoipa::path(
     get, path = "/v1/config", tag = "inspect", security((), ("token" = [])),
     responses(

@@ -1,4 +1,4 @@
-//! Keys and values that all nodes agree on.
+//! Routes for the strongly consistent key-value store.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,10 +33,10 @@ use crate::{
 };
 
 const PREFIX: &str = "/v1/kv/";
-/// How long a lease holds unless the client says otherwise.
+/// The default time to live of a lease.
 const LEASE_TTL_MS: u64 = 10_000;
 
-/// Which promise a read gives.
+/// The consistency level of a read.
 enum Promise {
     Linearizable,
     Lease,
@@ -60,11 +60,11 @@ fn promise(params: &Params) -> Result<Promise, Problem> {
     }
 }
 
-/// The value of a key, raw, with `Purlin-Version` and `Purlin-Revision`.
+/// Returns the raw value of a key, with the headers `Purlin-Version` and `Purlin-Revision`.
 ///
-/// `read=linearizable` (default) sees every write that was answered before it began. `lease` is the same
-/// as long as clocks run at nearly one rate, and cheaper on the leader. `stale` is what this node has, and
-/// the only one that answers in a minority.
+/// `read=linearizable` (default) sees every write acknowledged before the read began. `lease` gives
+/// the same guarantee if clocks run at nearly the same rate, and is cheaper on the leader. `stale`
+/// reads this node's copy, and is the only mode available on the minority side of a partition.
 #[utoipa::path(
     get, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_get", security((), ("token" = [])),
     params(
@@ -93,7 +93,7 @@ pub(super) async fn get(State(app): State<Arc<App>>, uri: Uri) -> Result<Respons
     Ok(response)
 }
 
-/// Writes a key: the body.
+/// Stores the body as the value of a key.
 #[utoipa::path(
     put, path = "/v1/kv/{key}", tag = "kv", operation_id = "kv_put", security((), ("token" = [])),
     params(
@@ -145,7 +145,7 @@ pub(super) async fn remove(
     Ok(Json(KvDeleted { removed: done.0, revision: done.1 }))
 }
 
-/// Keys that begin with a prefix, in order, a page at a time. Each page is of one moment.
+/// Lists a page of the keys that start with a prefix, in order. Each page is a consistent snapshot.
 #[utoipa::path(
     get, path = "/v1/kv", tag = "kv", operation_id = "kv_list", security((), ("token" = [])),
     params(
@@ -173,7 +173,8 @@ pub(super) async fn list(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<K
     Ok(Json(KvPage { entries, next: last.filter(|_| page.has_more), revision: page.revision }))
 }
 
-/// Several reads and writes in one step, if conditions hold: a JSON document with `if`, `then` and `else`.
+/// Runs a transaction atomically: the `then` operations if all `if` conditions hold, otherwise the
+/// `else` operations.
 #[utoipa::path(
     post, path = "/v1/kv-txn", tag = "kv", security((), ("token" = [])),
     request_body(content = TxnRequest, description = "At most 2 MiB"),
@@ -192,7 +193,8 @@ pub(super) async fn txn(
         otherwise: request.otherwise.into_iter().map(operation).collect::<Result<_, _>>()?,
     };
     let coordinator = app.host.coordinator()?;
-    // The reads of the branch that ran, in order, name the keys of the outcomes.
+    // Outcomes carry no keys. They are matched by position to the operations of the branch that
+    // ran.
     let (then, otherwise) = (keys_of(&txn.then), keys_of(&txn.otherwise));
     let done = coordinator.kv().txn(txn).await.map_err(|error| kv_refused(&error))?;
     let (succeeded, outcomes, revision) = done;
@@ -309,9 +311,9 @@ fn operation(asked: TxnOperation) -> Result<Operation, Problem> {
     }
 }
 
-/// Makes a lease: keys written with it end when it does.
+/// Grants a lease. Keys written with the lease are removed when it ends.
 ///
-/// The client renews it, well before `expires_in_ms` is over.
+/// The client must renew the lease well before `expires_in_ms` has elapsed.
 #[utoipa::path(
     post, path = "/v1/kv-leases", tag = "kv", security((), ("token" = [])),
     params(
@@ -333,7 +335,7 @@ pub(super) async fn grant(
     Ok(Json(LeaseReport { lease: lease.to_string(), expires_in_ms: ttl_ms }))
 }
 
-/// Goes on with a lease: from now on it holds for its time to live again.
+/// Renews a lease for its full time to live, counted from now.
 #[utoipa::path(
     post, path = "/v1/kv-leases/{lease}/renew", tag = "kv", operation_id = "kv_renew", security((), ("token" = [])),
     params(("lease" = String, Path, description = "The lease")),
@@ -359,7 +361,7 @@ pub(super) async fn renew(
     }
 }
 
-/// Ends a lease, and the keys with it.
+/// Revokes a lease and removes its keys.
 #[utoipa::path(
     delete, path = "/v1/kv-leases/{lease}", tag = "kv", security((), ("token" = [])),
     params(("lease" = String, Path, description = "The lease")),
@@ -375,11 +377,12 @@ pub(super) async fn revoke(
     Ok(Json(ReleasedReport { released: revoked.map_err(|error| ask_refused(&error))? }))
 }
 
-/// What changes among the keys that begin with a prefix, in order, none left out.
+/// Streams every change to the keys that start with a prefix, in order.
 ///
-/// Events: `ready` once, then `change`, and `gap` where changes were compacted before they could be told:
-/// read the keys again then. Ids are revisions, the same on every node: a reader that comes back with
-/// `Last-Event-ID`, here or elsewhere, gets what followed; of a revision that was told in part all of it.
+/// Events: `ready` once, then `change`. A `gap` event means that changes were compacted before they
+/// could be sent: read the keys again. Ids are revisions, which are the same on every node, so a
+/// client can resume on any node with `Last-Event-ID`. A partly received revision is sent again in
+/// full.
 #[utoipa::path(
     get, path = "/v1/kv-watch", tag = "kv", operation_id = "kv_watch", security((), ("token" = [])),
     params(
@@ -439,7 +442,8 @@ impl Source for Watching {
             Ok(changes) => {
                 let last = changes.len().saturating_sub(1);
                 for (n, change) in changes.iter().enumerate() {
-                    // An id stands for a whole revision.
+                    // Only the last change of a revision has an id, so no client resumes inside a
+                    // revision.
                     let id = (n == last).then(|| change.revision.to_string());
                     frames.json("change", id.as_deref(), &change_report(change));
                 }

@@ -30,17 +30,18 @@ use crate::{
     state::{absent, text_or_base64},
 };
 
-/// How long a lease holds unless the client says otherwise.
+/// The default time to live of a lease.
 const TTL: Duration = Duration::from_secs(10);
-/// The longest a request may wait in a queue: a client asks again.
+/// The longest that a request may wait in a queue. To wait longer, the client retries.
 const WAIT_MS_MAX: u64 = 10 * 60 * 1000;
-/// The most locks of a page.
+/// The maximum number of locks or elections per page.
 const PAGE_MAX: usize = 1_000;
 
-/// Takes a lock, waiting in its queue if there is time to.
+/// Acquires a lock, waiting in its queue for up to `wait_ms`.
 ///
-/// The client renews the lease, well before `expires_in_ms` is over, and stops what it does when it cannot.
-/// While it waits the node renews; if the client goes away, the claim is withdrawn.
+/// The client must renew the lease well before `expires_in_ms` has elapsed, and stop the protected
+/// work if it cannot. While the request waits, the node renews the lease. If the client
+/// disconnects, the request is removed from the queue.
 #[utoipa::path(
     post, path = "/v1/locks/{name}", tag = "locks", security((), ("token" = [])),
     params(
@@ -79,7 +80,7 @@ fn options(params: &Params, value: Bytes) -> Result<LockOptions, Problem> {
     Ok(LockOptions { ttl, wait: Some(Duration::from_millis(wait)), owner, value })
 }
 
-/// Leaves the lease to the client.
+/// Stops renewing the lease without releasing it. The client renews it from now on.
 fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
     let expires_in_ms = u64::try_from(guard.remaining().as_millis()).unwrap_or(u64::MAX);
     let (token, lease) = (guard.token(), guard.lease().to_string());
@@ -87,7 +88,7 @@ fn hand_over(guard: purlin::agreement::client::Guard) -> GrantReport {
     GrantReport { token, lease, expires_in_ms }
 }
 
-/// Goes on with a lock: from now on it holds for its time to live again.
+/// Renews a lock's lease for its full time to live, counted from now.
 #[utoipa::path(
     post, path = "/v1/locks/{name}/renew", tag = "locks", operation_id = "locks_renew", security((), ("token" = [])),
     params(
@@ -133,7 +134,7 @@ fn lease(params: &Params) -> Result<u64, Problem> {
     }
 }
 
-/// Gives a lock back.
+/// Releases a lock.
 #[utoipa::path(
     delete, path = "/v1/locks/{name}", tag = "locks", operation_id = "locks_release", security((), ("token" = [])),
     params(
@@ -161,7 +162,7 @@ async fn release_claim(
     Ok(Json(ReleasedReport { released: released.map_err(|error| ask_refused(&error))? }))
 }
 
-/// Who holds a lock and who waits for it.
+/// Returns the holders and waiters of a lock.
 #[utoipa::path(
     get, path = "/v1/locks/{name}", tag = "locks", operation_id = "locks_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "The lock")),
@@ -179,7 +180,7 @@ pub(super) async fn get(
     found.as_ref().map(report).map(Json).ok_or_else(|| absent("lock", &name))
 }
 
-/// Locks that are held or waited for, by name, a page at a time.
+/// Lists a page of the locks that have holders or waiters, in name order.
 #[utoipa::path(
     get, path = "/v1/locks", tag = "locks", operation_id = "locks_list", security((), ("token" = [])),
     params(
@@ -196,7 +197,7 @@ pub(super) async fn list(
     Ok(Json(LocksReport { locks: locks.iter().map(report).collect(), next }))
 }
 
-/// A page of what is claimed, and what to ask for after it.
+/// Returns a page of locks or elections, and the cursor of the next page.
 async fn all_claimants(
     app: &App,
     uri: &Uri,
@@ -235,7 +236,7 @@ fn claim(claimant: &Claimant) -> ClaimReport {
     }
 }
 
-/// Elections that somebody leads or stands in, by name, a page at a time.
+/// Lists a page of the elections that have a leader or candidates, in name order.
 #[utoipa::path(
     get, path = "/v1/elections", tag = "elections", security((), ("token" = [])),
     params(
@@ -265,7 +266,8 @@ pub(super) async fn elections(
     Ok(Json(ElectionsReport { elections: all.iter().map(election).collect(), next }))
 }
 
-/// Stands in an election: the body is what the candidate says of itself. Answers when it is elected.
+/// Campaigns in an election, and responds once the candidate is elected. The body is the value that
+/// observers see while it is the leader.
 ///
 /// As for a lock, the client renews the lease.
 #[utoipa::path(
@@ -293,7 +295,7 @@ pub(super) async fn campaign(
     Ok(Json(hand_over(led.map_err(|error| lock_refused(&error))?.into_guard())))
 }
 
-/// Goes on leading.
+/// Renews the leader's lease.
 #[utoipa::path(
     post, path = "/v1/elections/{name}/renew", tag = "elections", security((), ("token" = [])),
     params(
@@ -314,7 +316,7 @@ pub(super) async fn renew_office(
     renew_claim(&app, Resource::new(Kind::Election, &name), &uri).await
 }
 
-/// Resigns.
+/// Resigns the leadership of an election.
 #[utoipa::path(
     delete, path = "/v1/elections/{name}", tag = "elections", security((), ("token" = [])),
     params(
@@ -331,9 +333,10 @@ pub(super) async fn resign(
     release_claim(&app, Resource::new(Kind::Election, &name), &uri).await
 }
 
-/// Who leads, now and as it changes. Of several changes in a row only the last may be told.
+/// Streams the leader of an election. If it changes several times in quick succession, only the
+/// last change may be sent.
 ///
-/// Events: `change`, first with who leads now; the id is the token.
+/// Events: `change`, starting with the current leader. The id is the fencing token.
 #[utoipa::path(
     get, path = "/v1/elections/{name}", tag = "elections", security((), ("token" = [])),
     params(("name" = String, Path, description = "The election")),

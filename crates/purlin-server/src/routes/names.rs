@@ -1,4 +1,4 @@
-//! Names and groups of processes: listed, found and followed.
+//! Routes to list, look up and watch process names and process groups.
 
 use std::sync::Arc;
 
@@ -23,20 +23,20 @@ use crate::{
     state::absent,
 };
 
-/// The most entries of one page, and how many it has by default.
+/// The maximum and the default number of entries per page.
 const PAGE_MAX: usize = 10_000;
 const PAGE: usize = 1_000;
 
-/// How far back a reader who has seen nothing may begin.
+/// The maximum number of past events that a new client may request.
 const RECENT_MAX: u64 = 10_000;
 
 const REGISTRY: &str = "/v1/registry/";
 const GROUPS: &str = "/v1/groups/";
 
-/// Names of processes in the cluster that start with `prefix`, as the answering node knows them.
+/// Lists the cluster's process names that start with `prefix`, in this node's view.
 ///
-/// `shared=true` lists processes under keys that several may share; `local=true` the names that
-/// only the answering node knows.
+/// `shared=true` lists the processes registered under shared keys. `local=true` lists this node's
+/// local names.
 #[utoipa::path(
     get, path = "/v1/registry", tag = "names", security((), ("token" = [])),
     params(
@@ -88,7 +88,7 @@ pub(super) async fn registry(
     }))
 }
 
-/// The scopes that hold names, by name.
+/// Lists the scopes that contain names, in name order.
 #[utoipa::path(
     get, path = "/v1/registry-scopes", tag = "names", security((), ("token" = [])),
     params(
@@ -110,7 +110,7 @@ pub(super) async fn scopes(
     Ok(Json(ScopesReport { scopes: found.iter().map(ToString::to_string).collect(), next }))
 }
 
-/// The process that has a name, as the answering node knows it.
+/// Looks up the process registered under a name, in this node's view.
 #[utoipa::path(
     get, path = "/v1/registry/{name}", tag = "names", security((), ("token" = [])),
     params(
@@ -133,11 +133,12 @@ pub(super) async fn name(
     found.map(|entry| Json(RegistryEntry::from(&*entry))).ok_or_else(|| absent("name", &name))
 }
 
-/// Changes of names and shared keys, as they happen.
+/// Streams changes to names and shared keys.
 ///
-/// Events: `ready` once, then `change` with an id. A reader that comes back with `Last-Event-ID`
-/// gets exactly what followed, after a `gap` event if the node no longer has it all: list again
-/// then. Changes before the first `ready` are not told unless `recent` asks for some; list after it.
+/// Events: `ready` once, then `change` with an id. A client that reconnects with `Last-Event-ID`
+/// receives exactly the events after that id. If the node no longer retains them all, it first
+/// sends a `gap` event: list the names again. Changes before the first `ready` are sent only with
+/// `recent`, so list the names after `ready`.
 #[utoipa::path(
     get, path = "/v1/registry-watch", tag = "names", security((), ("token" = [])),
     params(
@@ -165,7 +166,7 @@ pub(super) async fn watch_registry(
     follow(&app, &headers, begin..=registry.revision(), watch, write_name)
 }
 
-/// Groups of processes whose names start with `prefix`, as the answering node knows them.
+/// Lists the process groups whose names start with `prefix`, in this node's view.
 #[utoipa::path(
     get, path = "/v1/groups", tag = "names", operation_id = "names_groups", security((), ("token" = [])),
     params(
@@ -194,7 +195,7 @@ pub(super) async fn groups(
     Ok(Json(GroupsReport { scope, groups: groups_found, next }))
 }
 
-/// The members of a group, as the answering node knows them. A group nobody is in has none.
+/// Lists the members of a process group, in this node's view. An unknown group is empty.
 #[utoipa::path(
     get, path = "/v1/groups/{group}", tag = "names", operation_id = "names_members", security((), ("token" = [])),
     params(
@@ -221,7 +222,7 @@ pub(super) async fn members(
     Ok(Json(GroupMembersReport { name, count, members, next }))
 }
 
-/// Who joins and leaves groups, as it happens; see `/v1/registry-watch`.
+/// Streams the joins and leaves of process groups. Events work as in `/v1/registry-watch`.
 #[utoipa::path(
     get, path = "/v1/groups-watch", tag = "names", security((), ("token" = [])),
     params(
@@ -259,7 +260,7 @@ fn groups_of(app: &App, params: &Params) -> Result<Groups, Problem> {
     groups.scope(scope).map_err(|error| refused(scope, &error))
 }
 
-/// A reader can only get the scope wrong.
+/// Reports an invalid scope, the only error that a read can cause.
 fn refused(scope: &str, error: &DistError) -> Problem {
     let bound = "1 to 255 bytes without a zero byte, and of a scope that may be opened";
     Problem::bad_input("scope", scope, bound, error.to_string())
@@ -270,7 +271,7 @@ pub(super) fn limit(params: &Params) -> Result<usize, Problem> {
     Ok(params.number("limit", &(1..=PAGE_MAX))?.unwrap_or(PAGE))
 }
 
-/// Cuts what was found, one more than asked for, to a page. The last of it, if there is more behind.
+/// Truncates `found`, fetched with `limit + 1`, to `limit`. Returns the last item if more follow.
 pub(super) fn cut<T>(found: &mut Vec<T>, limit: usize) -> Option<&T> {
     let is_more = found.len() > limit;
     found.truncate(limit);

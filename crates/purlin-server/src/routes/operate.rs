@@ -1,4 +1,4 @@
-//! For those who run the node: health, metrics, the API description and the console's files.
+//! Routes for operators: health checks, metrics, the API description and the console's files.
 
 use std::sync::Arc;
 
@@ -20,16 +20,17 @@ use crate::{
     shapes::HealthReport,
 };
 
-/// Whether the process makes progress; restart it if not.
+/// Checks liveness. Restart the process if it does not respond.
 ///
-/// Says nothing about the cluster: a node cut off from its peers is alive.
+/// The check does not depend on the cluster: a partitioned node is still live.
 #[utoipa::path(get, path = "/v1/health/live", tag = "operate", operation_id = "operate_live", responses((status = 200, body = HealthReport)))]
 pub(super) async fn live() -> Json<HealthReport> {
     Json(HealthReport { status: "live".to_owned() })
 }
 
-/// Whether to send work here: 503 while the node drains, has left or stops, while there is no majority or the
-/// disk is full, and while one of its groups has stopped here or is far behind.
+/// Checks readiness for new work. Responds with 503 if the node is draining, has left or is
+/// stopping, if there is no majority, if the disk is full, or if one of its Raft groups has stopped
+/// locally or is far behind.
 #[utoipa::path(
     get, path = "/v1/health/ready", tag = "operate",
     responses((status = 200, body = HealthReport), (status = 503, body = ProblemDocument, content_type = "application/problem+json")),
@@ -53,7 +54,7 @@ pub(super) async fn ready(State(app): State<Arc<App>>) -> Result<Json<HealthRepo
     .ended(Outcome::NotDone, &Advice::RetryElsewhere(None)))
 }
 
-/// All metrics of the process as Prometheus text.
+/// Returns all metrics of the process in the Prometheus text format.
 #[utoipa::path(
     get, path = "/metrics", tag = "operate", security((), ("token" = [])),
     responses(
@@ -78,7 +79,7 @@ pub(super) async fn metrics(State(app): State<Arc<App>>) -> Result<Response, Pro
     Ok(response)
 }
 
-/// This description.
+/// Returns this OpenAPI description.
 #[utoipa::path(
     get, path = "/openapi.json", tag = "operate", security((), ("token" = [])),
     responses(
@@ -90,13 +91,13 @@ pub(super) async fn openapi() -> Json<utoipa::openapi::OpenApi> {
     Json(Description::openapi())
 }
 
-/// The console: a page for people.
+/// Returns the web console's page.
 #[utoipa::path(get, path = "/", tag = "console", responses((status = 200, content_type = "text/html", body = String)))]
 pub(super) async fn console() -> Response {
     console::page()
 }
 
-/// A file of the console.
+/// Returns a static file of the web console.
 #[utoipa::path(
     get, path = "/console/{file}", tag = "console", params(("file" = String, Path, description = "File name")),
     responses(

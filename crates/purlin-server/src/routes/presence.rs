@@ -1,4 +1,4 @@
-//! Who is present in which topic: said, listed and followed.
+//! Routes to track, list and watch presences in topics.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -32,19 +32,19 @@ use crate::{
 
 const PREFIX: &str = "/v1/presence/";
 
-/// The shortest and longest lease, and the one if none is given.
+/// The allowed range and the default of a lease's time to live.
 const LEASE_MS: std::ops::RangeInclusive<u64> = 100..=24 * 3_600_000;
 const LEASE_MS_DEFAULT: u64 = 30_000;
 
-/// How many presences a page of a stream has; an `event` then fits into what proxies buffer.
+/// The number of presences per `page` event, small enough for proxy buffers.
 const SYNC_PAGE: usize = 200;
-/// How long leaves of a drained node may be held back.
+/// The allowed delay for leaves caused by a drain.
 const CALM_MS: std::ops::RangeInclusive<u64> = 0..=60_000;
-/// How often counts are told.
+/// The allowed range and the default of the interval between `counts` events.
 const EVERY_MS: std::ops::RangeInclusive<u64> = 10..=60_000;
 const EVERY_MS_DEFAULT: u64 = 100;
 
-/// Topics in which somebody is present, with how many.
+/// Lists the topics that have presences, with their counts.
 #[utoipa::path(
     get, path = "/v1/presence", tag = "presence", security((), ("token" = [])),
     params(
@@ -71,7 +71,7 @@ pub(super) async fn topics(
     Ok(Json(PresencesReport { topics, next }))
 }
 
-/// Who is present in a topic, as the answering node knows it. A topic nobody is in is empty.
+/// Lists the presences in a topic, in this node's view. An unknown topic is empty.
 #[utoipa::path(
     get, path = "/v1/presence/{topic}", tag = "presence", operation_id = "presence_list", security((), ("token" = [])),
     params(
@@ -98,7 +98,7 @@ pub(super) async fn list(
     Ok(Json(PresenceReport { topic, count, entries, next }))
 }
 
-/// The presences of one key in a topic.
+/// Lists the presences of one key in a topic.
 #[utoipa::path(
     get, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_get", security((), ("token" = [])),
     params(
@@ -123,10 +123,11 @@ pub(super) async fn get(
     Ok(Json(PresenceReport { topic, count, entries, next: None }))
 }
 
-/// Makes a key present in a topic for a while; made again before that is over, it stays.
+/// Tracks a key in a topic for `ttl_ms`. Repeat the request before then to renew the presence.
 ///
-/// The body is its metadata: a JSON object of texts, or nothing. The answering node keeps it: renew
-/// it there. `session` tells apart several presences of one key, such as the devices of a user.
+/// The optional body is the metadata, a JSON object of strings. This node owns the presence, so
+/// renew it on the same node. `session` distinguishes several presences of one key, such as a
+/// user's devices.
 #[utoipa::path(
     put, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_put", security((), ("token" = [])),
     params(
@@ -157,7 +158,7 @@ pub(super) async fn put(
     Ok(Json(PresenceTracked { entry: PresenceEntry::from(&*entry), expires_in_ms: ttl_ms }))
 }
 
-/// Ends the presence of a key in a topic that the answering node keeps for a session.
+/// Removes the presence of a key and session from a topic, if this node owns it.
 #[utoipa::path(
     delete, path = "/v1/presence/{topic}/{key}", tag = "presence", operation_id = "presence_remove", security((), ("token" = [])),
     params(
@@ -178,7 +179,7 @@ pub(super) async fn remove(
     Ok(Json(RemovedReport { removed }))
 }
 
-/// Who comes and goes in a topic, as it happens; see `/v1/registry-watch`.
+/// Streams the presence changes of a topic. Events work as in `/v1/registry-watch`.
 #[utoipa::path(
     get, path = "/v1/presence-watch", tag = "presence", operation_id = "presence_watch", security((), ("token" = [])),
     params(
@@ -202,12 +203,12 @@ pub(super) async fn watch(
     follow(&app, &headers, revision..=revision, |after| presence.watch(topic, after), write)
 }
 
-/// A copy of a topic: everybody in it in `page` events, and then what changes in `diff` events.
+/// Streams all presences of a topic in `page` events, then their changes in `diff` events.
 ///
-/// Diffs come between the pages too; none is missed. An id says where the copy stands: a reader that
-/// comes back to the same node with `Last-Event-ID` gets what followed, or a `first` page when that
-/// is no longer remembered, or after it went to another node. Leaves of a node that was drained are
-/// held back for a moment, in which their clients connect elsewhere.
+/// Diffs may also arrive between pages, so none is missed. A client that reconnects to the same
+/// node with `Last-Event-ID` receives the changes after that id. If the node no longer retains
+/// them, or the id is from another node, the stream restarts with a `first` page. Leaves caused by
+/// a drain are delayed by `calm_ms`, so that clients can reconnect to another node.
 #[utoipa::path(
     get, path = "/v1/presence-sync", tag = "presence", security((), ("token" = [])),
     params(
@@ -236,7 +237,7 @@ pub(super) async fn sync(
     Ok(sse::respond(Syncing { feed, me, _place: place }, closing))
 }
 
-/// One reader's copy of a topic.
+/// The event source for one client of `/v1/presence-sync`.
 struct Syncing {
     feed: Feed,
     me: Incarnation,
@@ -266,11 +267,11 @@ impl Source for Syncing {
     }
 }
 
-/// How many are in each topic that starts with `prefix`, and on which nodes: all of them first, then
-/// those where it changes. Whoever wants the numbers is not sent the rows.
+/// Streams presence counts, in total and per node, for the topics that start with `prefix`. Sends
+/// all topics first, then those that change. Individual presences are not sent.
 ///
-/// A reader that comes back to the same node with `Last-Event-ID` gets the topics that have changed
-/// since.
+/// A client that reconnects to the same node with `Last-Event-ID` receives the topics that changed
+/// after that id.
 #[utoipa::path(
     get, path = "/v1/presence-counts", tag = "presence", security((), ("token" = [])),
     params(
@@ -299,7 +300,7 @@ pub(super) async fn counts(
     Ok(sse::respond(Counting { counts, me, _place: place }, closing))
 }
 
-/// One reader of numbers.
+/// The event source for one client of `/v1/presence-counts`.
 struct Counting {
     counts: Counts,
     me: Incarnation,
@@ -315,7 +316,8 @@ impl Source for Counting {
     }
 }
 
-/// Where a reader goes on; nowhere when it is new, or when this node's life is another.
+/// Returns the revision to resume after, or `None` for a new client or an id from another
+/// incarnation.
 fn after_of(app: &App, headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     Ok(match place_of(app, headers)? {
         Place::After(seq) => Some(seq),

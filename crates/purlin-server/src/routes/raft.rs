@@ -1,4 +1,4 @@
-//! Groups that agree: how they stand, who leads, who is in them.
+//! Routes to inspect and manage Raft groups.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,13 +22,13 @@ use crate::{
     },
 };
 
-/// How long a transfer may take.
+/// The timeout of a leadership transfer and of other short management requests.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
-/// How long a change of members may take: a new one may need a snapshot first.
+/// The timeout of a membership change. A new member may need a snapshot first.
 const MEMBERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// The groups that the answering node is a member of, as it sees them; with `everywhere` those of every
-/// member of the cluster, too: only a leader knows how far the others are.
+/// Lists the Raft groups that this node is a member of. With `everywhere`, also lists the groups of
+/// every other node. Only a leader reports its followers' progress.
 #[utoipa::path(
     get, path = "/v1/raft/groups", tag = "raft", operation_id = "raft_groups", security((), ("token" = [])),
     params(("everywhere" = Option<bool>, Query, description = "`true`: those of every member, too; it has 2 s to answer")),
@@ -42,7 +42,8 @@ pub(super) async fn groups(
     Ok(Json(app.host.raft_groups(everywhere).await))
 }
 
-/// Hands the leadership of a group to another voter. Any member passes it on to the leader.
+/// Transfers the leadership of a group to another voter. Any member forwards the request to the
+/// leader.
 #[utoipa::path(
     post, path = "/v1/raft/transfer", tag = "raft", security(("token" = [])),
     request_body = RaftTransferRequest,
@@ -59,9 +60,10 @@ pub(super) async fn transfer(
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Makes exactly these nodes the members of a group, several changes at once, or has its leader choose so many that
-/// the loss of one zone costs no majority, if there are zones for that. New ones catch up before they vote. Any
-/// member passes it on to the leader.
+/// Replaces the voters and learners of a group, which may change several members at once. With
+/// `spread`, the leader chooses that many voters so that a majority survives the loss of one zone,
+/// if there are enough zones. New members catch up before they vote. Any member forwards the
+/// request to the leader.
 #[utoipa::path(
     post, path = "/v1/raft/members", tag = "raft", operation_id = "raft_members", security(("token" = [])),
     request_body = RaftMembersRequest,
@@ -102,8 +104,8 @@ pub(super) async fn members(
     Ok(Json(app.host.raft_members(group, &members, done).await))
 }
 
-/// Goes on with the machine of a group after a command that panicked halted it on all members; that
-/// command is left out. Any member passes it on to the leader.
+/// Resumes a group's state machine after a panicking command halted it on all members. That command
+/// is skipped. Any member forwards the request to the leader.
 #[utoipa::path(
     post, path = "/v1/raft/resume", tag = "raft", operation_id = "raft_resume", security(("token" = [])),
     request_body = RaftResumeRequest,
@@ -119,9 +121,9 @@ pub(super) async fn resume(
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Makes the answering node the only member of a group whose majority is lost for good, with what its log
-/// holds. Without `yes_lose` it changes nothing and says what that keeps and gives up. On a node that was
-/// given up by a recovery elsewhere it throws its log away, so that it can be made a member again.
+/// Recovers a group that has permanently lost its majority: this node becomes the only member, with
+/// its own log. Without `yes_lose`, only reports what would be kept and lost. If a recovery on
+/// another node excluded this node, discards this node's log so that it can be added again.
 #[utoipa::path(
     post, path = "/v1/raft/recover", tag = "raft", security(("token" = [])),
     request_body = RaftRecoverRequest,
@@ -137,7 +139,8 @@ pub(super) async fn recover(
     Ok(Json(RaftRecoveryReport::from(&recovery)))
 }
 
-/// Takes the answering node out of the members of a group, and drops what it holds of it. The others go on.
+/// Removes this node from a group and deletes its copy of the group's data. The other members
+/// continue.
 #[utoipa::path(
     post, path = "/v1/raft/leave", tag = "raft", security(("token" = [])),
     request_body = RaftLeaveRequest,
@@ -153,8 +156,9 @@ pub(super) async fn leave(
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// Ends a group for good: every member drops all that it has of it, those that are away when they come back.
-/// Any node with a handle on the group passes it on to the leader. `main` cannot be ended.
+/// Deletes a group permanently. Every member deletes the group's data; unreachable members do so
+/// when they return. Any node with a handle to the group forwards the request to the leader. `main`
+/// cannot be deleted.
 #[utoipa::path(
     post, path = "/v1/raft/end", tag = "raft", security(("token" = [])),
     request_body = RaftEndRequest,
@@ -175,7 +179,7 @@ pub(super) async fn end(
     Ok(Json(app.host.raft_groups(false).await))
 }
 
-/// What the groups are asked to do, and the groups themselves.
+/// Extracts a management request and the Raft handle that executes it.
 pub(super) struct Order<T> {
     app: Arc<App>,
     raft: Raft,

@@ -1,4 +1,4 @@
-//! What clients written for an earlier release send and read is still there.
+//! Checks that the API still has every operation, parameter and field of earlier releases.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use utoipa::OpenApi as _;
 
 use super::Description;
 
-/// Objects in objects: deeper than any answer, and an end for schemas that hold themselves.
+/// The nesting limit. It is deeper than any response and stops recursive schemas.
 const DEPTH_MAX: usize = 6;
 
-/// Lists the fields below `schema`, a line each, as `members[].name`.
+/// Adds the path of every field in `schema` to `into`, such as `members[].name`.
 fn fields(all: &Value, schema: &Value, path: &str, depth: usize, into: &mut BTreeSet<String>) {
     if depth == DEPTH_MAX {
         return;
@@ -34,7 +34,7 @@ fn fields(all: &Value, schema: &Value, path: &str, depth: usize, into: &mut BTre
     }
 }
 
-/// Every operation, its parameters, and the fields of its bodies, a line each.
+/// Lists every operation, query parameter and body field, one per line.
 fn offered() -> BTreeSet<String> {
     let all = serde_json::to_value(Description::openapi()).unwrap();
     let mut offered = BTreeSet::new();
@@ -62,7 +62,8 @@ fn offered() -> BTreeSet<String> {
     offered
 }
 
-/// The list is that of the first release; add a line when a release adds something. None is removed.
+/// `released.txt` starts from the first release. Add lines when a release extends the API; never
+/// remove any.
 #[test]
 fn the_http_api_offers_everything_that_a_release_offered() {
     let now = offered();

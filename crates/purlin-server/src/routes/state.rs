@@ -1,4 +1,5 @@
-//! Counters, sets, maps, registers, switches and texts that every side of a cut may write.
+//! Routes for CRDTs: counters, sets, maps, registers, switches and texts. Every side of a partition
+//! can write them.
 
 mod body;
 pub(super) mod counters;
@@ -35,10 +36,11 @@ use crate::{
     state::{Page, entry, named, text_or_base64},
 };
 
-/// The most rows of a catalogue: each may cost a look at a thousand entries.
+/// The maximum number of rows per catalogue page. Each row may scan a thousand entries.
 const CATALOGUE_MAX: u32 = 500;
 
-/// The replica sets of this node: keys, lag of every neighbour, what happened so far.
+/// Lists this node's replica sets, with key counts, the lag of each neighbour and replication
+/// counters.
 #[utoipa::path(
     get, path = "/v1/state", tag = "state", security((), ("token" = [])),
     responses((status = 200, body = StateReport), ReadRefusals),
@@ -51,7 +53,8 @@ pub(super) async fn status(
     Ok(Json(app.host.state_report()))
 }
 
-/// What is kept in a replica set: one row per name, with kind, size, who wrote last and when.
+/// Lists the names in a replica set, each with its kind, size, last writer and time of the last
+/// write.
 #[utoipa::path(
     get, path = "/v1/state/{set}/keys", tag = "state", security((), ("token" = [])),
     params(
@@ -94,10 +97,11 @@ fn set_of<'a>(app: &'a App, uri: &'a Uri, end: &str) -> Result<(&'a str, &'a Rep
     }
 }
 
-/// Changes of a replica set, as they happen: what changed, how, and where the change came from.
+/// Streams the changes to a replica set, each with its origin.
 ///
-/// Events: `ready` once, then `change`, and `lag` where this reader was too slow and changes are
-/// missing: read again then. Changes before `ready` are not told; read first, or after.
+/// Events: `ready` once, then `change`. A `lag` event means that the client was too slow and missed
+/// changes: read the state again. Changes before `ready` are not sent, so read the initial state
+/// separately.
 #[utoipa::path(
     get, path = "/v1/state/{set}/watch", tag = "state", operation_id = "state_watch", security((), ("token" = [])),
     params(
@@ -124,7 +128,7 @@ fn change_report(app: &App, change: &Change) -> StateChange {
     let nothing = Cell::default();
     let before = change.before.as_ref().unwrap_or(&nothing);
     let now = change.now.as_ref().unwrap_or(&nothing);
-    // What it is now comes first; of something that is gone, what it was.
+    // Report the current kind, or the previous kind if the value was removed.
     let held = of.or_else(|| now.kinds().chain(before.kinds()).next());
     let kind = held.unwrap_or(Kind::Register);
     let key_is_given = key.is_some();
@@ -193,7 +197,7 @@ fn change_report(app: &App, change: &Change) -> StateChange {
     }
 }
 
-/// Bytes in a list of texts.
+/// Converts bytes to a string. Invalid UTF-8 is encoded in base64, with the prefix `base64:`.
 fn listed(bytes: &bytes::Bytes) -> String {
     match text_or_base64(bytes) {
         (Some(text), _) => text,
@@ -201,7 +205,8 @@ fn listed(bytes: &bytes::Bytes) -> String {
     }
 }
 
-/// What a cell holds of one kind; `None` for nothing. The cell of an entry says whether that is in.
+/// Reports the cell's value of `kind`, or `None` if it has none. With `is_entry`, the cell is a map
+/// or set entry, and `None` means that the entry is absent.
 fn value_report(app: &App, kind: Kind, is_entry: bool, cell: &Cell) -> Option<ValueReport> {
     let nothing = ValueReport::default();
     let held = if is_entry { is_in(cell) } else { cell.kinds().any(|held| held == kind) };

@@ -1,7 +1,7 @@
 //! Several event streams over one connection.
 //!
-//! Over HTTP/1.1 a browser opens at most six connections to one host, over all of its tabs. A page that
-//! opened one for each stream would keep the next tab waiting for ever.
+//! Over HTTP/1.1 a browser opens at most six connections per host, across all tabs. A page that
+//! opened one per stream could block other tabs indefinitely.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -28,21 +28,21 @@ use crate::{
     sse::{self, Frames, Next, Source},
 };
 
-/// The most streams of one connection.
+/// The maximum number of streams per connection.
 const STREAMS_MAX: usize = 16;
 
-/// The most bytes of a refusal that is passed on.
+/// The size limit of an error body that is forwarded to the client.
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
 /// The routes whose streams may be opened here.
 #[derive(Clone)]
 pub(super) struct Streams(pub(super) Router);
 
-/// Several event streams in one, for clients that may open few connections, such as browsers.
+/// Multiplexes several event streams, for clients with a connection limit, such as browsers.
 ///
-/// The events of the first `open` are named `0/NAME`, those of the second `1/NAME`, and so on, with the ids
-/// that they have on their own. A stream that is refused has one event `N/refused`; the others go on. Each
-/// needs the rights that its own route asks for, and counts as one stream.
+/// The events of the first `open` are named `0/NAME`, those of the second `1/NAME`, and so on.
+/// Their ids are unchanged. A refused stream sends one `N/refused` event, and the others continue.
+/// Each stream needs the access level of its own route and counts towards the stream limit.
 #[utoipa::path(
     get, path = "/v1/streams", tag = "console", security((), ("token" = [])),
     params(("open" = Vec<String>, Query, description = "Path and query of a stream, such as `/v1/events`; behind a `#` the id of the last event seen. 1 to 16 times")),
@@ -70,7 +70,7 @@ pub(super) async fn streams(
     Ok(sse::respond(Joined { opened }, app.closing.clone()))
 }
 
-/// The request for one of the streams, from the same client with the same rights.
+/// Builds the request for one inner stream, with the client's address and credentials.
 fn inner(request: &Request, path: &str) -> Result<Request, Problem> {
     let (path, last_id) = match path.split_once('#') {
         Some((path, id)) => (path, Some(id)),
@@ -96,7 +96,7 @@ fn inner(request: &Request, path: &str) -> Result<Request, Problem> {
 
 type Chunks = Pin<Box<dyn Stream<Item = (usize, Bytes)> + Send>>;
 
-/// Asks for one stream. Each of its chunks holds whole events.
+/// Opens one inner stream. Each of its chunks contains only whole events.
 async fn open(router: Router, request: Request) -> Pin<Box<dyn Stream<Item = Bytes> + Send>> {
     let response = router.oneshot(request).await.into_response();
     let status = response.status();

@@ -1,4 +1,4 @@
-//! Programs that run somewhere in the cluster: listed, run, stopped, and their output.
+//! Routes to list, run and stop supervised programs, and to read their output.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,20 +32,20 @@ use crate::{
     state::absent,
 };
 
-/// Of how many singletons the nodes are asked at once what their fences are.
+/// The maximum number of concurrent queries for the fencing tokens of singletons.
 const ASKED_AT_ONCE: usize = 64;
-/// Most lines a reader may ask for to begin with.
+/// The maximum value of the `tail` parameter.
 const TAIL_MAX: u32 = 1_000_000;
-/// How long one question for lines waits at the node that has them.
+/// How long a log read waits for new lines on the node that stores them.
 const WAIT_MS: u32 = 2_000;
-/// The same of a program that was stopped and has not ended.
+/// The shorter wait for a program that was stopped but has not exited yet.
 const ENDING_MS: u32 = 100;
-/// How long after a node that does not answer is asked again, or where the program is by now.
+/// The delay after a failed log read, before locating the program and reading again.
 const RETRY: Duration = Duration::from_millis(250);
-/// Bytes of lines per question.
+/// The maximum number of bytes per log read.
 const PAGE_BYTES: u32 = 64 << 10;
 
-/// Programs that are to run in the cluster, as the answering node knows them.
+/// Lists the cluster's supervised programs, in this node's view.
 #[utoipa::path(
     get, path = "/v1/supervised", tag = "programs", operation_id = "programs_list", security((), ("token" = [])),
     params(
@@ -72,7 +72,7 @@ pub(super) async fn list(
     Ok(Json(SupervisedReport { programs, next }))
 }
 
-/// One program: where it is and how it stands.
+/// Returns a program's placement and status.
 #[utoipa::path(
     get, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_get", security((), ("token" = [])),
     params(("name" = String, Path, description = "Its name")),
@@ -87,11 +87,11 @@ pub(super) async fn get(
     report(app.host.programs(), &name).await.map(Json)
 }
 
-/// Has a program run on some node of the cluster, from now on, and waits until it does.
+/// Starts a supervised program on a node of the cluster, and waits until it runs.
 ///
-/// It is started again elsewhere when its node dies. Asking again for exactly the same changes
-/// nothing, except that a program in quarantine is started again. Runs as the user of the node unless
-/// `user` says otherwise; needs the token.
+/// If its node goes down, the program is restarted on another node. Repeating an identical request
+/// changes nothing, except that it restarts a quarantined program. The program runs as the node's
+/// user unless `user` is set. Needs the token.
 #[utoipa::path(
     put, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_put", security(("token" = [])),
     params(("name" = String, Path, description = "1 to 128 of a-z, A-Z, 0-9, '.', '_' and '-', the first a letter or digit")),
@@ -121,14 +121,14 @@ pub(super) async fn put(
         Ran::Released => (StatusCode::CREATED, "released"),
         Ran::Already => (StatusCode::OK, "already"),
     };
-    // One that runs once may be over, and forgotten, by now.
+    // A program that runs once may already have exited and been removed.
     let program = report(programs, &name).await;
     let program = program.unwrap_or_else(|_over| ProgramReport::over(&name));
     Ok((status, Json(RanReport { ran: ran.to_owned(), program })))
 }
 
-/// Stops a program for good: its stop signal, its grace, its end, which the answer waits for. Its output
-/// can still be read.
+/// Stops a program permanently. Sends its stop signal, kills it after the grace period if needed,
+/// and waits for it to exit. Its output remains readable.
 #[utoipa::path(
     delete, path = "/v1/supervised/{name}", tag = "programs", operation_id = "programs_remove", security(("token" = [])),
     params(("name" = String, Path, description = "Its name")),
@@ -148,12 +148,13 @@ pub(super) async fn remove(
     }
 }
 
-/// What a program wrote, from the node it runs on, or the node that has the latest of it.
+/// Streams a program's output from the node that runs it, or that has its latest output.
 ///
-/// Events: `source` says whose lines follow, then `line` with an id; `gap` where lines are missing.
-/// A reader that comes back with `Last-Event-ID` gets what followed. When the program is started on
-/// another node, the stream goes on there. It ends when the program has been stopped and has written its
-/// last line, or without `follow` with the last line there is. Needs the token: output may hold secrets.
+/// Events: `source` names the node of the following lines, `line` carries a line and has an id, and
+/// `gap` marks missing lines. A client can resume with `Last-Event-ID`. If the program restarts on
+/// another node, the stream continues from that node. The stream ends after the last line of a
+/// stopped program or, with `follow=false`, after the last existing line. Needs the token, because
+/// output may contain secrets.
 #[utoipa::path(
     get, path = "/v1/supervised/{name}/logs", tag = "programs", security(("token" = [])),
     params(
@@ -193,7 +194,7 @@ pub(super) async fn logs(
     };
     let from = match &resumed {
         Some(id) if id.node == node => ReadFrom::After { life: id.incarnation.0, seq: id.seq },
-        // It has moved meanwhile.
+        // The program has moved to another node since that id.
         Some(_) => ReadFrom::Run,
         None => ReadFrom::Last(tail),
     };
@@ -209,7 +210,7 @@ pub(super) async fn logs(
         first: None,
         _place: place,
     };
-    // Asked once before the stream begins, so that what is not there is a refusal and no stream.
+    // Read once before streaming, so that a missing log produces an error response.
     source.first = Some(source.read(0).await.map_err(|error| no_log(&source.name, &error))?);
     Ok(sse::respond(source, app.closing.clone()))
 }
@@ -238,19 +239,19 @@ impl LineId {
     }
 }
 
-/// One reader of output, wherever it is.
+/// The event source for one client of a program's output.
 struct LogSource {
     programs: Programs,
     name: String,
-    /// The node that is asked.
+    /// The node to read from.
     node: NodeName,
-    /// Whether the reader wants this node's, wherever the program is by now.
+    /// Whether the client chose `node`, so that the stream stays there if the program moves.
     is_fixed: bool,
     from: ReadFrom,
     follow: bool,
-    /// Whose lines were last told.
+    /// The incarnation whose lines were sent last.
     life: Option<NodeId>,
-    /// Whether the node did not answer last time.
+    /// Whether the last read failed.
     is_lost: bool,
     first: Option<purlin::dist::exec::LogRead>,
     _place: StreamPlace,
@@ -263,7 +264,7 @@ impl LogSource {
         self.programs.read_log(&self.node, &request).await
     }
 
-    /// Tells the lines of one answer; whether there were any.
+    /// Writes the lines of one read to `frames`. Returns whether there were any.
     fn tell(&mut self, read: purlin::dist::exec::LogRead, frames: &mut Frames) -> bool {
         self.is_lost = false;
         if self.life.as_ref() != Some(&read.node) {
@@ -287,20 +288,20 @@ impl LogSource {
         any
     }
 
-    /// Where the program is by now, if not where it was read last.
+    /// Returns the program's current node if it differs from the one last read.
     fn moved_to(&self) -> Option<NodeId> {
         if self.is_fixed {
             return None;
         }
         let child = self.programs.which(&self.name)?.child;
-        // Only once it runs: until then there is nothing to read.
+        // Switch only once the program runs there. Until then there is nothing to read.
         let node = child.pid()?.node;
         (self.life.as_ref() != Some(&node)).then_some(node)
     }
 
-    /// Whether nothing more will be written: nobody is to run it any more, and its last run has ended.
+    /// Whether the output is complete: the program was removed and its last run has exited.
     async fn is_over(&self) -> bool {
-        // A node that does not answer this does not answer for lines either, or is of an earlier release.
+        // If this call fails, the node cannot serve log reads either, or runs an earlier release.
         self.programs.which(&self.name).is_none()
             && !self.programs.runs_at(&self.node, &self.name).await.unwrap_or(false)
     }
@@ -313,12 +314,14 @@ impl Source for LogSource {
             return Next::More;
         }
         loop {
-            // Looked at before the question, so that what was written before an end is still read.
+            // Check before reading, so that lines written just before an exit or move are not
+            // missed.
             let (moved, is_over) = (self.moved_to(), self.is_over().await);
             let wait_ms = if !self.follow || moved.is_some() || is_over {
                 0
             } else if self.programs.which(&self.name).is_none() {
-                // It is ending: then this is soon over.
+                // The program is stopping. Wait briefly, so that the stream ends soon after it
+                // exits.
                 ENDING_MS
             } else {
                 WAIT_MS
@@ -364,7 +367,7 @@ async fn report(programs: &Programs, name: &str) -> Result<ProgramReport, Proble
     Ok(ProgramReport::of(&program, &status, programs.fence(&program).await))
 }
 
-/// Refuses a wish that no node can satisfy, whatever it says of itself.
+/// Refuses placement constraints that no node could satisfy, whatever its metadata.
 fn check_wish(wish: &Wish) -> Result<(), Problem> {
     let one = [
         ("zone", &wish.zone),

@@ -1,4 +1,4 @@
-//! Distributed supervisors: their children, what would move, and what happened.
+//! Routes for distributed supervisors: children, rebalancing and events.
 
 use std::sync::Arc;
 
@@ -32,13 +32,13 @@ use crate::{
     state::absent,
 };
 
-/// The most moves of one plan, and how many it has by default.
+/// The maximum and the default number of moves in a plan.
 const MOVES_MAX: usize = 100_000;
 const MOVES: usize = 1_000;
-/// How far back a reader who has seen nothing may begin.
+/// The maximum number of past events that a new client may request.
 const RECENT_MAX: u64 = 10_000;
 
-/// Every supervisor of the cluster, as the answering node knows it.
+/// Lists the cluster's supervisors, in this node's view.
 #[utoipa::path(
     get, path = "/v1/supervisors", tag = "supervisors", operation_id = "supervisors_list", security((), ("token" = [])),
     responses((status = 200, body = SupervisorsReport), ReadRefusals),
@@ -75,7 +75,7 @@ fn report(supervisor: &Supervisor) -> SupervisorReport {
     }
 }
 
-/// The children of one supervisor, by id.
+/// Lists a supervisor's children in id order.
 #[utoipa::path(
     get, path = "/v1/supervisors/{name}/children", tag = "supervisors", security((), ("token" = [])),
     params(
@@ -101,8 +101,7 @@ pub(super) async fn children(
     Ok(Json(ChildrenReport { count: supervisor.count() as u64, children, next }))
 }
 
-/// Starts a child again that failed too often or was interrupted, and is left alone; its failures are
-/// forgotten.
+/// Restarts a quarantined or interrupted child and clears its failure history.
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/children/{id}/release", tag = "supervisors", operation_id = "supervisors_release", security(("token" = [])),
     params(
@@ -122,7 +121,7 @@ pub(super) async fn release(
     Ok(Json(ChildReport::of(&child, &status)))
 }
 
-/// Stops a child for good: it is started nowhere again.
+/// Stops a child permanently. It is not restarted on any node.
 #[utoipa::path(
     delete, path = "/v1/supervisors/{name}/children/{id}", tag = "supervisors", security(("token" = [])),
     params(
@@ -137,7 +136,7 @@ pub(super) async fn stop(
     Path((_name, id)): Path<(String, String)>,
 ) -> Result<Json<StoppedReport>, Problem> {
     let before = supervisor.which(&id);
-    // A program may take its grace to end, which only its own way of stopping knows.
+    // A program may need its grace period to exit, which only `Programs::stop` allows for.
     let stopped = match supervisor.name() == PROGRAMS {
         true => app.host.programs().stop(&id).await,
         false => supervisor.stop_child(&id).await,
@@ -149,7 +148,8 @@ pub(super) async fn stop(
     Ok(Json(StoppedReport::of(before.as_ref(), stopped)))
 }
 
-/// Moves a child to another node, with its state if its kind gives any, and waits until it is there.
+/// Moves a child to another node and waits for the move to finish. Its state is handed off if its
+/// kind supports that.
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/children/{id}/move", tag = "supervisors", security(("token" = [])),
     params(
@@ -195,7 +195,7 @@ pub(super) async fn move_child(
     if !is_there {
         let detail = format!("child {id:?} is not known to have come to {to}; its events say why");
         let title = "The child was not seen to arrive";
-        // Who has it may not have answered in time, and be moving it still.
+        // The source node may have replied too late and may still be moving the child.
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not_moved", title, detail)
             .ended(Outcome::Unknown, &Advice::Retry));
     }
@@ -203,7 +203,8 @@ pub(super) async fn move_child(
     Ok(Json(MoveReport { id, from, to, why: Cause::Asked.to_string() }))
 }
 
-/// What would move now to level the load and to satisfy all wishes; nothing is moved.
+/// Lists the moves that would balance the load and satisfy all placement constraints. Moves
+/// nothing.
 #[utoipa::path(
     get, path = "/v1/supervisors/{name}/plan", tag = "supervisors", security((), ("token" = [])),
     params(
@@ -224,7 +225,7 @@ pub(super) async fn plan(
     Ok(Json(PlanReport { moves: moves.iter().map(MoveReport::from).collect(), truncated }))
 }
 
-/// Levels the load now, at the configured rate.
+/// Starts rebalancing now, at the configured rate.
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/rebalance", tag = "supervisors", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
@@ -238,7 +239,7 @@ pub(super) async fn rebalance(Named(supervisor): Named) -> (StatusCode, Json<Reb
     (StatusCode::ACCEPTED, Json(RebalanceReport { moves, paused }))
 }
 
-/// Has moves that level the load wait, on all nodes. Failover and drains go on.
+/// Pauses rebalancing on all nodes. Failover and drains continue.
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/pause", tag = "supervisors", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
@@ -249,7 +250,7 @@ pub(super) async fn pause(Named(supervisor): Named) -> Result<Json<SupervisorRep
     Ok(Json(report(&supervisor)))
 }
 
-/// Takes a pause back.
+/// Resumes rebalancing after a pause.
 #[utoipa::path(
     post, path = "/v1/supervisors/{name}/resume", tag = "supervisors", operation_id = "supervisors_resume", security(("token" = [])),
     params(("name" = String, Path, description = "The supervisor")),
@@ -260,10 +261,11 @@ pub(super) async fn resume(Named(supervisor): Named) -> Result<Json<SupervisorRe
     Ok(Json(report(&supervisor)))
 }
 
-/// What happened to children, as the answering node saw it, and then as it happens.
+/// Streams the events of a supervisor's children, as this node observes them.
 ///
-/// Events: `ready` once, then `child` with an id. A reader that comes back with `Last-Event-ID` gets
-/// exactly what followed, after a `gap` event if the node no longer has it all.
+/// Events: `ready` once, then `child` with an id. A client that reconnects with `Last-Event-ID`
+/// receives exactly the events after that id. If the node no longer retains them all, it first
+/// sends a `gap` event.
 #[utoipa::path(
     get, path = "/v1/supervisors/{name}/events", tag = "supervisors", operation_id = "supervisors_events", security((), ("token" = [])),
     params(
@@ -292,7 +294,7 @@ pub(super) async fn events(
     })
 }
 
-/// The supervisor that the path names, for routes without parameters.
+/// Extracts the supervisor named in the path, for routes without query parameters.
 pub(super) struct Named(Supervisor);
 
 impl FromRequestParts<Arc<App>> for Named {
@@ -305,7 +307,7 @@ impl FromRequestParts<Arc<App>> for Named {
     }
 }
 
-/// The supervisor `name`, if anybody has opened it: to look makes none.
+/// Returns the supervisor `name` if it exists. Never creates one.
 fn known(app: &App, name: &str) -> Result<Supervisor, Problem> {
     let all = app.host.supervisors();
     if !all.names().iter().any(|known| **known == *name) {
@@ -318,7 +320,7 @@ fn child(supervisor: &Supervisor, id: &str) -> Result<ChildInfo, Problem> {
     supervisor.which(id).ok_or_else(|| absent("child", id))
 }
 
-/// `state` is how the child stood before.
+/// Converts a failed release to a problem. `state` is the child's state before the attempt.
 fn not_released(id: &str, state: &str, error: &SupervisorError) -> Problem {
     match error {
         SupervisorError::Absent(_) => absent("child", id),

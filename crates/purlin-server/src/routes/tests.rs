@@ -1,4 +1,4 @@
-//! What holds for all routes: they are described as they are, and no address makes one fail.
+//! Tests of all routes: the API description is accurate, and no path makes a handler panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::{HttpConfig, Token, edge, listen::PeerAddr};
 
 const TOKEN: &str = "test-token-0123456789-abcdef";
 
-/// The routes of a node that takes part in agreement, without a socket in front.
+/// The router of a node that is a Raft voter, called without a socket.
 struct Api {
     node: Node,
     router: Router,
@@ -45,7 +45,8 @@ impl Api {
         api
     }
 
-    /// Sends a request as it is, dots and all, and returns the status and the code of a refusal.
+    /// Sends a request without normalising its path. Returns the status and the problem code, if
+    /// any.
     async fn ask(&self, method: &str, path: &str, body: &str) -> (StatusCode, String) {
         let mut request = Request::builder()
             .method(method)
@@ -82,7 +83,8 @@ fn operations(description: &Value) -> Vec<(&str, &str, &Value)> {
     paths.iter().flat_map(operations).collect()
 }
 
-/// `template` with `value` for the names of which `is_meant` holds, and `a` for the others.
+/// Fills the parameters of `template`: `value` where `is_meant` accepts the position (from 1), and
+/// `a` elsewhere.
 fn filled(template: &str, value: &str, is_meant: impl Fn(usize) -> bool) -> String {
     let mut at = 0;
     let segments = template.split('/').map(|segment| match segment.starts_with('{') {

@@ -32,27 +32,28 @@ use crate::{
 /// Media types whose bodies are split into one message per line.
 const LINES: [&str; 2] = ["text/x-lines", "application/x-ndjson"];
 
-/// How many messages may wait for one reader unless it says otherwise.
+/// The default number of messages buffered per client.
 const BUFFER_DEFAULT: u32 = 1024;
 
-/// The largest buffer a reader may ask for. Bytes are bounded too.
+/// The largest buffer, in messages, that a client may request.
 const BUFFER_MAX: u32 = 65_536;
 
-/// The most bytes that may wait for one reader; one larger message still fits an empty buffer.
+/// The maximum number of bytes buffered per client. An empty buffer still accepts one larger
+/// message.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// How long one message waits for subscribers that push back.
 const MESSAGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long one line waits. Longer than the patience of push-back itself, which ends subscriptions
-/// whose reader has stopped: a line then goes on to the others.
+/// How long one line waits for subscribers that push back. It exceeds the push-back timeout, so a
+/// stalled subscription is closed first and the line still reaches the other subscribers.
 const LINE_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a new stream waits for other nodes to hear of it before it begins anyway: longer than a
-/// lost announcement takes to be repeated, and than a silent member is believed in.
+/// How long a new stream waits for its subscription to reach the other nodes. It exceeds the time
+/// to resend a lost announcement and the time to declare an unresponsive member down.
 const PROPAGATE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What flows through this node: rates and subscribers per topic.
+/// Lists this node's topics, with message rates and subscriber counts.
 #[utoipa::path(
     get, path = "/v1/topics", tag = "topics", operation_id = "topics_list", security((), ("token" = [])),
     responses(
@@ -71,11 +72,12 @@ pub(super) async fn list(
 
 /// Publishes the body: as one message, or as one message per line.
 ///
-/// One message: the body is the payload, whatever its type; a `content-type` other than a form's
-/// travels along. Lines (`content-type: text/x-lines` or `application/x-ndjson`, or `?split=lines`):
-/// the body is read as it comes, and every line, without its line feed, is one message; empty lines
-/// are empty messages. Push-back subscribers anywhere slow the reading down. Delivery is at most
-/// once; the answer says where messages were sent, not who handled them.
+/// By default the whole body is the payload, and its `content-type` is passed on unless it is a
+/// form or `application/octet-stream`. With `content-type: text/x-lines` or `application/x-ndjson`,
+/// or with `?split=lines`, the body is streamed and each line, without its line feed, is one
+/// message. Empty lines are empty messages. Push-back subscribers on any node slow the upload.
+/// Delivery is at most once. The response reports where messages were sent, not whether they were
+/// handled.
 #[utoipa::path(
     post, path = "/v1/topics/{topic}", tag = "topics", security((), ("token" = [])),
     params(
@@ -137,7 +139,7 @@ pub(super) async fn publish(
 
 const PREFIX: &str = "/v1/topics/";
 
-/// What every message of one request carries.
+/// The metadata attached to every message of one request.
 struct Stamp<'a> {
     content_type: Option<&'a str>,
     key: Option<&'a str>,
@@ -159,7 +161,8 @@ impl Stamp<'_> {
     }
 }
 
-/// The type worth passing on: clients such as curl name a form when nobody said anything.
+/// Returns the content type to pass on, if any. The form type is dropped because clients such as
+/// curl send it by default.
 fn payload_type<'a>(
     headers: &'a HeaderMap,
     media: Option<&str>,
@@ -175,8 +178,8 @@ fn payload_type<'a>(
     }
 }
 
-/// Reads a body as it comes and publishes its lines in order. The next chunk is read only when all
-/// lines of this one are on their way, so a slow subscriber slows the client down through TCP.
+/// Streams a body and publishes its lines in order. The next chunk is read only after all lines of
+/// the current one are published, so a slow subscriber slows the client through TCP.
 async fn publish_lines(
     app: &Arc<App>,
     topic: &TopicHandle,
@@ -189,7 +192,7 @@ async fn publish_lines(
     let mut chunks = body.into_data_stream();
     loop {
         let chunk = tokio::select! {
-            // First: a sender that never pauses must not hold up the end.
+            // Check shutdown first, so that a client that never pauses cannot delay it.
             biased;
             () = app.closing.cancelled() => return Err(stopping(tally.published)),
             chunk = chunks.next() => chunk,
@@ -244,7 +247,8 @@ impl Tally {
         let bytes = publication.payload().len() as u64;
         match topic.publish_within(publication, within).await {
             Ok(sent) => self.count(bytes, &sent),
-            // Who stayed full for that long is lost to this message; the problem says so.
+            // Subscribers that stayed full until the timeout miss this message, as the error
+            // reports.
             Err(error) => return Err(refused(&error).after_publishing(self.published)),
         }
         Ok(())
@@ -315,12 +319,13 @@ fn refused(error: &PublishError) -> Problem {
     problem.ended(error.outcome(), &error.advice())
 }
 
-/// Follows a topic or pattern (`*` one level, `**` any number at the end).
+/// Subscribes to a topic or pattern. `*` matches one level, and a final `**` any number of levels.
 ///
-/// Events: `ready` once, then `message`, `lag` where messages are missing, and `end`. Nothing is
-/// kept for readers that are away, so a stream cannot be resumed. The default policy `push-back`
-/// loses nothing and slows publishers down to this reader, for a bounded time; the others lose what
-/// they say: `drop-oldest`, `conflate` (all but the newest of a key), `disconnect`.
+/// Events: `ready` once, then `message`, `lag` where messages are missing, and `end`. Messages are
+/// not retained for disconnected clients, so a stream cannot be resumed. When the buffer is full,
+/// the default policy `push-back` loses nothing and slows publishers down for a bounded time,
+/// `drop-oldest` drops the oldest message, and `disconnect` ends the stream. `conflate` keeps only
+/// the newest message per key.
 #[utoipa::path(
     get, path = "/v1/topics/{pattern}/stream", tag = "topics", security((), ("token" = [])),
     params(
@@ -368,7 +373,7 @@ pub(super) async fn stream(State(app): State<Arc<App>>, uri: Uri) -> Result<Resp
         )
         .ended(error.outcome(), &error.advice())
     })?;
-    // Whoever sees the head of this response and then publishes anywhere expects the message here.
+    // A client that has the response head expects to receive later messages from any node.
     let everywhere = subscription.propagated(PROPAGATE_WITHIN).await;
     let ready = StreamReport { pattern: text, policy: policy.to_owned(), buffer, everywhere };
     let source = TopicSource { subscription, ready: Some(ready), _place: place };
@@ -417,8 +422,8 @@ impl Source for TopicSource {
             return Next::Ended(end_of(self.subscription.closed()));
         };
         write_message(frames, &first);
-        // What waits leaves with it, up to a chunk. The next chunk is asked for only when the
-        // connection has room, and until then messages wait in the queue, where policy rules.
+        // Batch queued messages, up to one chunk. The next chunk is requested only when the
+        // connection is writable. Until then messages stay queued under the overflow policy.
         while !frames.is_full() {
             match self.subscription.try_recv() {
                 Some(delivery) => write_message(frames, &delivery),
@@ -439,7 +444,8 @@ fn end_of(closed: Option<Closed>) -> End {
     }
 }
 
-/// [`crate::shapes::MessageReport`] without copying the payload; a test holds them together.
+/// A borrowed form of [`crate::shapes::MessageReport`] that avoids copying the payload. A test
+/// checks that both serialize identically.
 #[derive(Serialize)]
 struct MessageLine<'a> {
     topic: &'a str,

@@ -1,5 +1,5 @@
-//! Changes of a replica set as an event stream: in the order in which readers here saw them, each
-//! with where it came from.
+//! Streams the changes to a replica set, each with its origin, in the order in which they became
+//! visible on this node.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
     sse::{self, Frames, Next, Source},
 };
 
-/// Streams changes of `set` under `prefix` from now on, as `report` says them.
+/// Streams future changes to `set` under `prefix`, converting each with `report`.
 pub(super) fn watch<T: Serialize + 'static>(
     app: Arc<App>,
     set: &ReplicaSet,
@@ -28,7 +28,7 @@ pub(super) fn watch<T: Serialize + 'static>(
     Ok(sse::respond(source, closing))
 }
 
-/// Where a change came from: a word, and which node told it.
+/// Returns a change's `cause` value and, for a remote change, the node that sent it.
 pub(super) fn cause(change: &Change) -> (String, Option<String>) {
     let (word, told_by) = match &change.origin {
         Origin::Here => ("here", None),
@@ -70,7 +70,7 @@ impl<T: Serialize + 'static> Source for Watching<T> {
                 Err(RecvError::Closed) => return Next::Ended(End::finished()),
             }
         }
-        // What waits leaves with it, up to a chunk.
+        // Batch queued changes, up to one chunk.
         while !frames.is_full() {
             match self.changes.try_recv() {
                 Ok(change) => self.write(frames, &change),

@@ -1,39 +1,39 @@
-//! Alarms: what is wrong now.
+//! JSON bodies for alarms.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/alarms`: what is wrong in the cluster now, errors first.
+/// `GET /v1/alarms`: the cluster's current alarms, errors first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlarmsReport {
-    /// The node that answers.
+    /// The answering node.
     pub node: String,
-    /// Empty when all is well.
+    /// The active alarms. Empty if there are no problems.
     pub alarms: Vec<AlarmReport>,
-    /// Members that did not say in time what is wrong with them.
+    /// Members that did not report their alarms in time.
     pub unanswered: Vec<String>,
 }
 
-/// One thing that is wrong, with its effect.
+/// One current problem and its effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlarmReport {
     /// `no_majority`, `no_leader`, `disk`, `certificate`, `group` or `program`.
     #[schema(example = "no_majority")]
     pub code: String,
-    /// How bad it is.
+    /// Whether the alarm is an error or a warning.
     pub severity: Severity,
     /// Cause, effect and, where there is one, remedy, in one sentence.
     pub text: String,
-    /// The node it concerns; `null` for the whole cluster.
+    /// The affected node, or `null` for a cluster-wide alarm.
     pub node: Option<String>,
 }
 
-/// How bad an alarm is.
+/// The severity of an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Something is refused or does not run.
+    /// Requests are being refused, or a component is not running.
     Error,
-    /// Something will be refused if nobody acts, or is being tried again.
+    /// Requests will be refused unless an operator acts, or a failed operation is being retried.
     Warning,
 }

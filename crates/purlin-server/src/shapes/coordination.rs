@@ -1,21 +1,21 @@
-//! Keys, locks and elections, as clients see them.
+//! JSON bodies for keys, locks and elections.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A key that was written.
+/// The result of writing a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KvWritten {
-    /// The key's version now: 1 for the first write since it was absent.
+    /// The key's new version. It is 1 for the write that creates the key.
     pub version: u64,
     /// The store's revision now: grows by one with every write of any key.
     pub revision: u64,
 }
 
-/// A key that was removed, or was not there.
+/// The result of removing a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KvDeleted {
-    /// Whether it was there.
+    /// Whether the key existed.
     pub removed: bool,
     /// The store's revision now.
     pub revision: u64,
@@ -28,61 +28,61 @@ pub struct KvEntry {
     pub key: String,
     /// The value, if it is text.
     pub value: Option<String>,
-    /// The value in base64, if it is not.
+    /// The value in base64, if it is not UTF-8.
     pub value_base64: Option<String>,
     /// The key's version.
     pub version: u64,
-    /// The revision of its first write since it was absent.
+    /// The revision at which the key was last created.
     pub created: u64,
-    /// The revision of its last write.
+    /// The revision of the key's last write.
     pub modified: u64,
-    /// The lease it ends with.
+    /// The lease that the key is attached to. The key is removed when the lease ends.
     pub lease: Option<String>,
-    /// How long until it ends by itself, at least.
+    /// A lower bound on the time until the key expires.
     pub expires_in_ms: Option<u64>,
 }
 
-/// `GET /v1/kv`: keys in order, of one moment.
+/// `GET /v1/kv`: a page of keys in order, from one consistent snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KvPage {
     /// The keys.
     pub entries: Vec<KvEntry>,
-    /// What to ask for `after`; `null` when there are no more.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
-    /// The store's revision at that moment: a watch from here misses nothing.
+    /// The snapshot's revision. A watch from this revision misses no change.
     pub revision: u64,
 }
 
-/// `POST /v1/kv-txn`: if all conditions hold, then the first operations, else the others, in one step.
+/// Body of `POST /v1/kv-txn`: atomically runs `then` if all conditions hold, otherwise `else`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TxnRequest {
-    /// At most 128; none: they hold.
+    /// The conditions, at most 128. An empty list always holds.
     #[serde(default, rename = "if")]
     pub conditions: Vec<TxnCondition>,
-    /// At most 128, no key written twice.
+    /// The operations to run if all conditions hold: at most 128, with no key written twice.
     #[serde(default)]
     pub then: Vec<TxnOperation>,
-    /// At most 128, no key written twice.
+    /// The operations to run if a condition fails: at most 128, with no key written twice.
     #[serde(default, rename = "else")]
     pub otherwise: Vec<TxnOperation>,
 }
 
-/// A condition of a transaction: `key` and one of `version`, `modified`, `value`, `value_base64` and
-/// `exists`; or `lock` (or `election`) and `token`.
+/// A condition of a transaction: `key` and one of `version`, `modified`, `value`, `value_base64`
+/// and `exists`; or `lock` (or `election`) and `token`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TxnCondition {
-    /// Which key.
+    /// The key to compare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// How it must compare: `=` (default), `!=`, `<` or `>`.
+    /// The comparison operator: `=` (default), `!=`, `<` or `>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is: Option<String>,
-    /// The version to compare with; 0 is that of an absent key.
+    /// The version to compare with. An absent key has version 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// The revision of the last write to compare with; 0 is that of an absent key.
+    /// The revision to compare with that of the key's last write, which is 0 for an absent key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified: Option<u64>,
     /// The value to compare with, as text.
@@ -91,13 +91,13 @@ pub struct TxnCondition {
     /// The value to compare with, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// Whether the key must be there.
+    /// `true` if the key must exist, `false` if it must be absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
-    /// The lock that must be held under `token`.
+    /// The lock whose holder must have `token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock: Option<String>,
-    /// The election that must be led under `token`.
+    /// The election whose leader must have `token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election: Option<String>,
     /// The fencing token of the grant.
@@ -105,7 +105,7 @@ pub struct TxnCondition {
     pub token: Option<u64>,
 }
 
-/// An operation of a transaction: exactly one of its fields.
+/// An operation in a transaction. Set exactly one field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TxnOperation {
@@ -124,7 +124,7 @@ pub struct TxnOperation {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TxnPut {
-    /// Which key.
+    /// The key to write.
     pub key: String,
     /// The value, as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,148 +132,149 @@ pub struct TxnPut {
     /// The value, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// Removed by itself so many milliseconds from then.
+    /// The key's time to live, in milliseconds from the write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// Removed when this lease ends.
+    /// The lease to attach the key to. The key is removed when the lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
 }
 
-/// A lease that keys may end with, granted or renewed.
+/// A granted or renewed lease, to which keys can be attached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaseReport {
-    /// What to renew, to end and to write keys with.
+    /// The lease id, used to renew or revoke the lease and to attach keys.
     pub lease: String,
-    /// How long it holds if it is not renewed. A careful holder counts from before it asked.
+    /// The time until the lease expires unless renewed. To be safe, count from before the request
+    /// was sent.
     pub expires_in_ms: u64,
 }
 
-/// What came of a transaction.
+/// The result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TxnReport {
     /// Whether all conditions held.
     pub succeeded: bool,
-    /// What came of the operations of that branch, in their order.
+    /// The results of the operations in the branch that ran, in order.
     pub results: Vec<TxnResult>,
     /// The store's revision now.
     pub revision: u64,
 }
 
-/// What came of one operation: exactly one of its fields is not `null`, except for a read of an absent
-/// key, which has none.
+/// The result of one operation. Exactly one field is not `null`, except that all are `null` for a
+/// read of an absent key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TxnResult {
-    /// What was read.
+    /// The entry that was read.
     pub entry: Option<KvEntry>,
     /// The version of the key that was written.
     pub version: Option<u64>,
-    /// Whether the key to be removed was there.
+    /// Whether the key to remove existed.
     pub removed: Option<bool>,
 }
 
 /// One change of `GET /v1/kv-watch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KvChange {
-    /// In which revision; changes of one transaction have the same.
+    /// The revision of the change. All changes of one transaction share a revision.
     pub revision: u64,
-    /// Which key.
+    /// The key that changed.
     pub key: String,
-    /// Its version now; `null` when it was removed or its time was up.
+    /// The key's new version, or `null` if it was removed or expired.
     pub version: Option<u64>,
     /// The value, if it is text.
     pub value: Option<String>,
-    /// The value in base64, if it is not.
+    /// The value in base64, if it is not UTF-8.
     pub value_base64: Option<String>,
 }
 
-/// A lock or an office that was granted, or renewed.
+/// A granted or renewed lock or leadership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GrantReport {
-    /// The fencing token: greater than that of every grant before, for ever.
+    /// The fencing token. It is always greater than that of every earlier grant.
     pub token: u64,
-    /// What to renew and to release with.
+    /// The lease id, used to renew and release the grant.
     pub lease: String,
-    /// How long it holds from now if it is not renewed. A careful holder counts from before it asked,
-    /// and renews at once after a grant it had to wait for.
+    /// The time until the lease expires unless renewed. To be safe, count from before the request
+    /// was sent, and renew immediately if the request had to wait.
     pub expires_in_ms: u64,
 }
 
-/// A lock, an office or a lease that was given back.
+/// The result of releasing a lock, a leadership or a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReleasedReport {
-    /// Whether it was there: held, or waited for.
+    /// Whether there was a grant, a queued request or a lease to release.
     pub released: bool,
 }
 
-/// Who has a claim on a lock or an office.
+/// A holder or waiter of a lock, or a candidate in an election.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClaimReport {
-    /// What the claimant calls itself.
+    /// The `owner` name that the client supplied.
     pub owner: String,
-    /// The fencing token of the grant; `null` while it waits.
+    /// The fencing token of the grant, or `null` while the client waits.
     pub token: Option<u64>,
     /// `exclusive` or `shared`.
     pub mode: String,
-    /// Its lease.
+    /// The lease id.
     pub lease: String,
-    /// How long that holds if it is not renewed, as far as the answering node has heard.
+    /// The time until the lease expires unless renewed, according to the answering node.
     pub expires_in_ms: u64,
 }
 
-/// `GET /v1/locks/{name}`: who holds a lock and who waits.
+/// `GET /v1/locks/{name}`: the holders and waiters of a lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LockReport {
-    /// Which lock.
+    /// The lock's name.
     pub name: String,
-    /// Those that hold it.
+    /// The current holders.
     pub holders: Vec<ClaimReport>,
-    /// Those that wait, the next one first; at most 100 are named.
+    /// Up to 100 waiters, in queue order.
     pub queue: Vec<ClaimReport>,
-    /// How many wait.
+    /// The total number of waiters.
     pub waiting: u64,
 }
 
 /// `GET /v1/locks`: locks that are held or waited for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LocksReport {
-    /// By name.
+    /// The locks, in name order.
     pub locks: Vec<LockReport>,
-    /// What to ask for `after`; `null` when there are no more.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// `GET /v1/elections`: offices that are held or stood for.
+/// `GET /v1/elections`: the elections that have a leader or candidates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ElectionsReport {
-    /// By name.
+    /// The elections, in name order.
     pub elections: Vec<ElectionReport>,
-    /// What to ask for `after`; `null` when there are no more.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// Who leads, and who would.
+/// The leader and the waiting candidates of an election.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ElectionReport {
-    /// Which election.
+    /// The election's name.
     pub name: String,
-    /// Who leads.
+    /// The current leader.
     pub leader: LeaderReport,
-    /// Those that stand, the next one first; at most 100 are named.
+    /// Up to 100 waiting candidates, in queue order.
     pub candidates: Vec<ClaimReport>,
-    /// How many stand.
+    /// The total number of waiting candidates.
     pub standing: u64,
 }
 
-/// Who leads an election.
+/// The leader of an election.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeaderReport {
-    /// The token of its office; `null` when nobody leads.
+    /// The leader's fencing token, or `null` if there is no leader.
     pub token: Option<u64>,
-    /// What the leader calls itself.
+    /// The `owner` name that the leader supplied.
     pub owner: Option<String>,
-    /// What it says of itself, if that is text.
+    /// The value that the leader published, if it is text.
     pub value: Option<String>,
-    /// The same in base64, if it is not.
+    /// The leader's value in base64, if it is not UTF-8.
     pub value_base64: Option<String>,
 }

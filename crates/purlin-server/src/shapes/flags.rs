@@ -1,76 +1,79 @@
-//! Feature flags.
+//! JSON bodies for feature flags.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A flag's definition, as `PUT /v1/flags/{name}` takes it. Every field may be left out.
+/// Body of `PUT /v1/flags/{name}`: a flag's definition. All fields are optional.
 ///
-/// `who` and `why` may stand beside these fields, or in the headers `Purlin-Who` and `Purlin-Why`.
+/// For the audit trail, pass `who` and `why` as additional fields, or in the headers `Purlin-Who`
+/// and `Purlin-Why`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FlagDefinition {
-    /// What it is for, in a sentence.
+    /// The flag's purpose, in a sentence.
     pub description: String,
-    /// The kill switch: off for everybody, whatever the rules say. Left out: stays as it is.
+    /// The kill switch. If `true`, the flag is off regardless of the rules. If omitted, the switch
+    /// is unchanged.
     pub killed: bool,
-    /// What holds when no rule matches.
+    /// The rollout that applies if no rule matches.
     pub otherwise: RolloutDefinition,
-    /// Read top-down; the first that matches decides. At most 64.
+    /// The rules, at most 64. The first matching rule decides.
     pub rules: Vec<RuleDefinition>,
 }
 
-/// One rule of a flag: whom it is about, when, and what it says.
+/// A rule of a flag: the actors that it matches, its time window and its rollout.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RuleDefinition {
-    /// Actors it is about. With actors and groups empty it is about everybody.
+    /// The actors that the rule matches. If `actors` and `groups` are both empty, any actor
+    /// matches.
     pub actors: Vec<String>,
-    /// Groups it is about: one in common is enough.
+    /// The groups that the rule matches. An actor needs to be in only one of them.
     pub groups: Vec<String>,
     /// Attributes that must all have one of the listed values.
     pub attributes: BTreeMap<String, Vec<String>>,
-    /// From when on it counts, in Unix milliseconds.
+    /// When the rule starts to apply, in Unix milliseconds.
     pub from: Option<u64>,
-    /// Until when it counts, in Unix milliseconds.
+    /// When the rule stops applying, in Unix milliseconds.
     pub until: Option<u64>,
-    /// What it says.
+    /// The rollout that applies if the rule matches.
     pub then: RolloutDefinition,
 }
 
-/// For whom a feature is on: `"off"`, `"on"`, or `{"basis_points": 2500}` for a quarter of the
-/// actors, always the same ones.
+/// The actors for which a feature is on: `"off"`, `"on"`, or a stable share, such as
+/// `{"basis_points": 2500}` for a quarter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutDefinition {
-    /// For nobody.
+    /// Off for all actors.
     #[default]
     Off,
-    /// For everybody.
+    /// On for all actors.
     On,
-    /// For this share of the actors, in hundredths of a percent.
+    /// On for this share of the actors, in hundredths of a percent.
     BasisPoints(u16),
 }
 
-/// A flag: its definition, how it stands, and who changed it last.
+/// A flag's definition, summary and last change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FlagReport {
-    /// Its name.
+    /// The flag's name.
     pub name: String,
-    /// When its definition was written last: a hybrid timestamp.
+    /// The hybrid timestamp of the last write to the definition.
     pub version: String,
-    /// What it is for.
+    /// The flag's purpose, in a sentence.
     pub description: String,
     /// Whether the kill switch is on.
     pub killed: bool,
-    /// What holds when no rule matches.
+    /// The rollout that applies if no rule matches.
     pub otherwise: RolloutDefinition,
     /// The rules.
     pub rules: Vec<RuleDefinition>,
-    /// How it stands, in a few words for people: `on for everybody`, `25 % of actors, 2 rules`.
+    /// A human-readable summary, such as `on for everybody` or `25 % of actors, 2 rules`.
     pub summary: String,
-    /// The last change; `null` if it is no longer remembered.
+    /// The last change, or `null` if it is no longer retained.
     pub last_change: Option<AuditReport>,
     /// In `GET /v1/flags/{name}` with the token: its changes, the newest first, at most 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,17 +86,18 @@ pub struct FlagReport {
 /// One change of a flag.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditReport {
-    /// When.
+    /// The time of the change, in Unix milliseconds.
     pub at_ms: u64,
-    /// Who said so.
+    /// The author of the change.
     pub who: String,
-    /// Why, in their words.
+    /// The reason that the author gave.
     pub why: String,
-    /// On which node.
+    /// The node on which the change was made.
     pub node: String,
-    /// What was done, for people: `set to 25 % of actors`, `killed`, `brought back`, `removed`.
+    /// A human-readable description, such as `set to 25 % of actors`, `killed`, `brought back` or
+    /// `removed`.
     pub what: String,
-    /// The definition it was given, if that is what was done.
+    /// The new definition, if the change set one.
     pub definition: Option<FlagDefinition>,
 }
 
@@ -102,7 +106,7 @@ pub struct AuditReport {
 pub struct FlagsReport {
     /// The flags of this page, by name, without their audit trails.
     pub flags: Vec<FlagReport>,
-    /// Ask with `?after=` this for the next page; `null` after the last.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -110,40 +114,41 @@ pub struct FlagsReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KillRequest {
-    /// `true` puts the kill switch on, `false` takes it off.
+    /// `true` turns the kill switch on, and `false` turns it off.
     pub killed: bool,
-    /// Who says so; default: the header `Purlin-Who`, then `anonymous`.
+    /// The author of the change. Default: the header `Purlin-Who`, then `anonymous`.
     #[serde(default)]
     pub who: Option<String>,
-    /// Why; default: the header `Purlin-Why`.
+    /// The reason for the change. Default: the header `Purlin-Why`.
     #[serde(default)]
     pub why: Option<String>,
 }
 
-/// Body of `POST /v1/flags/{name}/evaluate`: who asks. Every field may be left out.
+/// Body of `POST /v1/flags/{name}/evaluate`: the actor to evaluate the flag for. All fields are
+/// optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AskerRequest {
-    /// The actor, such as a user's id. Without one, percentages are off.
+    /// The actor, such as a user's id. Without one, percentage rollouts evaluate to off.
     pub actor: Option<String>,
-    /// Its groups.
+    /// The actor's groups.
     pub groups: Vec<String>,
-    /// What else is known of it.
+    /// The actor's attributes.
     pub attributes: BTreeMap<String, String>,
 }
 
-/// Answer to `POST /v1/flags/{name}/evaluate`.
+/// Response to `POST /v1/flags/{name}/evaluate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EvaluationReport {
-    /// Whether the feature is on for the asker.
+    /// Whether the feature is on for the actor.
     pub on: bool,
-    /// `unknown` (no such flag), `killed`, `rule` or `otherwise`.
+    /// What decided the result: `unknown` (no such flag), `killed`, `rule` or `otherwise`.
     #[schema(example = "rule")]
     pub because: String,
-    /// With `rule`: which, from 0.
+    /// With `rule`: the index of the matching rule, from 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<u64>,
-    /// The same for people.
+    /// A human-readable explanation of the result.
     pub explanation: String,
 }
 

@@ -1,4 +1,4 @@
-//! Names, groups and presences, as clients see them.
+//! JSON bodies for process names, process groups and presences.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,18 +6,18 @@ use purlin::dist::{Change, Counted, Diff, Entry, Event, Field, Page, Update, Why
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// `GET /v1/registry`: names of processes, known on every node.
+/// `GET /v1/registry`: a page of registered process names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RegistryReport {
     /// The answering node.
     pub node: String,
-    /// Which scope was asked for; `null` for names that only the answering node knows (`local`).
+    /// The requested scope, or `null` with `local=true`.
     pub scope: Option<String>,
     /// Entries whose name starts with the prefix, by name.
     pub entries: Vec<RegistryEntry>,
-    /// Whether there were more than that.
+    /// Whether more results exist than are listed.
     pub truncated: bool,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -26,7 +26,7 @@ pub struct RegistryReport {
 pub struct ScopesReport {
     /// Scopes whose name starts with the prefix, by name.
     pub scopes: Vec<String>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -35,19 +35,19 @@ pub struct ScopesReport {
 pub struct RegistryEntry {
     /// The name, or the key that several processes share.
     pub name: String,
-    /// Whether no other process can have it.
+    /// Whether this is a unique name rather than a shared key.
     pub unique: bool,
     /// The process: `node@incarnation#number`.
     pub pid: String,
-    /// The node it runs on.
+    /// The node that runs the process.
     pub node: String,
-    /// The kind of server behind it.
+    /// The process's server type.
     pub kind: String,
-    /// What was said about it when it was registered, or since.
+    /// The registration's current metadata.
     pub metadata: BTreeMap<String, String>,
-    /// When it was registered, by hybrid logical time; `null` for names of the answering node only.
+    /// The hybrid timestamp of the registration. `null` for local names.
     pub since: Option<String>,
-    /// When it was last changed, by hybrid logical time; `null` as `since`.
+    /// The hybrid timestamp of the last change. `null` for local names.
     pub version: Option<String>,
 }
 
@@ -69,20 +69,20 @@ impl From<&Entry> for RegistryEntry {
 /// `GET /v1/groups`: groups of processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GroupsReport {
-    /// Which scope was asked for.
+    /// The requested scope.
     pub scope: String,
     /// Groups whose name starts with the prefix, by name.
     pub groups: Vec<GroupReport>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// One group and how many are in it.
+/// A process group and its size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GroupReport {
-    /// Its name.
+    /// The group's name.
     pub name: String,
-    /// How many members it has.
+    /// The total number of members.
     pub members: u64,
 }
 
@@ -91,11 +91,11 @@ pub struct GroupReport {
 pub struct GroupMembersReport {
     /// The group.
     pub name: String,
-    /// How many members it has.
+    /// The total number of members.
     pub count: u64,
-    /// Its members, by node.
+    /// The members on this page, ordered by node.
     pub members: Vec<GroupMember>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -104,13 +104,13 @@ pub struct GroupMembersReport {
 pub struct GroupMember {
     /// The process: `node@incarnation#number`.
     pub pid: String,
-    /// The node it runs on.
+    /// The node that runs the process.
     pub node: String,
-    /// The kind of server it is.
+    /// The process's server type.
     pub kind: String,
-    /// What was said about it when it joined, or since.
+    /// The member's current metadata.
     pub metadata: BTreeMap<String, String>,
-    /// When it joined, by hybrid logical time.
+    /// The hybrid timestamp at which the process joined.
     pub since: String,
 }
 
@@ -126,19 +126,19 @@ impl From<&Entry> for GroupMember {
     }
 }
 
-/// The data of `ready`, the first event of a watch: what changes from here on follows.
+/// The data of `ready`, the first event of a watch. Changes after this point follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReadyReport {
-    /// The number of the last event before.
+    /// The revision after which the stream starts.
     pub revision: u64,
 }
 
-/// The data of `change`: what a name or group holds now, what it held, and why.
+/// The data of a `change` event for a name or group: the old entry, the new entry and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NameChange {
-    /// Its number on the answering node.
+    /// The event's sequence number on the answering node.
     pub revision: u64,
-    /// When the answering node saw it, in milliseconds of its wall clock.
+    /// When this node observed the event, in Unix milliseconds by its own clock.
     pub at_ms: u64,
     /// The name or group.
     pub name: String,
@@ -146,11 +146,11 @@ pub struct NameChange {
     /// `node_back`, `node_left`, `node_drained`, `node_restarted`, `node_forgotten` or
     /// `unexplained`.
     pub why: String,
-    /// The failure's own words, when it is `crashed`.
+    /// With `crashed`: the error message.
     pub error: Option<String>,
-    /// The process that was there.
+    /// The entry before the change, if any.
     pub before: Option<RegistryEntry>,
-    /// The process that is there now.
+    /// The entry after the change, if any.
     pub now: Option<RegistryEntry>,
 }
 
@@ -173,53 +173,53 @@ impl From<&Event> for NameChange {
     }
 }
 
-/// `GET /v1/presence`: topics in which somebody is present.
+/// `GET /v1/presence`: the topics that have presences.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresencesReport {
     /// Topics whose name starts with the prefix, by name.
     pub topics: Vec<PresenceTopic>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// One topic and how many are present in it.
+/// A topic and its number of presences.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceTopic {
-    /// Its name.
+    /// The topic's name.
     pub topic: String,
-    /// How many presences it has; one key may have several.
+    /// The number of presences. One key may have several.
     pub count: u64,
 }
 
-/// `GET /v1/presence/{topic}[/{key}]`: who is present in one topic.
+/// `GET /v1/presence/{topic}[/{key}]`: the presences in one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceReport {
     /// The topic.
     pub topic: String,
-    /// How many presences it has, in all.
+    /// The total number of presences in the topic.
     pub count: u64,
-    /// Who is present, by key.
+    /// The presences on this page, in key order.
     pub entries: Vec<PresenceEntry>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
 /// One presence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceEntry {
-    /// Which presence: no other, before or after, has this.
+    /// The presence's unique id, which is never reused.
     pub id: String,
-    /// Who is present.
+    /// The presence's key, such as a user id.
     pub key: String,
-    /// The node that keeps it.
+    /// The node that owns the presence.
     pub node: String,
-    /// The process it goes with; `null` for one kept by a handle or a lease.
+    /// The tracked process, or `null` if the presence is tied to a handle or a lease.
     pub pid: Option<String>,
-    /// What was said about it.
+    /// The presence's metadata.
     pub metadata: BTreeMap<String, String>,
-    /// Since when it is present, by hybrid logical time.
+    /// The hybrid timestamp at which the presence began.
     pub since: String,
-    /// When it was last changed, by hybrid logical time.
+    /// The hybrid timestamp of the last change.
     pub version: String,
 }
 
@@ -237,45 +237,45 @@ impl From<&Entry> for PresenceEntry {
     }
 }
 
-/// Answer to `PUT /v1/presence/{topic}/{key}`.
+/// Response to `PUT /v1/presence/{topic}/{key}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceTracked {
     /// The presence as it is now.
     pub entry: PresenceEntry,
-    /// When it ends unless the request is made again before, on the same node.
+    /// The time until the presence expires, unless the request is repeated on the same node.
     pub expires_in_ms: u64,
 }
 
-/// The data of `change` in `GET /v1/presence-watch`: somebody came, changed or went.
+/// The data of `change` in `GET /v1/presence-watch`: a join, update or leave.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceChange {
-    /// Its number on the answering node.
+    /// The event's sequence number on the answering node.
     pub revision: u64,
-    /// When the answering node saw it, in milliseconds of its wall clock.
+    /// When this node observed the event, in Unix milliseconds by its own clock.
     pub at_ms: u64,
     /// The topic.
     pub topic: String,
-    /// Who it is about.
+    /// The presence's key, such as a user id.
     pub key: String,
-    /// Why: as for names, and `expired` for a lease that was not renewed.
+    /// The reason, as in `/v1/registry-watch`, or `expired` if a lease was not renewed.
     pub why: String,
-    /// The presence before; `null` when it is new.
+    /// The presence before the change, or `null` for a join.
     pub before: Option<PresenceEntry>,
-    /// The presence now; `null` when it is over.
+    /// The presence after the change, or `null` for a leave.
     pub now: Option<PresenceEntry>,
-    /// What of the metadata differs, for one that changed.
+    /// For an update: the metadata fields that changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<PresenceField>,
 }
 
-/// One name of the metadata whose value changed.
+/// A metadata field whose value changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceField {
-    /// Which.
+    /// The field's name.
     pub name: String,
-    /// Its value before; `null` when it had none.
+    /// The old value, or `null` if the field was added.
     pub before: Option<String>,
-    /// Its value now; `null` when it has none any more.
+    /// The new value, or `null` if the field was removed.
     pub now: Option<String>,
 }
 
@@ -290,16 +290,16 @@ fn fields_of(update: &Update) -> Vec<PresenceField> {
     update.fields().into_iter().map(PresenceField::from).collect()
 }
 
-/// The data of `page` in `GET /v1/presence-sync`: some of those who are in the topic, by key.
+/// The data of `page` in `GET /v1/presence-sync`: a page of the topic's presences.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresencePage {
-    /// Whether it is the first: forget everything known of the topic.
+    /// Whether this is the first page. If so, the client must discard its copy of the topic.
     pub first: bool,
-    /// Whether it is the last: the copy is complete.
+    /// Whether this is the last page, which completes the client's copy.
     pub last: bool,
-    /// How many are in the topic now.
+    /// The total number of presences in the topic.
     pub count: u64,
-    /// Who.
+    /// The presences on this page, in key order.
     pub entries: Vec<PresenceEntry>,
 }
 
@@ -314,39 +314,41 @@ impl From<&Page> for PresencePage {
     }
 }
 
-/// The data of `diff` in `GET /v1/presence-sync`. Its parts may be applied in any order; of what has
-/// the same `id` the later `version` holds: compare its milliseconds, then its counter, as numbers.
+/// The data of `diff` in `GET /v1/presence-sync`. Its parts may be applied in any order. Of two
+/// entries with the same `id`, the later `version` wins. Compare versions numerically, by
+/// milliseconds and then by counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceDiff {
-    /// Who is there now that was not.
+    /// The presences that joined.
     pub joins: Vec<PresenceEntry>,
-    /// Who was there before and after.
+    /// The presences that changed.
     pub updates: Vec<PresenceUpdate>,
-    /// Who is there no more.
+    /// The presences that left.
     pub leaves: Vec<PresenceLeave>,
 }
 
-/// Somebody who was present before and after a change.
+/// An update to an existing presence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceUpdate {
-    /// The `id` it had: another one when its client came back elsewhere after a drain.
+    /// The previous `id`. It differs from the new one if the client reconnected to another node
+    /// after a drain.
     pub was: String,
-    /// How it is now.
+    /// The presence after the update.
     pub entry: PresenceEntry,
-    /// What of the metadata differs.
+    /// The metadata fields that changed.
     pub fields: Vec<PresenceField>,
 }
 
-/// Somebody who is present no more.
+/// A presence that left the topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceLeave {
-    /// Which presence.
+    /// The presence's id.
     pub id: String,
-    /// Who.
+    /// The presence's key, such as a user id.
     pub key: String,
-    /// The node that kept it.
+    /// The node that owned the presence.
     pub node: String,
-    /// Why, as in `/v1/presence-watch`.
+    /// The reason, as in `/v1/presence-watch`.
     pub why: String,
 }
 
@@ -374,22 +376,22 @@ impl From<&Diff> for PresenceDiff {
 /// The data of `counts` in `GET /v1/presence-counts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceCounts {
-    /// Whether everything known so far is to be forgotten.
+    /// Whether the client must discard all earlier counts.
     pub first: bool,
-    /// Whether all topics have been told by now.
+    /// Whether all topics have now been sent.
     pub last: bool,
-    /// How many are in each; those that nobody is in any more with 0.
+    /// The counts per topic. A topic that became empty has the count 0.
     pub topics: Vec<PresenceCount>,
 }
 
-/// How many are in a topic, and on which nodes.
+/// The number of presences in a topic, in total and per node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PresenceCount {
-    /// Which.
+    /// The topic's name.
     pub topic: String,
-    /// How many.
+    /// The total number of presences in the topic.
     pub count: u64,
-    /// How many of them each node keeps.
+    /// The number of presences that each node owns.
     pub nodes: BTreeMap<String, u64>,
 }
 
@@ -398,7 +400,7 @@ impl From<&Counted> for PresenceCounts {
         let topics = counted.topics.iter().map(|it| {
             let mut nodes = BTreeMap::new();
             for (node, count) in &it.nodes {
-                // Two lives of a node are one name, for a moment.
+                // Two incarnations of a node can briefly coexist, so sum by name.
                 *nodes.entry(node.name.to_string()).or_default() += *count as u64;
             }
             PresenceCount { topic: it.topic.to_string(), count: it.count as u64, nodes }

@@ -1,4 +1,4 @@
-//! Groups that agree, as clients see them.
+//! JSON bodies for Raft groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,35 +13,36 @@ use utoipa::ToSchema;
 /// `GET /v1/raft/groups`: the groups that the answering node is a member of, as it sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftGroupsReport {
-    /// Who answers.
+    /// The answering node.
     pub node: String,
-    /// Whether the node takes part in groups at all: `raft.voters`.
+    /// Whether Raft is enabled on the node, by setting `raft.voters`.
     pub enabled: bool,
-    /// One per group, by name.
+    /// The groups, in name order.
     pub groups: Vec<RaftGroupReport>,
-    /// With `everywhere`: the same of every member of the cluster, the answering one included, by name.
+    /// With `everywhere`: the groups of every cluster member, including this node, ordered by node
+    /// name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<RaftNodeReport>,
-    /// After `POST /v1/raft/members`: who is in that group now, or would be.
+    /// After `POST /v1/raft/members`: the group's new members, or the proposed ones in a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<RaftMembersReport>,
 }
 
-/// Who is in a group, or would be.
+/// The new or proposed members of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftMembersReport {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "main")]
     pub group: String,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<String>,
-    /// Who has the log without a vote.
+    /// The learners, which replicate the log but do not vote.
     pub learners: Vec<String>,
-    /// The zone of each of them that is in one.
+    /// The zone of each member that has one.
     pub zones: BTreeMap<String, String>,
-    /// Zones the loss of one of which would cost the majority.
+    /// The critical zones. Losing any one of them leaves the group without a majority.
     pub critical_zones: Vec<String>,
-    /// Whether it was done. If not, nothing was changed.
+    /// Whether the change was applied. `false` for a dry run, which changes nothing.
     pub done: bool,
 }
 
@@ -78,89 +79,90 @@ fn critical(voters: &BTreeSet<NodeName>, zones: &BTreeMap<NodeName, String>) -> 
 /// The groups of one node, or why they are not known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftNodeReport {
-    /// Which node.
+    /// The node's name.
     pub node: String,
-    /// As it sees them.
+    /// The groups, as that node sees them.
     pub groups: Vec<RaftGroupReport>,
-    /// Why it did not answer.
+    /// The error, if the node could not be queried.
     pub problem: Option<String>,
 }
 
 /// One group, as one member sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftGroupReport {
-    /// Its name.
+    /// The group's name.
     #[schema(example = "main")]
     pub name: String,
-    /// What kind of machine it runs.
+    /// The type of the group's state machine.
     #[schema(example = "coordination")]
     pub machine: String,
-    /// What this member does: `leader`, `leader_without_quorum`, `follower`, `candidate`, `learner`
-    /// or `stopped`.
+    /// This member's role: `leader`, `leader_without_quorum`, `follower`, `candidate`, `learner` or
+    /// `stopped`.
     #[schema(example = "follower")]
     pub role: String,
     /// The term.
     pub term: u64,
-    /// Who leads, as far as this member has heard.
+    /// The leader, if this member knows it.
     pub leader: Option<String>,
-    /// The last entry in its log.
+    /// The index of the last entry in this member's log.
     pub last_index: Option<u64>,
-    /// The last one known to be committed.
+    /// The index of the last entry known to be committed.
     pub committed_index: Option<u64>,
-    /// The last one applied.
+    /// The index of the last applied entry.
     pub applied_index: Option<u64>,
-    /// The last one in its snapshot.
+    /// The index of the last entry in this member's snapshot.
     pub snapshot_index: Option<u64>,
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<String>,
-    /// Who has the log without a vote.
+    /// The learners, which replicate the log but do not vote.
     pub learners: Vec<String>,
-    /// The zone of each of them that is in one.
+    /// The zone of each member that has one.
     #[serde(default)]
     pub zones: BTreeMap<String, String>,
-    /// Zones the loss of one of which would cost the majority.
+    /// The critical zones. Losing any one of them leaves the group without a majority.
     #[serde(default)]
     pub critical_zones: Vec<String>,
-    /// Whether a change of members is half-way.
+    /// Whether a membership change is in progress (joint consensus).
     pub changing: bool,
-    /// The others, when this member leads.
+    /// The other members' progress, if this member is the leader.
     pub followers: Vec<RaftFollowerReport>,
-    /// How often this member has seen the leader change since it was started. One that grows while
-    /// nobody dies is the mark of a cut that goes one way only.
+    /// The number of leader changes that this member has seen since it started. If it grows while
+    /// no node fails, suspect a one-way partition.
     pub leader_changes: u64,
-    /// How many of them were in the last minute.
+    /// The number of leader changes in the last minute.
     #[serde(default)]
     pub leader_changes_lately: u64,
-    /// Whether nobody uses the group, so that its members say nothing to each other.
+    /// Whether the group is idle, so that its members exchange no messages.
     #[serde(default)]
     pub quiet: bool,
-    /// The version of the machine in force.
+    /// The active version of the state machine.
     pub version: u32,
-    /// Open sessions of clients.
+    /// The number of open client sessions.
     pub sessions: u64,
-    /// Effects of the machine that wait to be confirmed.
+    /// The number of state machine effects awaiting confirmation.
     pub outbox: u64,
-    /// Which command halted the machine.
+    /// The log index of the command that halted the state machine, if any.
     pub halted_index: Option<u64>,
-    /// What its panic said.
+    /// The panic message of the command that halted the state machine.
     pub halted_reason: Option<String>,
-    /// Why the group has stopped on this node, or applies nothing more.
+    /// Why the group has stopped, or no longer applies entries, on this node.
     pub stopped_reason: Option<String>,
-    /// For how many milliseconds an entry has been committed that this member does not apply, once that is
-    /// too long.
+    /// How long a committed entry has been waiting to be applied, in milliseconds. `null` below 10
+    /// s.
     pub overdue_ms: Option<u64>,
 }
 
 /// A member as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftFollowerReport {
-    /// Who.
+    /// The member's name.
     pub node: String,
-    /// Up to which entry its log is known to agree.
+    /// The highest index at which the member's log is known to match the leader's.
     pub matched_index: Option<u64>,
-    /// How many entries it lacks.
+    /// The number of entries that the member is behind.
     pub lag: u64,
-    /// How long ago it answered, in milliseconds. Grows while the group is quiet.
+    /// The time since the member last replied, in milliseconds. It grows while the group is
+    /// `quiet`.
     pub heard_ms: Option<u64>,
 }
 
@@ -205,104 +207,104 @@ impl From<&GroupStatus> for RaftGroupReport {
     }
 }
 
-/// `POST /v1/raft/transfer`: who is to lead which group.
+/// Body of `POST /v1/raft/transfer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftTransferRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "main")]
     pub group: String,
-    /// The voter that is to lead it.
+    /// The voter to transfer leadership to.
     #[schema(example = "n2")]
     pub to: String,
 }
 
-/// `POST /v1/raft/members`: who is to be in which group.
+/// Body of `POST /v1/raft/members`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftMembersRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "main")]
     pub group: String,
-    /// Exactly these vote from then on.
+    /// The complete new list of voters.
     #[serde(default)]
     pub voters: Vec<String>,
-    /// Exactly these have the log without a vote.
+    /// The complete new list of learners, which replicate the log but do not vote.
     #[serde(default)]
     pub learners: Vec<String>,
-    /// Instead of both: so many vote from then on, an odd number, chosen as evenly over zones as can be. Who votes
-    /// already stays if that allows it, and so does who learns.
+    /// Instead of `voters` and `learners`: an odd number of voters to spread as evenly as possible
+    /// over zones. Current voters and learners are kept where possible.
     #[serde(default)]
     pub spread: Option<usize>,
-    /// With `spread`: only says who that would be.
+    /// With `spread`: only report the chosen members, and change nothing.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// `POST /v1/raft/resume`: the machine of which group is to go on.
+/// Body of `POST /v1/raft/resume`, which resumes a halted state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftResumeRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "main")]
     pub group: String,
 }
 
-/// `POST /v1/raft/leave`: which group the answering node is to leave.
+/// Body of `POST /v1/raft/leave`, which removes this node from a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftLeaveRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "tenant/7")]
     pub group: String,
 }
 
-/// `POST /v1/raft/end`: which group is to end for good.
+/// Body of `POST /v1/raft/end`, which deletes a group permanently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftEndRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "tenant/7")]
     pub group: String,
-    /// Do it, and give up all that it holds. Without it the answer is a refusal.
+    /// Confirms the loss of all of the group's data. Without it, the request is refused.
     #[serde(default)]
     pub yes_lose: bool,
 }
 
-/// `POST /v1/raft/recover`: which group is to go on with the log of the answering node alone.
+/// Body of `POST /v1/raft/recover`, which recovers a group from this node's log alone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RaftRecoverRequest {
-    /// Which group.
+    /// The group's name.
     #[schema(example = "main")]
     pub group: String,
-    /// Do it, and give up what is lost. Without it the answer says what that would be.
+    /// Performs the recovery and accepts its data loss. Without it, the request is a dry run.
     #[serde(default)]
     pub yes_lose: bool,
 }
 
-/// What a recovery keeps and gives up, or did.
+/// What a recovery kept and lost, or would keep and lose in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftRecoveryReport {
-    /// Which group.
+    /// The group's name.
     pub group: String,
-    /// The node whose log is kept, or, if it was given up, thrown away.
+    /// The node whose log is kept, or discarded if `given_up` is set.
     pub node: String,
     /// Whether the group was recovered elsewhere, without this node's log.
     pub given_up: bool,
-    /// The last entry that survives.
+    /// The index of the last entry that survives.
     pub last_index: Option<u64>,
-    /// The last one that is known to be committed.
+    /// The index of the last entry known to be committed.
     pub committed_index: Option<u64>,
-    /// Up to which entry some member is known to have confirmed committed entries.
+    /// The highest committed index that any member is known to have acknowledged.
     pub confirmed_index: u64,
-    /// Who voted and does not answer.
+    /// The voters that do not respond.
     pub silent: Vec<String>,
-    /// Who answers, and has to be made a member again.
+    /// The other voters that respond. They must be added to the group again.
     pub answering: Vec<String>,
-    /// All of it in sentences.
+    /// The findings as human-readable sentences.
     pub findings: Vec<String>,
-    /// Whether it was done. If not, nothing was changed.
+    /// Whether the change was applied. `false` for a dry run, which changes nothing.
     pub done: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Replicated state.
+//! JSON bodies for replicated state.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -6,35 +6,35 @@ use utoipa::ToSchema;
 /// `GET|POST /v1/counters/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CounterReport {
-    /// Its name.
+    /// The counter's name.
     pub name: String,
-    /// Its kind, such as `counter` or `grow_counter`; what a write would make of a name that holds
-    /// nothing.
+    /// `counter`, `grow_counter` or `resettable_counter`. For an unused name, the kind that a write
+    /// would create.
     pub kind: String,
-    /// The sum of what all nodes added, as far as it is known here. Wider than 64 bits.
+    /// The sum of all increments that this node has received. It may exceed 64 bits.
     #[schema(value_type = i64)]
     pub value: i128,
 }
 
-/// Body of `POST /v1/counters/{name}`: one of the two.
+/// Body of `POST /v1/counters/{name}`. Set either `by` or `reset`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct CounterRequest {
-    /// What to add; may be negative, except for a `grow_counter`.
+    /// The amount to add. It may be negative, except for a `grow_counter`.
     pub by: Option<i64>,
-    /// `true`: back to zero; for a `resettable_counter`. What others add meanwhile counts.
+    /// `true` resets a `resettable_counter` to zero. Concurrent increments are kept.
     pub reset: bool,
 }
 
 /// `GET|PUT /v1/switches/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SwitchReport {
-    /// Its name.
+    /// The switch's name.
     pub name: String,
-    /// `enable_wins` or `disable_wins`: what holds when both happen on two sides of a cut.
+    /// `enable_wins` or `disable_wins`: which of two concurrent changes wins.
     #[schema(example = "enable_wins")]
     pub kind: String,
-    /// Whether it is on. A switch that nobody touched is off.
+    /// Whether the switch is on. A switch that was never set is off.
     pub on: bool,
 }
 
@@ -42,40 +42,40 @@ pub struct SwitchReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwitchRequest {
-    /// Whether it shall be on.
+    /// The switch's new state.
     pub on: bool,
 }
 
-/// Answer to a change of `/v1/texts/{name}`.
+/// Response to a change of `/v1/texts/{name}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TextReport {
-    /// Its name.
+    /// The text's name.
     pub name: String,
-    /// How many characters (Unicode scalar values) it has now.
+    /// The text's new length in characters (Unicode scalar values).
     pub chars: u64,
 }
 
-/// Body of `POST /v1/texts/{name}`: one change, made as one. Characters count from 0 in the text as
-/// the answering node has it when the request arrives.
+/// Body of `POST /v1/texts/{name}`: one atomic edit. Positions count characters from 0 in this
+/// node's text when the request arrives.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct SpliceRequest {
-    /// Before which character; left out: at the end.
+    /// The position of the edit. Default: the end of the text.
     pub at: Option<u64>,
-    /// How many characters from there on are taken out.
+    /// The number of characters to delete from that position.
     pub delete: u64,
-    /// What is put in there.
+    /// The text to insert at that position.
     pub insert: String,
 }
 
-/// Answer to every `DELETE` of replicated state.
+/// Response to every `DELETE` of replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemovedReport {
-    /// Whether there was anything to remove here.
+    /// Whether this node had anything to remove.
     pub removed: bool,
 }
 
-/// Answer to `PUT` of a value: when it was written.
+/// Response to a `PUT` of a value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WrittenReport {
     /// The version written: a hybrid timestamp, `<ms>.<counter>.<tag of the writer>`. `null` for
@@ -86,17 +86,17 @@ pub struct WrittenReport {
 /// `GET /v1/sets/{name}`: elements in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SetReport {
-    /// Its name.
+    /// The set's name.
     pub name: String,
-    /// Its kind, such as `counter` or `grow_counter`; what a write would make of a name that holds
-    /// nothing.
+    /// `set`, `grow_set` or `remove_wins_set`. For an unused name, the kind that a write would
+    /// create.
     pub kind: String,
     /// The elements of this page that are text.
     pub elements: Vec<String>,
-    /// Those that are not, in base64; left out when there are none.
+    /// The elements that are not UTF-8, in base64. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elements_base64: Vec<String>,
-    /// Ask with `?after=` this for the next page; `null` after the last.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -105,8 +105,8 @@ pub struct SetReport {
 pub struct ElementReport {
     /// The set.
     pub name: String,
-    /// Its kind, such as `counter` or `grow_counter`; what a write would make of a name that holds
-    /// nothing.
+    /// `set`, `grow_set` or `remove_wins_set`. For an unused name, the kind that a write would
+    /// create.
     pub kind: String,
     /// The element.
     pub element: String,
@@ -117,38 +117,38 @@ pub struct ElementReport {
 /// `GET /v1/maps/{name}`: entries in key order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MapReport {
-    /// Its name.
+    /// The map's name.
     pub name: String,
-    /// Its kind, such as `counter` or `grow_counter`; what a write would make of a name that holds
-    /// nothing.
+    /// `map` or `nested_map`. For an unused name, the kind that a write would create.
     pub kind: String,
     /// The entries of this page.
     pub entries: Vec<EntryReport>,
-    /// Ask with `?after=` this for the next page; `null` after the last.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// One entry with its value, who wrote it and when.
+/// An entry with its value, writer and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EntryReport {
-    /// The key, if it is text. In a nested map the path: keys divided by slashes, a slash in one of
-    /// them as `%2F`.
+    /// The key, if it is text. In a nested map, the path: slashes separate keys, and a slash inside
+    /// a key is written `%2F`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key in base64, if it is not.
+    /// The key in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
     /// The value, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The value in base64 (RFC 4648, padded), if it is not.
+    /// The value in base64 (RFC 4648, padded), if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// When it was written: a hybrid timestamp, which is also its version.
+    /// The hybrid timestamp of the write, which is also the entry's version.
     pub hlc: String,
-    /// The node that wrote it; the tag in `hlc` when this node never met that life of it.
+    /// The name of the node that wrote the entry, or the tag from `hlc` if this node does not know
+    /// that incarnation.
     pub origin: String,
-    /// For ephemeral ones: how long they still count; `null` for ever.
+    /// The remaining time to live of an ephemeral value. Omitted if the value never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_in_ms: Option<u64>,
 }
@@ -156,11 +156,11 @@ pub struct EntryReport {
 /// `GET /v1/values/{name}`: a register that keeps concurrent values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ValuesReport {
-    /// Its name.
+    /// The register's name.
     pub name: String,
-    /// One value, or several written on sides that did not know of each other, those that are text.
+    /// The values that are text. There are several after concurrent writes.
     pub values: Vec<String>,
-    /// Those that are not, in base64; left out when there are none.
+    /// The values that are not UTF-8, in base64. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub values_base64: Vec<String>,
 }
@@ -170,7 +170,7 @@ pub struct ValuesReport {
 pub struct EphemeralReport {
     /// The entries of this page, in key order.
     pub entries: Vec<EntryReport>,
-    /// Ask with `?after=` this for the next page; `null` after the last.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
@@ -180,100 +180,102 @@ pub struct EphemeralChange {
     /// The key, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key in base64, if it is not.
+    /// The key in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// What it holds now; `null` when it is gone.
+    /// The value after the change, or `null` if it no longer exists.
     pub now: Option<EntryReport>,
-    /// `here`: written on this node. `told`: another node said so. `expired`: its time is over.
-    /// `dropped`: this node does not keep such keys any more.
+    /// `here`: written on this node. `told`: received from another node. `expired`: the time to
+    /// live elapsed. `dropped`: this node no longer replicates the key.
     #[schema(example = "told")]
     pub cause: String,
-    /// With `told`: which node.
+    /// With `told`: the node that sent the change.
     pub told_by: Option<String>,
 }
 
-/// The data of `ready`, the first event of every watch: changes from here on follow.
+/// The data of `ready`, the first event of a watch. Changes after this point follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WatchReport {
-    /// Only keys that begin with this.
+    /// The watched key prefix.
     pub prefix: String,
 }
 
-/// The data of a `change` event of `GET /v1/state/crdt/watch`: what changed, what it is now, and
-/// where the change came from. Changes of one node arrive in the order in which its readers saw them.
+/// The data of a `change` event of `GET /v1/state/crdt/watch`: the change, the new value and the
+/// origin. Changes arrive in the order in which they became visible on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StateChange {
     /// The name, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The name in base64, if it is not.
+    /// The name in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_base64: Option<String>,
-    /// Of a map or set: which key or element, if it is text.
+    /// For a map or set: the key or element that changed, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The same in base64, if it is not.
+    /// The key or element in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
-    /// What it is, or was.
+    /// The value's kind, or its previous kind if it was removed.
     #[schema(example = "counter")]
     pub kind: String,
-    /// What it holds now; `null` when it is gone.
+    /// The value after the change, or `null` if it no longer exists.
     pub now: Option<ValueReport>,
-    /// Of a counter: what was added.
+    /// For a counter: the amount added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<i64>)]
     pub by: Option<i128>,
-    /// Of a text: what makes the text now of the one before.
+    /// For a text: the edit that turns the old text into the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splice: Option<SpliceReport>,
-    /// Of a map kept as one: values written or rewritten.
+    /// For a map stored under a single key: the entries added or updated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub entries: Vec<EntryReport>,
-    /// Of a set kept as one: new elements, those that are not text as `base64:`.
+    /// For a set stored under a single key: the elements added. Those that are not UTF-8 are in
+    /// base64, with the prefix `base64:`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<String>,
-    /// Of a map or set kept as one: keys, paths or elements that are gone.
+    /// For a map or set stored under a single key: the keys, paths or elements removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<String>,
-    /// Whose writes it holds.
+    /// The nodes whose writes the value contains.
     pub writers: Vec<String>,
-    /// `here`: written on this node. `told`: another node said so. `expired`: its time is over.
-    /// `dropped`: this node does not keep such keys any more.
+    /// `here`: written on this node. `told`: received from another node. `expired`: the time to
+    /// live elapsed. `dropped`: this node no longer replicates the key.
     #[schema(example = "told")]
     pub cause: String,
-    /// With `told`: which node.
+    /// With `told`: the node that sent the change.
     pub told_by: Option<String>,
 }
 
-/// What a name holds, as far as it fits a line; which fields are there follows from the kind.
+/// A short form of a value. The kind determines which fields are present.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ValueReport {
-    /// Of a register or an entry of a map: the value, if it is text.
+    /// For a register or map entry: the value, if it is text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// The value in base64, if it is not.
+    /// The value in base64, if it is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// When that was written.
+    /// The hybrid timestamp of the write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hlc: Option<String>,
-    /// The node that wrote it.
+    /// The node that wrote the value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
-    /// Of a multi-value register: every value, those that are not text as `base64:`.
+    /// For a multi-value register: all values. Those that are not UTF-8 are in base64, with the
+    /// prefix `base64:`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<String>,
-    /// Of a counter.
+    /// For a counter: its value.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<i64>)]
     pub count: Option<i128>,
-    /// Of a switch.
+    /// For a switch: whether it is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<bool>,
-    /// Of a text: how many characters it has.
+    /// For a text: its length in characters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chars: Option<u64>,
 }
@@ -281,11 +283,11 @@ pub struct ValueReport {
 /// A change of a text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SpliceReport {
-    /// Before which character, counted from 0.
+    /// The position of the edit, in characters from 0.
     pub at: u64,
-    /// How many characters went.
+    /// The number of characters deleted.
     pub delete: u64,
-    /// What came in their place.
+    /// The text inserted.
     pub insert: String,
 }
 
@@ -299,97 +301,101 @@ pub struct StateReport {
 /// One replica set on the answering node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaSetReport {
-    /// Which.
+    /// The replica set's name.
     #[schema(example = "crdt")]
     pub name: String,
-    /// Whether it is kept on disk.
+    /// Whether the set is stored on disk.
     pub durable: bool,
-    /// How many keys it has; each entry of a map or set is one.
+    /// The number of keys. Each entry of a map or set counts as one.
     pub keys: u64,
-    /// Beginnings of the keys that this node keeps; an empty one means every key.
+    /// The key prefixes that this node replicates. An empty prefix matches every key.
     #[schema(example = json!([""]))]
     pub keeps: Vec<String>,
-    /// Of these, what it wants to go on keeping: the rest goes once others are known to have it.
+    /// The prefixes that this node will continue to replicate. Other keys are dropped once another
+    /// node is known to have them.
     #[schema(example = json!([""]))]
     pub wants: Vec<String>,
-    /// What is remembered besides the keys.
+    /// The size of the causal context.
     pub context: ReplicaContext,
-    /// How many changes this node has seen since it started: moves whenever anything does.
+    /// The number of changes that this node has observed since it started. Every change increases
+    /// it.
     pub changes: u64,
-    /// How every neighbour stands, by name.
+    /// The replication status of each neighbour, in name order.
     pub peers: Vec<ReplicaPeerReport>,
-    /// Messages that found no connection; they are sent again.
+    /// Messages that could not be sent for lack of a connection. They are sent again.
     pub unsent: u64,
-    /// Changes the disk refused since the start.
+    /// Changes that could not be written to disk since the node started.
     pub unpersisted: u64,
-    /// What happened so far.
+    /// The replication counters.
     pub counters: ReplicaCounters,
 }
 
-/// How one neighbour stands with a replica set.
+/// The replication status of one neighbour in a replica set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaPeerReport {
-    /// Its name.
+    /// The neighbour's name.
     pub node: String,
     /// `name@incarnation`.
     pub id: String,
-    /// The version of replica messages both speak; `null` before it has answered.
+    /// The negotiated replication protocol version, or `null` if none has been agreed.
     pub version: Option<u8>,
-    /// Why nothing is exchanged with it: there is no version that both speak.
+    /// Set if the nodes have no protocol version in common, so no data is exchanged. Names the
+    /// versions of both.
     pub incompatible: Option<String>,
-    /// Beginnings of the keys it keeps; `null` before it has said so.
+    /// The key prefixes that the neighbour replicates, or `null` until it has announced them.
     pub keeps: Option<Vec<String>>,
-    /// Why it last refused what was sent to it, unless it has taken something in since.
+    /// Why the neighbour last refused an update. Cleared when it accepts one.
     pub refused: Option<String>,
-    /// Writes it has not confirmed: the replication lag.
+    /// The replication lag: the number of writes that the neighbour has not confirmed.
     pub unconfirmed_writes: u64,
-    /// How long ago its whole state was last taken in; `null` if never.
+    /// The time since the neighbour's state was last merged completely, or `null` if it never was.
     pub caught_up_ms_ago: Option<u64>,
 }
 
-/// What a replica set remembers besides its keys.
+/// The size of a replica set's causal context.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaContext {
-    /// Lives of nodes in its causal contexts.
+    /// The number of incarnations in the largest causal context.
     pub lives: u64,
-    /// Runs of writes kept apart because something before them has not been heard.
+    /// Ranges of writes recorded separately because earlier writes are missing.
     pub gaps: u64,
-    /// Contexts: more than one while it catches up with keys it began to keep.
+    /// The number of causal contexts. It exceeds one while the replica catches up on new prefixes.
     pub claims: u64,
-    /// Lives that are over and take 16 bytes each.
+    /// The number of pruned incarnations, which take 16 bytes each.
     pub pruned: u64,
 }
 
-/// What happened to a replica set; everything only grows.
+/// The replication counters of a replica set. They only increase.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReplicaCounters {
-    /// Updates taken in from neighbours.
+    /// Updates merged from neighbours.
     pub updates_joined: u64,
-    /// Updates and pieces of which something was refused.
+    /// Updates and anti-entropy pieces refused in whole or in part.
     pub updates_refused: u64,
-    /// Entries refused because they were written in the future.
+    /// Entries refused because their timestamp is in the future.
     pub future: u64,
     /// Entries refused because a value in them is too large.
     pub too_large: u64,
-    /// Messages that were none.
+    /// Malformed messages.
     pub malformed: u64,
-    /// Messages and greetings in versions that this release does not speak.
+    /// Messages and handshakes with a protocol version that this release does not support.
     pub incompatible: u64,
-    /// Claims of writes of this node that it never made.
+    /// Causal contexts refused because they contain writes of this node that it never made.
     pub forged: u64,
-    /// Messages from somebody who was no neighbour at that moment.
+    /// Messages from nodes that were not neighbours at the time.
     pub strangers: u64,
-    /// Neighbours that came back under a life that had been taken to be over.
+    /// Neighbours that connected with an incarnation that was recorded as ended.
     pub revenants: u64,
-    /// Keys that were heard to hold two kinds of value.
+    /// Received changes that left a key with more than one kind of value.
     pub mixed: u64,
-    /// Comparisons begun.
+    /// Anti-entropy sessions started.
     pub compared: u64,
-    /// Comparisons that found a difference.
+    /// Anti-entropy sessions that found a difference.
     pub differed: u64,
-    /// Entries received in pieces.
+    /// Entries received through anti-entropy.
     pub entries_pulled: u64,
-    /// Lives forgotten because everybody had seen all of them and nothing of them was left.
+    /// Incarnations pruned because all replicas had received their writes and none was still
+    /// stored.
     pub pruned: u64,
 }
 
@@ -400,33 +406,33 @@ pub struct CatalogueReport {
     pub set: String,
     /// One row per name, in order.
     pub rows: Vec<NamedStateReport>,
-    /// Ask with `?after=` this for the next page; `null` after the last.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// What is kept under one name.
+/// A summary of the state stored under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NamedStateReport {
     /// The name, if it is text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The name in base64, if it is not.
+    /// The name in base64, if it is not UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name_base64: Option<String>,
-    /// Its kind, such as `register`, `counter`, `text`; two only if two sides of a partition chose
-    /// differently.
+    /// The value's kinds, such as `register`, `counter` or `text`. There are several only if nodes
+    /// concurrently wrote different kinds.
     pub kinds: Vec<String>,
     /// How many entries a map or set has, counted up to 1,000; 1 for other kinds.
     pub entries: u64,
-    /// About how many bytes they have.
+    /// The approximate size of the entries, in bytes.
     pub bytes: u64,
-    /// The latest write by hybrid time; `null` for counters and multi-value registers, which keep
-    /// none.
+    /// The hybrid timestamp of the latest write. `null` for counters and multi-value registers,
+    /// which have no timestamps.
     pub hlc: Option<String>,
     /// The wall clock part of `hlc`.
     pub written_at_ms: Option<u64>,
-    /// Who made the latest write; for kinds without times, `null`.
+    /// The node that made the latest write. `null` for kinds without timestamps.
     pub origin: Option<String>,
-    /// Whose writes it holds.
+    /// The nodes whose writes the value contains.
     pub writers: Vec<String>,
 }

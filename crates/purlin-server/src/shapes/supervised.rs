@@ -1,4 +1,4 @@
-//! Programs that run somewhere in the cluster, as clients see them.
+//! JSON bodies for supervised programs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,18 +14,18 @@ use utoipa::ToSchema;
 
 use super::supervisors::{reason, starts_in_ms};
 
-/// `PUT /v1/supervised/{name}`: what to run. Only `command` is required.
+/// Body of `PUT /v1/supervised/{name}`: the program to run. Only `command` is required.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunRequest {
-    /// The program and its arguments. The program is a path, absolute or relative to `cwd`, or a name
-    /// to be looked for in `PATH`.
+    /// The program and its arguments. The program is a path, absolute or relative to `cwd`, or a
+    /// name to be looked for in `PATH`.
     #[schema(example = json!(["./job.sh", "--all"]))]
     pub command: Vec<String>,
-    /// Variables beside those that the node gives.
+    /// Environment variables, in addition to those that the node sets.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
-    /// The absolute directory it starts in; default `/`.
+    /// The working directory, as an absolute path. Default: `/`.
     #[serde(default)]
     pub cwd: Option<String>,
     /// `USER` or `USER:GROUP`, names or numbers; default the node's own.
@@ -34,46 +34,47 @@ pub struct RunRequest {
     /// `TERM` (default), `INT`, `QUIT`, `HUP`, `USR1`, `USR2` or `KILL`.
     #[serde(default)]
     pub stop_signal: Option<String>,
-    /// How long it has from the stop signal until it is killed, in milliseconds: at most 3,600,000,
-    /// default 10,000.
+    /// The time from the stop signal until the program is killed, in milliseconds: at most
+    /// 3,600,000, default 10,000.
     #[serde(default)]
     pub grace_ms: Option<u64>,
-    /// `always` (default), `on-failure` or `never`.
+    /// The restart policy: `always` (default), `on-failure` or `never`.
     #[serde(default)]
     pub restart: Option<String>,
-    /// Most memory in bytes, at least 1 MiB.
+    /// The memory limit in bytes, at least 1 MiB.
     #[serde(default)]
     pub memory_max: Option<u64>,
-    /// Most processors, such as 0.5; needs `exec.cgroup` on the node it runs on.
+    /// The CPU limit in cores, such as 0.5. Needs `exec.cgroup` on the node that runs the program.
     #[serde(default)]
     pub cpus: Option<f64>,
-    /// Whether two copies at once do harm: then it runs only on a node that holds its lease, or, where
-    /// nobody gives leases (no `raft.voters`), on one that has moved within five seconds.
+    /// Whether two copies must not run at once. A singleton runs only on the node that holds its
+    /// lease. Without leases (no `raft.voters`), it is killed if its node stalls for five seconds.
     #[serde(default)]
     pub singleton: bool,
-    /// Only on nodes in this zone.
+    /// Run only on nodes in this zone.
     #[serde(default)]
     #[schema(example = "zone-2")]
     pub zone: Option<String>,
-    /// Only on nodes in this region.
+    /// Run only on nodes in this region.
     #[serde(default)]
     pub region: Option<String>,
-    /// Only on nodes with all of these roles.
+    /// Run only on nodes with all of these roles.
     #[serde(default)]
     pub roles: BTreeSet<String>,
-    /// Only on nodes with all of these labels.
+    /// Run only on nodes with all of these labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// On the node of the program of this name, if that one runs and its node will do.
+    /// Run on the same node as the named program, if that program is running and its node is
+    /// eligible.
     #[serde(default)]
     pub with: Option<String>,
-    /// Not on a node that has another program with the same text here, while there is a node without.
+    /// An anti-affinity tag. Programs with the same tag run on different nodes where possible.
     #[serde(default)]
     pub apart: Option<String>,
 }
 
 impl RunRequest {
-    /// What it asks of the node it runs on.
+    /// Returns the program's placement constraints.
     #[must_use]
     pub fn wish(&self) -> Wish {
         Wish {
@@ -86,7 +87,7 @@ impl RunRequest {
         }
     }
 
-    /// What a supervisor is asked for.
+    /// Converts the request to a validated program specification.
     ///
     /// # Errors
     /// A [`SpecError`] names the field and its bound.
@@ -113,82 +114,85 @@ impl RunRequest {
     }
 }
 
-/// Thousandths; what is no such number becomes one that is out of bounds.
+/// Converts cores to thousandths. A value that does not fit becomes 0 or `u32::MAX`, which
+/// validation rejects.
 fn millis(cpus: f64) -> u32 {
     let thousandths = (cpus * 1_000.0).round();
-    // By its text: a cast would turn what does not fit into what does.
+    // Convert through a string, because a cast would silently accept out-of-range values.
     format!("{thousandths:.0}").parse().unwrap_or(if cpus > 0.0 { u32::MAX } else { 0 })
 }
 
 /// `GET /v1/supervised`: the programs of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct SupervisedReport {
-    /// Those whose name starts with the prefix, by name.
+    /// The programs whose name starts with the prefix, in name order.
     pub programs: Vec<ProgramReport>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
-/// A program that is to run somewhere.
+/// A supervised program's status and settings.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ProgramReport {
-    /// Its name.
+    /// The program's name.
     #[schema(example = "nightly")]
     pub name: String,
-    /// The node it is on, or is to be started on.
+    /// The node that runs the program or will start it.
     #[schema(example = "n2")]
     pub node: Option<String>,
-    /// The life of that node.
+    /// The incarnation of that node.
     pub incarnation: Option<u64>,
-    /// How it stands:
+    /// The program's state:
     /// - `running`, `starting`;
-    /// - `restarting`: it failed, and its node starts it again after a pause;
-    /// - `waiting`: its node has what it takes but the lease of a singleton;
-    /// - `quarantined`: it failed too often and is left alone for a while;
-    /// - `interrupted`: it is to run once, and its node was gone before it had finished;
-    /// - `node_gone`: its node is down or has left, and another one is to start it;
-    /// - `no_node`: no node is in the zone, region or role it asks for;
+    /// - `restarting`: it failed, and its node restarts it after a delay;
+    /// - `waiting`: it is a singleton, and its node is waiting for the lease;
+    /// - `quarantined`: it failed too often and is not restarted for a while;
+    /// - `interrupted`: it runs only once, and its node went down or left before it finished;
+    /// - `node_gone`: its node is down or has left, and another node will start it;
+    /// - `no_node`: no node has the required zone, region or role;
     /// - `blocked`: this side of a partition may not run it;
-    /// - in the answer to `PUT` only, `over`: it has run and is forgotten.
+    /// - `over` (only in the response to `PUT`): it has already exited and been removed.
     pub state: String,
-    /// Why it is not running, in a sentence; `null` while it is.
+    /// Why the program is not running, in a sentence. `null` while it runs.
     #[serde(default)]
     #[schema(example = "starts again in 3 s: exit status 1")]
     pub reason: Option<String>,
-    /// How long until it is started again, in milliseconds, if that is known.
+    /// The time until the next start, in milliseconds, if known.
     #[serde(default)]
     pub starts_in_ms: Option<u64>,
-    /// What the program finds in `PURLIN_FENCE`, greater with every start; none of a singleton that does
-    /// not run now, or whose node does not answer.
+    /// The fencing token passed in `PURLIN_FENCE`, which increases with every start. `null` for a
+    /// singleton that is not running or whose node does not respond.
     pub fence: Option<u64>,
-    /// How often it was started again because it or its node failed.
+    /// The number of restarts after a failure of the program or its node.
     pub restarts: u64,
-    /// Why it is where it is, or as it is.
+    /// The reason for the current placement or state.
     pub cause: Option<String>,
-    /// The program and its arguments; empty when a later release wrote them.
+    /// The program and its arguments. Empty if a later release stored them in a format that this
+    /// one cannot read.
     pub command: Vec<String>,
-    /// The names of its own variables; their values may be secrets.
+    /// The names of the program's environment variables. The values are omitted because they may be
+    /// secrets.
     pub env: Vec<String>,
-    /// The directory it starts in.
+    /// The working directory.
     pub cwd: Option<String>,
-    /// The user it runs as, if not the node's.
+    /// The user that the program runs as, if not the node's user.
     pub user: Option<String>,
-    /// What asks it to stop.
+    /// The signal sent to stop the program.
     pub stop_signal: Option<String>,
-    /// How long it has then, in milliseconds.
+    /// The time from the stop signal until the program is killed, in milliseconds.
     pub grace_ms: Option<u64>,
-    /// `always`, `on-failure` or `never`.
+    /// The restart policy: `always`, `on-failure` or `never`.
     pub restart: Option<String>,
-    /// Most memory in bytes.
+    /// The memory limit in bytes.
     pub memory_max: Option<u64>,
-    /// Most processors.
+    /// The CPU limit in cores.
     pub cpus: Option<f64>,
-    /// Whether two copies at once do harm.
+    /// Whether two copies must not run at once.
     pub singleton: bool,
-    /// The only zone it may run in.
+    /// The zone that the program must run in.
     #[serde(default)]
     pub zone: Option<String>,
-    /// The only region it may run in.
+    /// The region that the program must run in.
     #[serde(default)]
     pub region: Option<String>,
     /// Roles that its node must have.
@@ -197,21 +201,21 @@ pub struct ProgramReport {
     /// Labels that its node must have.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// The program whose node it wants to be on.
+    /// The program with which this one should share a node.
     #[serde(default)]
     pub with: Option<String>,
-    /// What it has in common with programs that it wants to be apart from.
+    /// An anti-affinity tag. Programs with the same tag run on different nodes where possible.
     #[serde(default)]
     pub apart: Option<String>,
 }
 
 impl ProgramReport {
-    /// One that is forgotten.
+    /// Builds the report for a program that has exited and been removed.
     pub(crate) fn over(name: &str) -> Self {
         Self { name: name.to_owned(), state: "over".to_owned(), ..Self::default() }
     }
 
-    /// `program`, which stands as `status` says and finds `fence` in `PURLIN_FENCE` as far as is known.
+    /// Builds the report for `program`. `fence` is its `PURLIN_FENCE` value, if known.
     pub(crate) fn of(program: &Program, status: &ChildStatus, fence: Option<u64>) -> Self {
         let (child, spec) = (&program.child, program.spec.as_ref());
         let Wish { zone, region, roles, labels, with, apart } = child.options.wish.clone();
@@ -247,24 +251,24 @@ impl ProgramReport {
     }
 }
 
-/// Answer to `PUT /v1/supervised/{name}`.
+/// Response to `PUT /v1/supervised/{name}`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RanReport {
-    /// `started` by this request; `released`: it had failed too often and is started again;
-    /// `already`: it is there, exactly so.
+    /// `started`: this request started the program. `released`: it was restarted from quarantine.
+    /// `already`: an identical program already exists.
     pub ran: String,
-    /// How it stands.
+    /// The program's status.
     #[serde(flatten)]
     pub program: ProgramReport,
 }
 
-/// Answer to `DELETE` of a program or another child.
+/// Response to a `DELETE` of a program or another child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StoppedReport {
-    /// Whether its process is known to have ended. If not, it is removed all the same and starts nowhere
-    /// again.
+    /// Whether the process is known to have exited. Either way, the child is removed and not
+    /// restarted.
     pub ended: bool,
-    /// If it is not known to have ended: where it was last and why that is not known.
+    /// If `ended` is `false`: the child's last node, and why its exit is unconfirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -272,15 +276,15 @@ pub struct StoppedReport {
 /// The data of a `line` in `GET /v1/supervised/{name}/logs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogLineReport {
-    /// The node that kept it.
+    /// The node that recorded the line.
     pub node: String,
-    /// When it was read, in milliseconds of that node's wall clock.
+    /// When the line was recorded, in Unix milliseconds by that node's clock.
     pub at_ms: u64,
-    /// `stdout`, `stderr`, or `purlin` for what the node says about it.
+    /// `stdout`, `stderr`, or `purlin` for the node's own messages about the program.
     pub stream: String,
-    /// The text without the line end; what was not UTF-8 is replaced.
+    /// The text without the line ending. Invalid UTF-8 is replaced.
     pub text: String,
-    /// Whether the line goes on in the next one of the same stream.
+    /// Whether the line continues in the next `line` event with the same `stream`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub part: bool,
 }
@@ -297,17 +301,17 @@ impl LogLineReport {
     }
 }
 
-/// The data of `source` in `GET /v1/supervised/{name}/logs`: whose lines follow.
+/// The data of `source` in `GET /v1/supervised/{name}/logs`: the source of the following lines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogSourceReport {
-    /// The node that has them.
+    /// The node that stores the lines.
     pub node: String,
-    /// The life of that node.
+    /// The incarnation of that node.
     pub incarnation: u64,
 }
 
 impl StoppedReport {
-    /// How the stop of `child`, as it was known before, went.
+    /// Builds the report for a stop. `child` is the child's record from before the stop.
     pub(crate) fn of(child: Option<&ChildInfo>, stopped: Stopped) -> Self {
         let reason = (stopped != Stopped::Ended).then(|| {
             match child.and_then(ChildInfo::node) {

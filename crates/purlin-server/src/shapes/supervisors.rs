@@ -1,4 +1,4 @@
-//! Distributed supervisors and their children, as clients see them.
+//! JSON bodies for distributed supervisors and their children.
 
 use purlin::dist::supervisor::{ChildInfo, ChildStatus, events::Happened, placement::Move};
 use serde::{Deserialize, Serialize};
@@ -8,84 +8,84 @@ use utoipa::ToSchema;
 /// them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SupervisorsReport {
-    /// One per supervisor, by name.
+    /// The supervisors, in name order.
     pub supervisors: Vec<SupervisorReport>,
 }
 
 /// One supervisor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SupervisorReport {
-    /// Its name.
+    /// The supervisor's name.
     #[schema(example = "rooms")]
     pub name: String,
-    /// How many children it has.
+    /// The total number of children.
     pub children: u64,
-    /// How many of them each node has or is to start, by node.
+    /// The number of children that each node runs or will start, ordered by node.
     pub nodes: Vec<SupervisorNode>,
-    /// The node that places children whose node is lost; `null` while none may.
+    /// The node that places the children of failed nodes. `null` while no node is allowed to.
     pub planner: Option<String>,
-    /// Whether moves that level the load wait, on all nodes.
+    /// Whether rebalancing is paused on all nodes.
     pub paused: bool,
-    /// Moves of the answering node's plan that are still to be made.
+    /// The number of remaining moves in this node's plan.
     pub pending_moves: u64,
-    /// `open`, `waiting` (what runs goes on, nothing is started) or `shut` (nothing may run): what
-    /// the answering node's side of a cut may do.
+    /// What this node's side of a partition may do: `open` (run and start children), `waiting`
+    /// (keep children running but start none) or `shut` (run none).
     pub gate: String,
-    /// Why it is shut.
+    /// Why the gate is `shut`.
     pub gate_reason: Option<String>,
 }
 
 /// How many children a node has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SupervisorNode {
-    /// The node.
+    /// The node's name.
     pub node: String,
-    /// How many children.
+    /// The number of children on the node.
     pub children: u64,
 }
 
 /// `GET /v1/supervisors/{name}/children`: the children of one supervisor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChildrenReport {
-    /// How many it has in all.
+    /// The total number of children.
     pub count: u64,
-    /// Those whose id starts with the prefix, by id.
+    /// The children whose id starts with the prefix, in id order.
     pub children: Vec<ChildReport>,
-    /// What to give as `after` to go on; `null` at the end.
+    /// The cursor to pass as `after` for the next page. `null` on the last page.
     pub next: Option<String>,
 }
 
 /// One child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChildReport {
-    /// What it is called.
+    /// The child's id.
     pub id: String,
-    /// Its kind.
+    /// The child's kind.
     pub kind: String,
-    /// `running`, `starting`, `restarting`, `waiting`, `asleep`, `quarantined`, `interrupted`, `node_gone`,
-    /// `no_node` or `blocked`; those that a program can have are explained at `GET /v1/supervised`.
+    /// `running`, `starting`, `restarting`, `waiting`, `asleep`, `quarantined`, `interrupted`,
+    /// `node_gone`, `no_node` or `blocked`; those that a program can have are explained at
+    /// `GET /v1/supervised`.
     pub state: String,
-    /// Why it is not running, in a sentence; `null` while it is.
+    /// Why the child is not running, in a sentence. `null` while it runs.
     #[serde(default)]
     #[schema(example = "n2 is down, starts on another node in 2 s")]
     pub reason: Option<String>,
-    /// How long until it is started again, in milliseconds, if that is known.
+    /// The time until the next start, in milliseconds, if known.
     #[serde(default)]
     pub starts_in_ms: Option<u64>,
-    /// The node it is on or is to be started on.
+    /// The node that runs the child or will start it.
     pub node: Option<String>,
     /// Its process, if it runs: `node@incarnation#number`.
     pub pid: Option<String>,
-    /// The number of its latest start; 0 before the first.
+    /// The fencing token of the child's latest start, or 0 before the first start.
     pub fence: u64,
-    /// How often it was started again because it or its node failed.
+    /// The number of restarts after a failure of the child or its node.
     pub restarts: u64,
-    /// Why it is where it is, or as it is.
+    /// The reason for the current placement or state.
     pub cause: Option<String>,
 }
 
 impl ChildReport {
-    /// `child`, which stands as `status` says.
     pub(crate) fn of(child: &ChildInfo, status: &ChildStatus) -> Self {
         Self {
             id: child.id.to_string(),
@@ -102,7 +102,7 @@ impl ChildReport {
     }
 }
 
-/// Why a child does not run, for people.
+/// Returns a human-readable reason if the child is not running.
 pub(super) fn reason(status: &ChildStatus) -> Option<String> {
     (!status.is_running()).then(|| status.to_string())
 }
@@ -112,25 +112,25 @@ pub(super) fn starts_in_ms(status: &ChildStatus) -> Option<u64> {
     Some(u64::try_from(after.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// `GET /v1/supervisors/{name}/plan`: what would move now, none of which is made.
+/// `GET /v1/supervisors/{name}/plan`: the moves that a rebalance would make now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanReport {
-    /// The moves, the most needed first.
+    /// The moves, highest priority first.
     pub moves: Vec<MoveReport>,
-    /// Whether there are more than that.
+    /// Whether more results exist than are listed.
     pub truncated: bool,
 }
 
-/// One move: of a plan, or made.
+/// A planned or completed move of a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MoveReport {
-    /// Which child.
+    /// The child's id.
     pub id: String,
-    /// Where it is, or was.
+    /// The source node.
     pub from: String,
-    /// Where it would be, or is.
+    /// The destination node.
     pub to: String,
-    /// What makes it so.
+    /// The reason for the move.
     pub why: String,
 }
 
@@ -141,32 +141,32 @@ impl From<&Move> for MoveReport {
     }
 }
 
-/// Answer to `POST /v1/supervisors/{name}/rebalance`.
+/// Response to `POST /v1/supervisors/{name}/rebalance`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebalanceReport {
-    /// How many moves it will be, at the configured rate.
+    /// The number of planned moves. They run at the configured rate.
     pub moves: u64,
-    /// Whether they wait because the supervisor is paused.
+    /// Whether the moves are on hold because rebalancing is paused.
     pub paused: bool,
 }
 
 /// The data of `child` in `GET /v1/supervisors/{name}/events`: what happened to a child.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ChildEvent {
-    /// Its number on the answering node.
+    /// The event's sequence number on the answering node.
     pub revision: u64,
-    /// When the answering node saw it, in milliseconds of its wall clock.
+    /// When this node observed the event, in Unix milliseconds by its own clock.
     pub at_ms: u64,
-    /// Which child.
+    /// The child's id.
     pub id: String,
     /// `started`, `restarted`, `moved`, `quarantined`, `slept`, `refused`, `removed`, `replaced`,
     /// `lost`, `hand_off_failed` or `split_stopped`.
     pub what: String,
-    /// On which node.
+    /// The node on which the event happened.
     pub node: Option<String>,
-    /// The number of its latest start.
+    /// The fencing token of the child's latest start.
     pub fence: u64,
-    /// Why, as far as that is known.
+    /// The cause of the event, if known.
     pub cause: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! A small cluster in this process, each node with its HTTP side, and a client that reads streams.
+//! An in-process test cluster with an HTTP server per node, and a client for event streams.
 
 pub(crate) mod carts;
 
@@ -15,10 +15,10 @@ use serde_json::Value;
 /// The token of every node here.
 pub(crate) const TOKEN: &str = "test-token-0123456789-abcdef";
 
-/// How long anything may take before a test gives up on it: machines under load are slow.
+/// The timeout of every wait. It is generous because loaded machines are slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits until `look` finds something.
+/// Polls `look` until it returns `Some`. Panics on timeout.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut look: impl FnMut() -> F,
@@ -104,7 +104,8 @@ fn parse(block: &str) -> Option<Event> {
     })
 }
 
-/// The nodes n1, n2, ..., each in its own zone. Dropping it leaves them to the runtime's end.
+/// A cluster of nodes n1, n2, ..., by default each in its own zone. If it is dropped without
+/// `stop`, the nodes run until the runtime shuts down.
 pub(crate) struct World {
     nodes: Vec<Node>,
     servers: Mutex<Vec<Option<Server>>>,
@@ -126,7 +127,8 @@ impl World {
         Self::start_in(count, |_| {}, Some(dir)).await
     }
 
-    /// As [`World::start_kept`], and the first `voters` nodes vote in groups. The first two are in one zone.
+    /// As [`World::start_kept`], and the first `voters` nodes vote in groups. The first two are in
+    /// one zone.
     pub(crate) async fn start_agreeing(count: usize, voters: usize, dir: &std::path::Path) -> Self {
         let names: Vec<String> = (1..=voters).map(|n| format!("n{n}")).collect();
         let world = Self::start_as(count, |_| {}, Some(dir), Some(names.join(","))).await;
@@ -180,8 +182,8 @@ impl World {
                     None => Node::builder(),
                 };
                 let builder = match &voters {
-                    // On a busy machine threads are out of processor time for longer than leaders of one
-                    // site may be silent.
+                    // Use WAN timing: a busy machine can stall threads for longer than the election
+                    // timeout of a local network.
                     Some(voters) => {
                         builder.set("raft.voters", voters.clone()).set("raft.timing", "wan")
                     }
@@ -198,7 +200,8 @@ impl World {
                     .await
                     .ok()
             };
-            // An earlier node of this process keeps its data dir until its last task has ended.
+            // Retry: an earlier node in this process locks its data directory until its last task
+            // exits.
             let node = eventually("the node starts", start).await;
             world.servers.get_mut().unwrap().push(Some(bound.serve(node.clone())));
             world.nodes.push(node);
@@ -219,7 +222,7 @@ impl World {
         self.urls.iter().map(String::as_str)
     }
 
-    /// Waits until every node sees every node alive, and its caches know where keys belong.
+    /// Waits until every node sees all nodes as alive and as cache hosts.
     pub(crate) async fn all_alive(&self) {
         for node in &self.nodes {
             node.cluster().wait_for_members(self.nodes.len(), PATIENCE).await.unwrap();
@@ -230,7 +233,7 @@ impl World {
         }
     }
 
-    /// One request to node `at`, with what came back.
+    /// Sends a request to node `at`. Returns the status and the body.
     pub(crate) async fn ask(
         &self,
         at: usize,
@@ -263,7 +266,7 @@ impl World {
         body
     }
 
-    /// Subscribes at a node; every node knows of it and what it publishes from now on arrives.
+    /// Subscribes on node `at`, and waits until the subscription has reached every node.
     ///
     /// Returns the `ready` event too.
     pub(crate) async fn subscribe(&self, at: usize, path: &str) -> (SseReader, Event) {
@@ -309,13 +312,13 @@ impl World {
         Ok(SseReader::new(response))
     }
 
-    /// Ends the HTTP side of one node; the node goes on.
+    /// Stops one node's HTTP server. The node keeps running.
     pub(crate) async fn shutdown_http(&self, at: usize) {
         let server = self.servers.lock().unwrap()[at].take().expect("it was running");
         server.shutdown().await;
     }
 
-    /// Takes one node out of the cluster in peace, HTTP first.
+    /// Stops one node gracefully, starting with its HTTP server.
     pub(crate) async fn stop_node(&self, at: usize) {
         self.shutdown_http(at).await;
         self.nodes[at].shutdown().await;

@@ -1,4 +1,4 @@
-//! Bodies of requests and answers that are values as they are.
+//! Request and response bodies that carry raw values.
 
 use axum::{
     Json,
@@ -17,13 +17,13 @@ use crate::{
     shapes::WrittenReport,
 };
 
-/// What stands behind `prefix` in the path, slashes and all.
+/// Decodes the part of the path after `prefix`, including slashes.
 pub(in crate::routes) fn rest_of(uri: &Uri, prefix: &str) -> Result<String, Problem> {
     let raw = uri.path().strip_prefix(prefix).expect("the router matched the prefix");
     decode_path("name", raw)
 }
 
-/// Reads a value, whatever its bytes.
+/// Reads the request body as a raw value.
 pub(in crate::routes) async fn value(
     app: &App,
     headers: &HeaderMap,
@@ -33,7 +33,7 @@ pub(in crate::routes) async fn value(
     whole_body("the value", body, VALUE_BYTES_MAX, app.config.body_within).await
 }
 
-/// A value as a response: its bytes, and who wrote it and when in headers.
+/// Builds a response with the raw value, and its version, writer and expiry in headers.
 pub(in crate::routes) fn value_response(app: &App, written: &Written) -> Response {
     let mut response = Response::new(Body::from(written.value.clone()));
     let headers = response.headers_mut();
@@ -50,7 +50,7 @@ pub(in crate::routes) fn value_response(app: &App, written: &Written) -> Respons
     response
 }
 
-/// The answer to a write, with the version also as a header.
+/// Builds the response to a write, with the version in both the body and a header.
 pub(in crate::routes) fn written_response(at: HlcTimestamp) -> Response {
     let version = at.to_string();
     let header = HeaderValue::try_from(&version).expect("a timestamp is ASCII");

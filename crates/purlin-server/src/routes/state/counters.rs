@@ -1,4 +1,4 @@
-//! Counters: the sum of what all sides added.
+//! Routes for replicated counters.
 
 use axum::Json;
 use purlin_core::Advice;
@@ -19,7 +19,8 @@ impl Family for Counters {
     const KINDS: &'static [Kind] = &[Kind::Counter, Kind::GrowCounter, Kind::ResettableCounter];
 }
 
-/// A counter's value here: the sum of what all sides added. One that nobody added to is 0.
+/// Returns a counter's value: the sum of all increments that this node has received. An unknown
+/// counter is 0.
 #[utoipa::path(
     get, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -38,7 +39,7 @@ fn report(of: &Target<Counters>) -> Json<CounterReport> {
     Json(CounterReport { name: of.name.clone(), kind: of.word(), value })
 }
 
-/// What a cell counts as a `kind`.
+/// Returns the cell's value as a counter of `kind`.
 pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 {
     match kind {
         Kind::GrowCounter => i128::try_from(cell.grown()).unwrap_or(i128::MAX),
@@ -47,8 +48,8 @@ pub(in crate::routes) fn count(cell: &purlin_replica::Cell, kind: Kind) -> i128 
     }
 }
 
-/// Adds to a counter, or sets one that can be reset back to zero. On disk here when it answers;
-/// sent to the others at once.
+/// Adds to a counter, or resets a `resettable_counter` to zero. The change is on this node's disk
+/// before the response, and is sent to the other nodes immediately.
 ///
 /// Adding is not idempotent: when the outcome is `unknown`, read the counter before repeating.
 #[utoipa::path(
@@ -96,7 +97,7 @@ pub(in crate::routes) async fn add(
     Ok(report(&of))
 }
 
-/// Removes what was added to a counter, as far as it was seen here; additions not yet seen stay.
+/// Removes a counter. Increments that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/counters/{name}", tag = "state", security((), ("token" = [])),
     params(

@@ -1,4 +1,4 @@
-//! Maps, and maps in maps.
+//! Routes for maps and nested maps.
 
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ impl Target<Maps> {
         self.kind == Kind::NestedMap
     }
 
-    /// The values of a nested map with their paths as texts, from the page's place on.
+    /// Returns the values of a nested map after the page's cursor, each with its path as text.
     fn leaves(&self, page: &Page) -> Result<Vec<(Bytes, Written)>, Problem> {
         let after = match &page.after {
             Some(after) => path_of(&String::from_utf8_lossy(after))?,
@@ -46,8 +46,8 @@ impl Target<Maps> {
     }
 }
 
-/// The entries of a map in key order, a page at a time, with who wrote each and when. A map that
-/// nobody wrote to is empty.
+/// Lists a page of a map's entries in key order, each with its writer and timestamp. An unknown map
+/// is empty.
 #[utoipa::path(
     get, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -71,7 +71,7 @@ pub(in crate::routes) async fn map(of: Target<Maps>) -> Result<Json<MapReport>, 
     Ok(Json(MapReport { kind: of.word(), name: of.name, entries, next }))
 }
 
-/// Removes every entry of a map that was seen here; what others write meanwhile stays.
+/// Removes all entries of a map. Writes that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/maps/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -89,7 +89,7 @@ pub(in crate::routes) async fn remove_map(
     of.removed(of.map()?.clear().map(|count| count > 0)).await
 }
 
-/// The value of a key of a map, raw, with `Purlin-Version` and `Purlin-Origin`.
+/// Returns the raw value of a map key, with the headers `Purlin-Version` and `Purlin-Origin`.
 #[utoipa::path(
     get, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
@@ -110,9 +110,9 @@ pub(in crate::routes) async fn field(of: Target<Maps>) -> Result<Response, Probl
     Ok(value_response(&of.app, &written.ok_or_else(|| absent("key", &key))?))
 }
 
-/// Writes a key of a map: the body is the value. Wins over a removal that did not know of it; of two
-/// concurrent writes the later by hybrid time holds. In a `nested_map` it takes the place of a value
-/// or map seen there.
+/// Stores the body as the value of a map key. A write wins over a concurrent removal. Of two
+/// concurrent writes, the later hybrid timestamp wins. In a `nested_map`, the write replaces the
+/// value or submap that this node has at that path.
 #[utoipa::path(
     put, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(
@@ -137,8 +137,8 @@ pub(in crate::routes) async fn put_field(
     Ok(written_response(of.written(done, &Advice::Retry).await?))
 }
 
-/// Removes a key of a map, as far as its writes were seen here; of a `nested_map` a value, or a
-/// whole map.
+/// Removes a map key, or a value or whole submap of a `nested_map`. Writes that this node has not
+/// yet received survive.
 #[utoipa::path(
     delete, path = "/v1/maps/{name}/{key}", tag = "state", security((), ("token" = [])),
     params(

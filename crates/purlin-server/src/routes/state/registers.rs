@@ -1,4 +1,4 @@
-//! Registers: one value, or every concurrent value.
+//! Routes for last-writer-wins registers and multi-value registers.
 
 use axum::{Json, body::Body, http::HeaderMap, response::Response};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -32,7 +32,7 @@ impl Family for Values {
     const KINDS: &'static [Kind] = &[Kind::MultiValue];
 }
 
-/// A register's value, raw, with `Purlin-Version` and `Purlin-Origin`.
+/// Returns a register's raw value, with the headers `Purlin-Version` and `Purlin-Origin`.
 #[utoipa::path(
     get, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -47,7 +47,8 @@ pub(in crate::routes) async fn register(of: Target<Registers>) -> Result<Respons
     written.map(|it| value_response(&of.app, it)).ok_or_else(|| absent("register", &of.name))
 }
 
-/// Writes a register: the body is the value. Of two concurrent writes the later by hybrid time holds.
+/// Stores the body as a register's value. Of two concurrent writes, the later hybrid timestamp
+/// wins.
 #[utoipa::path(
     put, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -67,7 +68,7 @@ pub(in crate::routes) async fn put_register(
     Ok(written_response(of.written(done, &Advice::Retry).await?))
 }
 
-/// Removes a register's value, as far as it was seen here.
+/// Removes a register's value. Writes that this node has not yet received survive.
 #[utoipa::path(
     delete, path = "/v1/registers/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -82,8 +83,8 @@ pub(in crate::routes) async fn remove_register(
     of.remove().await
 }
 
-/// Every value of a multi-value register: one, or several written by sides that did not know of
-/// each other. 404 if there is none.
+/// Returns all values of a multi-value register, or 404 if it has none. There are several after
+/// concurrent writes.
 #[utoipa::path(
     get, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -103,8 +104,8 @@ pub(in crate::routes) async fn values(of: Target<Values>) -> Result<Json<ValuesR
     }))
 }
 
-/// Writes a multi-value register over every value seen here; one written elsewhere meanwhile stands
-/// beside it until somebody who saw both writes again.
+/// Writes a multi-value register, replacing all values that this node has received. A concurrent
+/// value is kept alongside until a node that has received both writes again.
 #[utoipa::path(
     put, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -124,7 +125,7 @@ pub(in crate::routes) async fn put_value(
     Ok(Json(WrittenReport { version: None }))
 }
 
-/// Removes every value of a multi-value register that was seen here.
+/// Removes all values of a multi-value register that this node has received.
 #[utoipa::path(
     delete, path = "/v1/values/{name}", tag = "state", security((), ("token" = [])),
     params(

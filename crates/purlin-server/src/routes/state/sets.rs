@@ -1,4 +1,4 @@
-//! Sets, an element a key of its own.
+//! Routes for sets. Each element is stored under its own key.
 
 use axum::Json;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ impl Target<Sets> {
     }
 }
 
-/// The elements of a set in order, a page at a time. A set that nobody added to is empty.
+/// Lists a page of a set's elements, in order. An unknown set is empty.
 #[utoipa::path(
     get, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -62,8 +62,8 @@ pub(in crate::routes) async fn set(of: Target<Sets>) -> Result<Json<SetReport>, 
     }))
 }
 
-/// Removes every element of a set that was seen here; what others add meanwhile stays. Nothing is
-/// removed from a `grow_set`.
+/// Removes all elements of a set that this node has received. Other elements added concurrently
+/// survive. A `grow_set` refuses removals.
 #[utoipa::path(
     delete, path = "/v1/sets/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -78,7 +78,7 @@ pub(in crate::routes) async fn remove_set(
     of.removed(of.elements()?.clear().map(|count| count > 0)).await
 }
 
-/// Whether an element is in a set: 404 if it is not.
+/// Checks whether a set contains an element. Responds with 404 if it does not.
 #[utoipa::path(
     get, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
@@ -97,8 +97,8 @@ pub(in crate::routes) async fn element(of: Target<Sets>) -> Result<Json<ElementR
     }
 }
 
-/// Adds an element to a set. In a `set` the add wins over a removal that did not know of it, in a
-/// `remove_wins_set` the removal.
+/// Adds an element to a set. If an add and a removal are concurrent, the add wins in a `set` and
+/// the removal wins in a `remove_wins_set`.
 #[utoipa::path(
     put, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(
@@ -114,8 +114,8 @@ pub(in crate::routes) async fn insert(of: Target<Sets>) -> Result<Json<ElementRe
     Ok(of.report(element))
 }
 
-/// Removes an element of a set, as far as its adds were seen here; in a `remove_wins_set` also
-/// where it is on its way.
+/// Removes an element from a set. Adds that this node has not yet received survive, except in a
+/// `remove_wins_set`.
 #[utoipa::path(
     delete, path = "/v1/sets/{name}/{element}", tag = "state", security((), ("token" = [])),
     params(

@@ -30,7 +30,7 @@ impl Target<Switches> {
     }
 }
 
-/// Whether a switch is on here. One that nobody touched is off.
+/// Returns whether a switch is on, in this node's replica. An unknown switch is off.
 #[utoipa::path(
     get, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -62,7 +62,8 @@ pub(in crate::routes) async fn put_switch(
     Ok(of.report())
 }
 
-/// Removes a switch, as far as its changes were seen here: it is off then, of no kind.
+/// Removes a switch, which then reads as off and has no kind. Changes that this node has not yet
+/// received survive.
 #[utoipa::path(
     delete, path = "/v1/switches/{name}", tag = "state", security((), ("token" = [])),
     params(

@@ -1,8 +1,8 @@
-//! What every route of replicated state reads first: the name, the kind, the parameters.
+//! Extracts the name, kind and parameters of a request for replicated state.
 //!
-//! A [`Family`] is a prefix and the kinds behind it. Which kind a request means: the one `type`
-//! names, else the one the name has, else the family's first. A name that holds another kind is
-//! refused with both named; so handlers begin with a name that is theirs.
+//! A [`Family`] is a path prefix and the kinds that it serves. A request's kind is its `type`
+//! parameter, else the stored kind, else the family's first kind. If the name holds another kind,
+//! the request is refused before the handler runs, and the error names both kinds.
 
 use std::{marker::PhantomData, sync::Arc};
 
@@ -23,23 +23,23 @@ use crate::{
     state::{Page, persisted, refused},
 };
 
-/// A prefix of routes, and the kinds of state behind it.
+/// A path prefix and the kinds of state that it serves.
 pub(in crate::routes) trait Family: Send {
-    /// What the path begins with.
+    /// The path prefix.
     const PREFIX: &'static str;
-    /// The kinds; the first is what a write makes when nobody says.
+    /// The supported kinds. The first is the default for a new name.
     const KINDS: &'static [Kind];
-    /// Whether the name is one segment, and what follows is an entry of it.
+    /// Whether the name is one segment, and the rest of the path identifies an entry.
     const HAS_ENTRIES: bool = false;
 }
 
-/// What one request is about.
+/// The name, kind and optional entry that a request addresses.
 #[derive(Debug)]
 pub(in crate::routes) struct Target<F> {
     pub(super) app: Arc<App>,
     pub(super) name: String,
     pub(super) kind: Kind,
-    /// As it stands in the path.
+    /// The map key or set element, still percent-encoded.
     entry: Option<String>,
     params: Params,
     family: PhantomData<F>,
@@ -83,13 +83,13 @@ fn kind<F: Family>(set: &ReplicaSet, name: &str, asked: Option<&str>) -> Result<
     Ok(kind)
 }
 
-/// A path of a nested map as one text.
+/// Formats a nested map's path, joining its escaped keys with slashes.
 pub(in crate::routes) fn path_text(path: &[Bytes]) -> String {
     let key = |key: &Bytes| String::from_utf8_lossy(key).replace('%', "%25").replace('/', "%2F");
     path.iter().map(key).collect::<Vec<_>>().join("/")
 }
 
-/// The path that `raw` means: keys divided by slashes, a slash in one of them as `%2F`.
+/// Parses a nested map's path. Slashes separate keys; a slash inside a key is written `%2F`.
 pub(super) fn path_of(raw: &str) -> Result<Vec<Bytes>, Problem> {
     raw.split('/').map(|key| decode_path("key", key).map(Bytes::from)).collect()
 }
@@ -103,7 +103,7 @@ impl<F: Family> Target<F> {
         self.kind.word().to_owned()
     }
 
-    /// The entry, slashes and all.
+    /// Decodes the map key or set element, including slashes.
     pub(super) fn entry(&self) -> Result<String, Problem> {
         decode_path("key", self.entry.as_deref().expect("the router matched two segments"))
     }
@@ -117,8 +117,8 @@ impl<F: Family> Target<F> {
         Page::read(&self.params)
     }
 
-    /// Ends a write: what came of it, once it is on disk. `again` is what a client may do when that
-    /// is in doubt.
+    /// Waits until a successful write is on disk, then returns its result. `again` is the retry
+    /// advice if persisting fails.
     pub(super) async fn written<T>(
         &self,
         done: Result<T, StateError>,
@@ -129,7 +129,7 @@ impl<F: Family> Target<F> {
         Ok(value)
     }
 
-    /// Ends a removal.
+    /// Waits until a successful removal is on disk, then builds the response.
     pub(super) async fn removed(
         &self,
         done: Result<bool, StateError>,
@@ -138,7 +138,7 @@ impl<F: Family> Target<F> {
         Ok(Json(RemovedReport { removed }))
     }
 
-    /// Removes whatever the name holds of the kind meant.
+    /// Removes the name's value of the requested kind.
     pub(super) async fn remove(&self) -> Result<Json<RemovedReport>, Problem> {
         self.removed(self.set().remove_kind(self.name.clone(), self.kind)).await
     }

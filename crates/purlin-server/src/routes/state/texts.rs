@@ -1,4 +1,4 @@
-//! Text that several people write at once.
+//! Routes for collaboratively edited texts.
 
 use axum::{
     Json,
@@ -32,13 +32,14 @@ impl Target<Texts> {
     }
 
     async fn changed(&self, done: Result<(), StateError>) -> Result<Json<TextReport>, Problem> {
-        // Repeated it would be made twice.
+        // A retry would apply the edit twice.
         self.written(done, &Advice::GiveUp).await?;
         Ok(Json(TextReport { name: self.name.clone(), chars: self.chars() }))
     }
 }
 
-/// The text, with `Purlin-Chars`: how many characters it has. 404 if there is none.
+/// Returns a text, or 404 if it does not exist. The header `Purlin-Chars` gives its length in
+/// characters.
 #[utoipa::path(
     get, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -57,8 +58,8 @@ pub(in crate::routes) async fn text(of: Target<Texts>) -> Result<Response, Probl
     Ok((headers, text.to_string()).into_response())
 }
 
-/// Makes the text read as the body does, which is UTF-8 of at most 1 MiB. What both begin and end
-/// with stays untouched, with what others write there meanwhile.
+/// Replaces a text with the body, which must be UTF-8 of at most 1 MiB. The common prefix and
+/// suffix are not rewritten, so concurrent edits in them are kept.
 #[utoipa::path(
     put, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
@@ -80,8 +81,8 @@ pub(in crate::routes) async fn put_text(
     of.changed(of.set().replace_text(of.name.clone(), text)).await
 }
 
-/// Changes a text at one place. Others may have moved that place meanwhile: characters count in the
-/// text as this node has it when the request arrives.
+/// Deletes and inserts characters at one position. The position refers to this node's text when the
+/// request arrives, which other edits may have shifted.
 ///
 /// Not idempotent: when the outcome is `unknown`, read the text before repeating.
 #[utoipa::path(
@@ -115,7 +116,7 @@ pub(in crate::routes) async fn splice(
     of.changed(done).await
 }
 
-/// Removes a text, as far as it was seen here.
+/// Removes the part of a text that this node has received.
 #[utoipa::path(
     delete, path = "/v1/texts/{name}", tag = "state", security((), ("token" = [])),
     params(
