@@ -1,11 +1,12 @@
-//! A headless Chromium for tests of pages: opened, typed into, looked at.
+//! Drives a headless Chromium in tests of web pages.
 //!
-//! A page that was only fetched has not been tested. Here a test sees what a person would: it waits
-//! until something is on the page, clicks, types, and takes pictures. Driven through the browser's
-//! debugging pipe: no port to be free, no driver to be installed beside it.
+//! Fetching a page does not run its scripts. With this crate a test uses the page as a person
+//! would: it waits for content, clicks, types and takes screenshots. The browser is controlled
+//! through its debugging pipe, so no free port or separate driver is needed.
 //!
-//! Needs `chromium` on the path. Where there is none [`Browser::start`] says so, and the test skips;
-//! under `cargo xtask test` that found or installed one, [`REQUIRED`] is set and it fails instead.
+//! Needs `chromium` on the path. Without it, [`Browser::start`] returns an error and the test
+//! skips. If `cargo xtask test` found or installed Chromium, it sets [`REQUIRED`], and the test
+//! fails instead of skipping.
 //!
 //! # Source
 //! The Chrome DevTools Protocol, <https://chromedevtools.github.io/devtools-protocol/>.
@@ -24,15 +25,15 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// The variable by which `cargo xtask test` says that a browser must be there.
+/// The environment variable that `cargo xtask test` sets to make a missing browser a failure.
 pub const REQUIRED: &str = "PURLIN_BROWSER_REQUIRED";
 
-/// How long anything may take before it counts as failed: machines under load are slow.
+/// The timeout of every wait. It is generous because loaded machines are slow.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a page is asked whether something holds.
+/// The interval at which a condition is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// A browser of its own, with a profile of its own. Dropping it ends it.
+/// A browser process with a temporary profile. Dropping it kills the process.
 pub struct Browser {
     child: Child,
     pipe: Arc<Pipe>,
@@ -45,7 +46,7 @@ impl fmt::Debug for Browser {
     }
 }
 
-/// Why there is no browser.
+/// The error returned when Chromium is not available.
 #[derive(Debug)]
 pub struct NoBrowser(String);
 
@@ -57,7 +58,7 @@ impl fmt::Display for NoBrowser {
 
 impl std::error::Error for NoBrowser {}
 
-/// What the browser says, and a way to tell it something.
+/// The DevTools connection to the browser.
 struct Pipe {
     stdin: Mutex<ChildStdin>,
     state: Mutex<State>,
@@ -66,20 +67,20 @@ struct Pipe {
 #[derive(Default)]
 struct State {
     next: u64,
-    /// Who waits for which answer.
+    /// Pending requests: each id with the channel for its reply.
     waiting: Vec<(u64, Sender<Value>)>,
-    /// What pages complained about, by session.
+    /// Errors reported by pages, each with its session id.
     complaints: Vec<(String, String)>,
 }
 
 impl Browser {
-    /// Starts one.
+    /// Starts a headless Chromium.
     ///
     /// # Errors
-    /// [`NoBrowser`] when there is none on this machine.
+    /// [`NoBrowser`] if `chromium` cannot be run on this machine.
     ///
     /// # Panics
-    /// When there must be one ([`REQUIRED`] is set), and when it is there and does not start.
+    /// If Chromium is missing while [`REQUIRED`] is set, or is installed but fails to start.
     pub fn start() -> Result<Self, NoBrowser> {
         let found = Command::new("chromium").arg("--version").output();
         if !found.is_ok_and(|output| output.status.success()) {
@@ -88,11 +89,12 @@ impl Browser {
             return Err(NoBrowser(why));
         }
         let profile = tempfile::tempdir().expect("a temporary directory can be made");
-        // It speaks on the descriptors 3 and 4, which only a shell can give it without unsafe code.
+        // Chromium uses descriptors 3 and 4 for the pipe. A shell sets them up without unsafe code.
         let mut child = Command::new("sh")
             .args(["-c", "exec chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null", "sh"])
             .args(["--headless=new", "--remote-debugging-pipe", "--no-first-run"])
-            // A test runs as root in containers, shows only its own pages, and has little /dev/shm.
+            // Tests may run as root in containers with a small /dev/shm. They load only their own
+            // pages, so the sandbox is not needed.
             .args(["--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu"])
             .args(["--disable-background-networking", "--disable-component-update"])
             .args(["--hide-scrollbars", "--mute-audio", "--lang=en"])
@@ -113,7 +115,7 @@ impl Browser {
                     hearing.hear(message);
                 }
             }
-            // Nobody answers any more: whoever waits hears it.
+            // The pipe is closed. Dropping the senders fails all pending requests.
             lock(&hearing.state).waiting.clear();
         });
         let browser = Self { child, pipe, _profile: profile };
@@ -121,10 +123,10 @@ impl Browser {
         Ok(browser)
     }
 
-    /// Opens `url` in a page of its own and waits until it is loaded.
+    /// Opens `url` in a new page and waits until it is loaded.
     ///
     /// # Panics
-    /// When nothing can be loaded from there.
+    /// If `url` cannot be loaded.
     #[must_use]
     pub fn open(&self, url: &str) -> Page {
         let target = self.pipe.call(None, "Target.createTarget", &json!({"url": "about:blank"}));
@@ -143,7 +145,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Its helpers end with it; it may have ended by itself.
+        // Its child processes exit with it. Errors are ignored because it may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -155,7 +157,7 @@ impl Pipe {
         if let Some(id) = message["id"].as_u64() {
             if let Some(at) = state.waiting.iter().position(|(waiting, _)| *waiting == id) {
                 let (_, tell) = state.waiting.swap_remove(at);
-                // Who gave up waiting needs no answer.
+                // The caller may have timed out and dropped the receiver.
                 drop(tell.send(message));
             }
             return;
@@ -231,26 +233,26 @@ impl Page {
         self.pipe.call(Some(&self.session), method, params)
     }
 
-    /// Goes to `url` and waits until it is loaded.
+    /// Navigates to `url` and waits until it is loaded.
     ///
     /// # Panics
-    /// When nothing can be loaded from there.
+    /// If `url` cannot be loaded.
     pub fn go(&self, url: &str) {
         let went = self.call("Page.navigate", &json!({"url": url}));
         assert!(went["errorText"].is_null(), "{url}: {}", went["errorText"]);
         self.until(&format!("{url} is loaded"), "document.readyState === 'complete'");
     }
 
-    /// What the expression `script` is; a promise is waited for.
+    /// Evaluates the JavaScript expression `script` and returns its value. A promise is awaited.
     ///
     /// # Panics
-    /// When it throws.
+    /// If the expression throws.
     #[must_use]
     pub fn eval(&self, script: &str) -> Value {
         self.try_eval(script).unwrap_or_else(|why| panic!("{script}: {why}"))
     }
 
-    /// As [`Page::eval`]; an error when the page went elsewhere meanwhile.
+    /// Like [`Page::eval`], but returns an error if the page navigated during the evaluation.
     fn try_eval(&self, script: &str) -> Result<Value, String> {
         let params = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
         let answer = self.pipe.ask(Some(&self.session), "Runtime.evaluate", &params);
@@ -264,10 +266,10 @@ impl Page {
         Ok(done["result"]["value"].take())
     }
 
-    /// Waits until the expression `script` is true, for a minute.
+    /// Waits up to a minute for the expression `script` to be true.
     ///
     /// # Panics
-    /// When it never was; the text of the page is shown.
+    /// On timeout. The message includes the text of the page.
     pub fn until(&self, what: &str, script: &str) {
         let deadline = Instant::now() + PATIENCE;
         while self.try_eval(&format!("Boolean({script})")) != Ok(json!(true)) {
@@ -281,43 +283,43 @@ impl Page {
         }
     }
 
-    /// Waits until the text of what `selector` finds contains `text`.
+    /// Waits until the element matching `selector` contains `text`.
     ///
     /// # Panics
-    /// When it never did.
+    /// If that does not happen within a minute.
     pub fn sees(&self, selector: &str, text: &str) {
         self.until(&format!("{selector} says {text:?}"), &says(selector, text));
     }
 
-    /// Whether the text of what `selector` finds contains `text` now.
+    /// Whether the element matching `selector` contains `text` now.
     #[must_use]
     pub fn shows(&self, selector: &str, text: &str) -> bool {
         self.try_eval(&says(selector, text)) == Ok(json!(true))
     }
 
-    /// Waits until the text of what `selector` finds does not contain `text`.
+    /// Waits until the element matching `selector` is absent or does not contain `text`.
     ///
     /// # Panics
-    /// When it always did.
+    /// If that does not happen within a minute.
     pub fn sees_no(&self, selector: &str, text: &str) {
         let script = format!("!({})", says(selector, text));
         self.until(&format!("{selector} no longer says {text:?}"), &script);
     }
 
-    /// Clicks what `selector` finds, once it is there.
+    /// Waits for the element matching `selector` and clicks it.
     ///
     /// # Panics
-    /// When it never is.
+    /// If the element does not appear within a minute.
     pub fn click(&self, selector: &str) {
         let found = format!("document.querySelector({})", json!(selector));
         self.until(&format!("{selector} is there"), &found);
         drop(self.eval(&format!("{found}.click()")));
     }
 
-    /// Types `text` into what `selector` finds, as a keyboard would.
+    /// Types `text` into the element matching `selector`, replacing its content.
     ///
     /// # Panics
-    /// When it is never there.
+    /// If the element does not appear within a minute.
     pub fn types(&self, selector: &str, text: &str) {
         let found = format!("document.querySelector({})", json!(selector));
         self.until(&format!("{selector} is there"), &found);
@@ -325,7 +327,7 @@ impl Page {
         self.call("Input.insertText", &json!({"text": text}));
     }
 
-    /// Presses Enter where the keyboard is.
+    /// Presses Enter in the focused element.
     pub fn enter(&self) {
         for kind in ["keyDown", "keyUp"] {
             let key = json!({
@@ -336,14 +338,14 @@ impl Page {
         }
     }
 
-    /// All text that is shown.
+    /// Returns the visible text of the page.
     #[must_use]
     pub fn text(&self) -> String {
         let text = self.eval("document.body?.innerText ?? ''");
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// What the page complained of so far: exceptions, errors on its console, what did not load.
+    /// Returns the page's errors so far: exceptions, console errors and failed loads.
     #[must_use]
     pub fn complaints(&self) -> Vec<String> {
         let state = lock(&self.pipe.state);
@@ -351,7 +353,7 @@ impl Page {
         mine.map(|(_, complaint)| complaint.clone()).collect()
     }
 
-    /// Shows it as wide and high as that, in dark or light colours.
+    /// Sets the viewport size and selects the dark or light colour scheme.
     pub fn show(&self, width: u32, height: u32, dark: bool) {
         let size =
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
@@ -364,8 +366,7 @@ impl Page {
         self.call("Emulation.setEmulatedMedia", &features);
     }
 
-    /// Whether nothing sticks out to the right: no scrolling sideways, and no cell of a table that writes
-    /// over the next one.
+    /// Whether the page fits the viewport's width and no table cell overflows.
     #[must_use]
     pub fn fits(&self) -> bool {
         let script = "document.documentElement.scrollWidth <= innerWidth && \
@@ -373,7 +374,7 @@ impl Page {
         self.eval(script) == json!(true)
     }
 
-    /// Takes a picture of the whole page into the PNG file `path`.
+    /// Saves a screenshot of the whole page to the PNG file `path`.
     ///
     /// # Panics
     /// When the file cannot be written.
@@ -387,13 +388,13 @@ impl Page {
     }
 }
 
-/// The expression that is true while the text of what `selector` finds contains `text`.
+/// Builds an expression that is true if the element matching `selector` contains `text`.
 fn says(selector: &str, text: &str) -> String {
     let found = format!("document.querySelector({})", json!(selector));
     format!("Boolean({found}?.innerText.includes({}))", json!(text))
 }
 
-/// The bytes of base64 with padding.
+/// Decodes base64, ignoring padding.
 fn base64(text: &str) -> Vec<u8> {
     let sextet = |byte: u8| match byte {
         b'A'..=b'Z' => Some(byte - b'A'),
@@ -416,7 +417,7 @@ fn base64(text: &str) -> Vec<u8> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // A test that failed elsewhere has left it whole.
+    // A panic in another thread leaves the data consistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
