@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: what the benches need, then the benches.
+//! `cargo xtask bench`: installs the benchmarks' dependencies and runs the benchmarks.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ use clap::Args;
 use crate::checkout::{Checkout, Failure, run as execute};
 use crate::packages;
 
-/// Passed on to the bench program, which documents them.
+/// Arguments passed to the bench program, which documents them.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Options {
@@ -16,12 +16,12 @@ pub(crate) struct Options {
     arguments: Vec<OsString>,
 }
 
-/// Builds both programs in release and runs the benches with the given arguments.
+/// Builds `purlin` and the bench program in release mode, and runs the benchmarks.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
     let only_looks =
         options.arguments.iter().any(|word| word == "--help" || word == "-h" || word == "--list");
     if !only_looks {
-        // Without a peer there is no ratio, so a missing peer is a failure and not a skip.
+        // Results are ratios to other systems, so a missing system is a failure, not a skip.
         packages::ensure(packages::FOR_BENCHES)?;
         execute(checkout.cargo().args(["build", "--release", "--package", "purlin-cli"]))?;
     }

@@ -1,4 +1,4 @@
-//! The working copy: where it is, what cargo says about it, and how a program is run in it.
+//! The working copy: its location, its cargo metadata, and helpers that run commands.
 
 use std::env;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use cargo_metadata::{Metadata, MetadataCommand};
 
-/// A task that did not succeed, as one sentence for the person at the terminal.
+/// A task's failure, as a message for the user.
 #[derive(Debug)]
 pub(crate) struct Failure(pub(crate) String);
 
@@ -16,7 +16,7 @@ impl Failure {
         Self(sentence.to_string())
     }
 
-    /// One failure out of a list of findings, each on its own line below `headline`.
+    /// Creates a failure that lists each finding on its own line below `headline`.
     pub(crate) fn list(headline: &str, findings: &[String]) -> Self {
         Self(format!("{headline}\n  {}", findings.join("\n  ")))
     }
@@ -30,7 +30,7 @@ pub(crate) struct Checkout {
 }
 
 impl Checkout {
-    /// Asks cargo about the workspace above this crate.
+    /// Loads the cargo metadata of the workspace that contains this crate.
     pub(crate) fn find() -> Result<Self, Failure> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"))
             .parent()
@@ -44,18 +44,18 @@ impl Checkout {
         Ok(Self { root, metadata })
     }
 
-    /// Where cargo puts what it builds, whatever `CARGO_TARGET_DIR` says.
+    /// Cargo's target directory, which respects `CARGO_TARGET_DIR`.
     pub(crate) fn target(&self) -> PathBuf {
         self.metadata.target_directory.clone().into_std_path_buf()
     }
 
-    /// A `cargo` command in the root, free of what `cargo run` told *this* program.
+    /// Creates a `cargo` command in the root, without the variables that `cargo run` set for xtask.
     pub(crate) fn cargo(&self) -> Command {
         let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let mut command = Command::new(cargo);
         command.current_dir(&self.root);
-        // `cargo run` describes xtask to us in these. Build scripts that watch them (ring's does)
-        // would rebuild on every switch between `cargo test` and `cargo xtask test`.
+        // These variables describe the xtask package. Build scripts that watch them (ring's does)
+        // would rerun on every switch between `cargo test` and `cargo xtask test`.
         for (key, _) in env::vars_os() {
             let name = key.to_string_lossy();
             if name.starts_with("CARGO_PKG_")
@@ -67,21 +67,21 @@ impl Checkout {
                 command.env_remove(&key);
             }
         }
-        // Incremental state is written for a next build that a CI machine never does.
+        // CI never reuses incremental state, so do not write it.
         if env::var_os("CI").is_some() {
             command.env("CARGO_INCREMENTAL", "0");
         }
         command
     }
 
-    /// The text of a file of the repository.
+    /// Reads a file, given its path relative to the repository's root.
     pub(crate) fn read(&self, path: &str) -> Result<String, Failure> {
         std::fs::read_to_string(self.root.join(path))
             .map_err(|error| Failure(format!("cannot read {path}: {error}")))
     }
 }
 
-/// Runs `command` with our terminal and fails unless it exits with 0.
+/// Runs `command` with inherited standard streams, and fails unless it exits with 0.
 pub(crate) fn run(command: &mut Command) -> Result<(), Failure> {
     let status = command
         .status()
@@ -93,7 +93,8 @@ pub(crate) fn run(command: &mut Command) -> Result<(), Failure> {
     }
 }
 
-/// Runs `command` silently; its standard output when it exits with 0, what it complained otherwise.
+/// Runs `command` and returns its standard output. On a non-zero exit, fails with its standard
+/// error.
 pub(crate) fn capture(command: &mut Command) -> Result<String, Failure> {
     let output = command
         .stdin(Stdio::null())

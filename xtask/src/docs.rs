@@ -1,9 +1,9 @@
-//! What the documents claim about the tree, checked against the tree.
+//! Checks the documentation against the source tree.
 //!
-//! A document rots silently: a renamed file, test or command leaves a sentence behind that nobody
-//! runs. So every path in ARCHITECTURE.md, every link, every test named in the table of promises,
-//! every `cargo xtask` command and every row of docs/dependencies.md is looked up. What README.md
-//! says about the binary is checked by `crates/purlin-cli/tests/documents.rs`, which has the binary.
+//! Renaming a file, test or command can make a document wrong without failing any build. This
+//! module therefore checks every path and test name in ARCHITECTURE.md, every link, every
+//! `cargo xtask` command and every row of docs/dependencies.md. README.md's statements about the
+//! binary are checked by `crates/purlin-cli/tests/documents.rs`, which can run the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,7 +16,7 @@ use crate::checkout::{Checkout, Failure};
 use crate::floors::{self, Place};
 use crate::released;
 
-/// Prints that all claims hold, or fails with every one that does not.
+/// Runs all documentation checks, and fails with a list of the mismatches.
 pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     let mut wrong = Vec::new();
     wrong.extend(missing_paths(checkout)?);
@@ -45,7 +45,7 @@ fn missing_paths(checkout: &Checkout) -> Result<Vec<String>, Failure> {
         .collect())
 }
 
-/// Documents that a source file refers its reader to and that are not there.
+/// Finds documents that source comments refer to but that do not exist.
 fn missing_documents(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut wrong = Vec::new();
     for file in sources(&checkout.root)? {
@@ -73,7 +73,7 @@ fn documents_named(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a piece of inline code claims to be a file or folder of this repository.
+/// Whether an inline code span looks like a path in this repository.
 fn is_path(root: &Path, span: &str) -> bool {
     let plain = span.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     let source = span.ends_with(".rs");
@@ -85,7 +85,7 @@ fn is_path(root: &Path, span: &str) -> bool {
     plain && (source || below_a_folder || document)
 }
 
-/// Tests promised in ARCHITECTURE.md's tables that no file defines.
+/// Finds tests that ARCHITECTURE.md names but no file defines.
 fn missing_tests(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let text = checkout.read("ARCHITECTURE.md")?;
     let defined = tests_in_tree(&checkout.root)?;
@@ -102,16 +102,16 @@ fn missing_tests(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     Ok(wrong)
 }
 
-/// A test name is a sentence: at least three words, joined by underscores.
+/// Whether `span` looks like a test name: at least three words, joined by underscores.
 fn is_test_name(span: &str) -> bool {
     span.chars()
         .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')
         && span.split('_').filter(|word| !word.is_empty()).count() > 2
-        // Metrics are sentences too; they all start with our name.
+        // Metric names have the same form, but all start with `purlin_`.
         && !span.starts_with("purlin_")
 }
 
-/// The names of all functions under a test attribute.
+/// The names of all functions with a test attribute.
 fn tests_in_tree(root: &Path) -> Result<BTreeSet<String>, Failure> {
     let mut names = BTreeSet::new();
     for file in sources(root)? {
@@ -135,7 +135,7 @@ pub(crate) fn read(file: &Path) -> Result<String, Failure> {
         .map_err(|error| Failure(format!("cannot read {}: {error}", file.display())))
 }
 
-/// The functions of one file that stand under an attribute like `#[test]` or `#[tokio::test(…)]`.
+/// The names of the functions in `text` with an attribute like `#[test]` or `#[tokio::test(…)]`.
 fn tests_in(text: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut under_test = false;
@@ -155,7 +155,7 @@ fn tests_in(text: &str) -> Vec<String> {
     names
 }
 
-/// Links between documents, and into them, that lead nowhere.
+/// Finds links in documents whose target file or heading does not exist.
 fn broken_links(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut wrong = Vec::new();
     for file in documents(&checkout.root)? {
@@ -210,12 +210,13 @@ fn unknown_tasks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     Ok(wrong)
 }
 
-/// The sections of docs/dependencies.md, each with the direct dependencies it must list.
+/// The section headings of docs/dependencies.md: for product crates, their tests, and test or tool
+/// crates.
 const IN_THE_HOUSE: &str = "In the house";
 const IN_ITS_TESTS: &str = "In its tests";
 const BESIDE_THE_HOUSE: &str = "Beside the house";
 
-/// Direct dependencies that docs/dependencies.md does not list, and rows for ones we do not have.
+/// Finds direct dependencies missing from docs/dependencies.md, and rows that are out of date.
 fn unlisted_dependencies(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let text = checkout.read("docs/dependencies.md")?;
     let listed = listed_dependencies(&text);
@@ -241,8 +242,8 @@ fn unlisted_dependencies(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     Ok(wrong)
 }
 
-/// Every direct external dependency, under the one section where its reason is due: a crate used
-/// by the house is not listed again for a test or a tool.
+/// Groups the direct external dependencies by the one section that must list them. A dependency of
+/// a product crate is not listed again for tests or tools.
 fn direct_dependencies(checkout: &Checkout) -> BTreeMap<&'static str, BTreeSet<String>> {
     let members: BTreeSet<&str> = checkout
         .metadata
@@ -290,7 +291,7 @@ fn listed_dependencies(text: &str) -> BTreeMap<String, BTreeSet<String>> {
     listed
 }
 
-/// All Markdown files we wrote, in order.
+/// The project's Markdown files, sorted by path.
 fn documents(root: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
     for folder in ["docs", "crates", "examples", "bench", "xtask"] {
@@ -415,7 +416,7 @@ mod tests {
 
     #[test]
     fn a_document_is_found_in_a_comment_and_not_in_code() {
-        // Put together here, or this very file would refer to it.
+        // Build the path at run time, or the check would find it in this file.
         let path = ["docs", "a", "b-c.md"].join("/");
         assert_eq!(documents_named(&format!("//! see `{path}`.")), [path]);
         assert_eq!(documents_named("let x = \"docs/gone.md\";"), Vec::<&str>::new());

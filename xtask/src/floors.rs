@@ -1,9 +1,9 @@
-//! The dependency rule: a crate knows only crates of lower floors.
+//! The dependency rule: a crate depends only on crates in lower layers, here called floors.
 //!
-//! Each workspace member states its place in `[package.metadata.purlin]`: `floor = N` for a crate
-//! of the house, `beside = "tests"` for a crate that only tests may use, `beside = "tools"` for one
-//! that nothing may use. Cargo itself refuses cycles but not an edge sideways or one upward that
-//! happens to close no cycle, and those are how a house becomes a heap.
+//! Each workspace member declares its position in `[package.metadata.purlin]`: `floor = N` for a
+//! product crate, `beside = "tests"` for a test support crate, or `beside = "tools"` for a crate
+//! that nothing may depend on. Cargo refuses only cycles. It allows other dependencies within a
+//! layer or on a higher layer, which would erode the layering.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use cargo_metadata::{DependencyKind, Metadata, Package};
 
 use crate::checkout::{Checkout, Failure};
 
-/// Prints the house floor by floor, or fails naming every edge that breaks the rule.
+/// Prints the crates of each layer, or fails with every dependency that breaks the rule.
 pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     let broken = violations(&checkout.metadata);
     if !broken.is_empty() {
@@ -29,18 +29,18 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where a workspace member stands.
+/// A workspace member's position in the layering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// In the house, on this floor.
+    /// A product crate in this layer.
     Floor(u64),
-    /// Beside the house, for tests: anybody's dev-dependency.
+    /// A test support crate. Product crates may use it only as a dev-dependency.
     Tests,
-    /// Beside the house, a tool: nobody's dependency.
+    /// A tool. No crate may depend on it.
     Tools,
 }
 
-/// The place a crate states, or a sentence saying what its statement lacks.
+/// Reads a crate's declared position, or explains why the declaration is invalid.
 pub(crate) fn place(package: &Package) -> Result<Place, String> {
     let name = &package.name;
     let stated = &package.metadata["purlin"];
@@ -59,7 +59,7 @@ pub(crate) fn place(package: &Package) -> Result<Place, String> {
     }
 }
 
-/// Every edge between workspace members that goes up or sideways, each with both names.
+/// Lists invalid declarations, and every dependency between workspace members that breaks the rule.
 pub(crate) fn violations(metadata: &Metadata) -> Vec<String> {
     let mut broken = Vec::new();
     let mut places = BTreeMap::new();
@@ -93,7 +93,7 @@ pub(crate) fn violations(metadata: &Metadata) -> Vec<String> {
     broken
 }
 
-/// Why an edge of this kind is not allowed, if it is not.
+/// Returns the reason if this dependency is forbidden.
 fn objection(from: Place, to: Place, kind: DependencyKind) -> Option<&'static str> {
     match (from, to) {
         (_, Place::Tools) => Some("tools are nobody's dependency"),
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// A member's name, what it states about its place, and its dependencies with their kinds.
+    /// A member's name, its declared position, and its dependencies with their kinds.
     type Member<'a> = (&'a str, Value, &'a [(&'a str, Option<&'a str>)]);
 
     /// A workspace of the given members, as `cargo metadata` would describe it.

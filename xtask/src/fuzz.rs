@@ -1,8 +1,8 @@
-//! `cargo xtask fuzz`: hostile bytes for the decoders, for as long as asked.
+//! `cargo xtask fuzz`: fuzzes the decoders for a given time.
 //!
-//! cargo-fuzz needs a nightly compiler for its instrumentation and this project builds on stable,
-//! so the generator is proptest: the same properties that `cargo test` runs briefly, in release and
-//! until the time is up.
+//! cargo-fuzz needs a nightly compiler and this project builds on stable, so proptest generates the
+//! input. The properties that `cargo test` runs briefly run here in release mode until the time is
+//! up.
 
 use clap::Args;
 

@@ -1,8 +1,8 @@
-//! What cargo lacks: `cargo xtask <task>`.
+//! Development tasks, run as `cargo xtask <task>`.
 //!
-//! Read in this order: [`checkout`] knows where things are and runs programs, [`suite`] is
-//! `cargo xtask test`, the rest are its steps ([`packages`], [`floors`], [`unused`], [`docs`], [`tools`]) and
-//! the long tasks ([`bench`], [`fuzz`], [`sim`]).
+//! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
+//! `cargo xtask test`. The other modules are its steps ([`packages`], [`floors`], [`unused`],
+//! [`docs`], [`tools`]) and the long-running tasks ([`bench`], [`fuzz`], [`sim`]).
 #![expect(
     clippy::print_stdout,
     reason = "a task's result is what it prints; there is no other reader"
@@ -42,15 +42,16 @@ struct Arguments {
 enum Task {
     /// Installs what the tests need, then runs every check; stops at the first that fails.
     Test(suite::Options),
-    /// Builds purlin and the benches in release and prints the table of bars beside our peers.
+    /// Builds purlin and the benchmarks in release mode, and compares the results with targets and
+    /// other systems.
     Bench(bench::Options),
-    /// Checks that every crate depends only on lower floors.
+    /// Checks that every crate depends only on crates in lower layers (floors).
     Floors,
-    /// Checks what the documents claim about the tree: paths, links, tests, dependencies, commands.
+    /// Checks the paths, links, tests, dependencies and commands named in the documentation.
     DocsCheck,
-    /// Plays scenarios in simulated worlds: one seed again, or many.
+    /// Runs simulation scenarios: replays one seed, or runs many.
     Sim(sim::Options),
-    /// Feeds the frame and datagram decoders hostile bytes for a while.
+    /// Fuzzes the frame and datagram decoders.
     Fuzz(fuzz::Options),
 }
 

@@ -5,10 +5,10 @@ use std::process::{self, Command};
 use crate::checkout::{Failure, capture};
 use crate::packages;
 
-/// The variable by which `crates/purlin-cli/tests/namespaces.rs` learns that it must not skip.
+/// The environment variable that forbids `crates/purlin-cli/tests/namespaces.rs` to skip.
 pub(crate) const REQUIRED: &str = "PURLIN_NAMESPACES_REQUIRED";
 
-/// Makes sure that a namespace can be made here, or says in one sentence why not.
+/// Installs the required packages and checks that a network namespace can be created.
 pub(crate) fn available() -> Result<(), Failure> {
     packages::ensure(packages::FOR_NAMESPACES)?;
     if !packages::is_root() {
@@ -18,7 +18,7 @@ pub(crate) fn available() -> Result<(), Failure> {
     capture(Command::new("ip").args(["netns", "add", &name])).map_err(|Failure(why)| {
         Failure(format!("the kernel refused a network namespace: {why}"))
     })?;
-    // nft in it as well: some containers allow the one and not the other.
+    // Also try nftables in the namespace: some containers allow namespaces but not nftables.
     let rules = capture(
         Command::new("ip").args(["netns", "exec", &name, "nft", "add", "table", "inet", "probe"]),
     );

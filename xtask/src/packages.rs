@@ -1,40 +1,40 @@
-//! Debian packages by name: what tests and benches need beyond Rust.
+//! Installs the Debian packages that tests and benchmarks need.
 
 use std::process::Command;
 
 use crate::checkout::{Failure, capture, on_path};
 
-/// A program and the Debian package that brings it.
+/// A program and the Debian package that provides it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Package {
     pub(crate) program: &'static str,
     pub(crate) package: &'static str,
 }
 
-/// What the tests in network namespaces call.
+/// The packages for the network namespace tests.
 pub(crate) const FOR_NAMESPACES: &[Package] = &[
     Package { program: "ip", package: "iproute2" },
     Package { program: "nft", package: "nftables" },
 ];
 
-/// What the tests of pages look at them with.
+/// The packages for the browser tests.
 pub(crate) const FOR_PAGES: &[Package] = &[Package { program: "chromium", package: "chromium" }];
 
 const ETCD: Package = Package { program: "etcd", package: "etcd-server" };
 
-/// What the tests of the feature `etcd` start.
+/// The packages for the tests of the `etcd` feature.
 pub(crate) const FOR_SERVICES: &[Package] = &[ETCD];
 
-/// The peers that the benches run beside us.
+/// The systems that the benchmarks compare Purlin with.
 pub(crate) const FOR_BENCHES: &[Package] = &[
     Package { program: "erl", package: "erlang-base" },
     Package { program: "nats-server", package: "nats-server" },
     ETCD,
-    // For ra, its Raft library.
+    // Provides ra, RabbitMQ's Raft library.
     Package { program: "rabbitmq-server", package: "rabbitmq-server" },
 ];
 
-/// Installs what is missing of `wanted`, with apt-get, as root or through sudo without a password.
+/// Installs the missing packages of `wanted` with apt-get, as root or through passwordless sudo.
 ///
 /// # Errors
 /// One sentence naming the packages and why they could not be installed.
@@ -70,7 +70,7 @@ pub(crate) fn ensure(wanted: &[Package]) -> Result<(), Failure> {
     }
 }
 
-/// What of `wanted` is not on this machine.
+/// Returns the packages of `wanted` whose program is not installed.
 pub(crate) fn missing(wanted: &[Package]) -> Vec<Package> {
     wanted.iter().copied().filter(|wanted| !on_path(wanted.program)).collect()
 }
@@ -80,7 +80,7 @@ pub(crate) fn is_root() -> bool {
     capture(Command::new("id").arg("-u")).is_ok_and(|id| id.trim() == "0")
 }
 
-/// The words to put before a command that needs root, or `None` when we cannot become root.
+/// Returns the prefix that runs a command as root, or `None` if that is not possible.
 fn elevation() -> Option<&'static [&'static str]> {
     if is_root() {
         return Some(&[]);

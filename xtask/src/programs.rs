@@ -1,7 +1,7 @@
 //! Runs the test programs that cargo has built, as many at a time as there are processors.
 //!
-//! `cargo test` runs one after the other. Most of them wait for clocks, disks and other processes, so that
-//! leaves the machine idle for half of the time.
+//! `cargo test` runs them sequentially. Most of them wait for timers, disks and other processes,
+//! which leaves the machine idle half of the time.
 
 use std::collections::VecDeque;
 use std::io::BufReader;
@@ -15,7 +15,7 @@ use cargo_metadata::{Artifact, Message, Package};
 
 use crate::checkout::{Checkout, Failure};
 
-/// A test program and what cargo tells it about its package.
+/// A test executable, with the package details that cargo would pass in its environment.
 struct Program {
     title: String,
     path: PathBuf,
@@ -52,17 +52,18 @@ impl Program {
     }
 }
 
-/// Builds with `build`, a `cargo test --no-run`, and runs all that it made.
+/// Runs `build`, a `cargo test --no-run` command, and then every test program that it built.
 ///
 /// # Errors
-/// What did not build, or the programs that failed; all others have run.
+/// Fails if the build or any test program fails. A failing program does not stop the others.
 pub(crate) fn build_and_run(
     checkout: &Checkout,
     build: &mut Command,
     environment: &[(&str, &str)],
 ) -> Result<(), Failure> {
     let mut programs = built(checkout, build)?;
-    // Those that start processes take longest; begun last, one would run alone.
+    // Programs that spawn processes take longest. Start them first, so that none runs alone at the
+    // end.
     programs.sort_by_key(|program| {
         let starts_processes = program.title.starts_with("crates/purlin-cli/tests");
         (!starts_processes, program.title.contains("/src/"), program.title.clone())
@@ -92,7 +93,7 @@ pub(crate) fn build_and_run(
     }
 }
 
-/// The test programs that `build` makes.
+/// Runs `build` and returns the test programs that it built.
 fn built(checkout: &Checkout, build: &mut Command) -> Result<Vec<Program>, Failure> {
     let mut cargo = build
         .arg("--message-format=json-render-diagnostics")
@@ -116,9 +117,9 @@ fn built(checkout: &Checkout, build: &mut Command) -> Result<Vec<Program>, Failu
     Ok(programs)
 }
 
-/// Prints what a program wrote, in one piece; whether it succeeded.
+/// Prints a program's output as one block. Returns whether the program succeeded.
 fn report(program: &Program, output: &std::io::Result<Output>, started: Instant) -> bool {
-    // One lock for all lines, so that those of two programs do not mix.
+    // Hold the lock throughout, so that the output of two programs does not interleave.
     static PRINTING: Mutex<()> = Mutex::new(());
     let _alone = PRINTING.lock().expect("printing does not panic");
     println!("\n{} ({:.1} s)", program.title, started.elapsed().as_secs_f64());

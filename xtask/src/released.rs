@@ -1,9 +1,10 @@
-//! Metrics that dashboards and alarms of an earlier release read.
+//! Checks that released metrics still exist, because dashboards and alarms depend on them.
 
 use crate::checkout::{Checkout, Failure};
 use crate::docs;
 
-/// The names of the first release; add a line when a release adds a metric. None is removed.
+/// The released metric names, starting from the first release. Add a line when a release adds a
+/// metric; never remove one.
 const METRICS: &str = include_str!("released/metrics.txt");
 
 /// Released metrics that no source file of the product names any more.

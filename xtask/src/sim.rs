@@ -1,55 +1,56 @@
-//! `cargo xtask sim`: scenarios in simulated worlds, one seed or many.
+//! `cargo xtask sim`: runs simulation scenarios with one seed or many.
 //!
-//! The work is done by the binary of `purlin-sim`; this builds it, in release when there is so much
-//! to play that the longer build pays, and knows where past offenders are kept.
+//! The `purlin-sim` binary does the work. This module builds it, in release mode if the run is long
+//! enough to justify that, and passes it the file of previously failing seeds.
 
 use clap::Args;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 
-/// From so many seeds on the optimised build is worth its time.
+/// The number of seeds from which a release build saves time overall.
 const RELEASE_FROM: u64 = 200;
-/// How many seeds of each scenario a run of all tests plays, besides a fresh one and past offenders.
+/// The number of seeds per scenario in `cargo xtask test`, besides one fresh seed and the
+/// previously failing seeds.
 const SEEDS_IN_TESTS: u64 = 8;
-/// The binary that plays; cargo puts it beside this program.
+/// The simulator binary. Cargo puts it in the same directory as xtask.
 const PROGRAM: &str = "purlin-sim";
-/// Where past offenders are kept.
+/// The file of previously failing seeds.
 const OFFENDERS: &str = "sim/seeds.toml";
 
-/// What to play.
+/// The scenarios and seeds to run.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Which scenario; without it, all of them.
+    /// The scenario to run. Default: all.
     #[arg(long)]
     scenario: Option<String>,
-    /// Plays this seed again.
+    /// Replays this seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Plays so many seeds of each scenario, past offenders first.
+    /// Runs this many seeds per scenario. Without `--scenario`, previously failing seeds run first.
     #[arg(long)]
     seeds: Option<u64>,
-    /// The first of them.
+    /// The first seed of the range.
     #[arg(long)]
     from: Option<u64>,
-    /// How many things are done before the world heals. Each scenario has its own default.
+    /// The number of steps before all faults are healed. Each scenario has its own default.
     #[arg(long)]
     steps: Option<u32>,
-    /// Prints the last so many lines of the trace.
+    /// Prints this many lines from the end of the trace.
     #[arg(long, requires = "seed")]
     trace: Option<usize>,
-    /// Worlds at once. Default: one for each processor.
+    /// The number of simulations to run in parallel. Default: one per processor.
     #[arg(long)]
     threads: Option<usize>,
     /// Lists the scenarios.
     #[arg(long)]
     list: bool,
-    /// Builds in release also for a few seeds.
+    /// Builds in release mode even for a few seeds.
     #[arg(long)]
     release: bool,
 }
 
 impl Options {
-    /// The arguments of the binary: each that was given, by its name.
+    /// Converts the given options to the simulator's arguments.
     fn arguments(&self) -> Vec<String> {
         let Self { scenario, seed, seeds, from, steps, trace, threads, list, release: _ } = self;
         let text = |number: Option<u64>| number.map(|number| number.to_string());
@@ -80,22 +81,22 @@ fn play(checkout: &Checkout, release: bool, arguments: &[String]) -> Result<(), 
     execute(command.arg("--").args(arguments))
 }
 
-/// Plays what was asked for.
+/// Runs the simulator with the given options.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
     let release = options.release || options.seeds.is_some_and(|seeds| seeds >= RELEASE_FROM);
     let mut arguments = options.arguments();
-    // A replay is about one run alone, and so is a sweep of one scenario.
+    // Previously failing seeds are skipped for a replay or a sweep of one scenario.
     if options.seeds.is_some() && options.scenario.is_none() {
         arguments.extend(["--offenders".to_owned(), OFFENDERS.to_owned()]);
     }
     play(checkout, release, &arguments)
 }
 
-/// What `cargo xtask test` plays: past offenders, the same few seeds every time, and one that is
-/// new for each commit.
+/// Runs the simulations of `cargo xtask test`: the previously failing seeds, a few fixed seeds, and
+/// one seed derived from the commit.
 ///
-/// With the binary that the tests have, and not by `cargo run --package`: for one package alone the
-/// features of everything below it are others, and all of it would be built once more.
+/// Reuses the binary from the workspace's test build. `cargo run --package` would select different
+/// features for the dependencies and rebuild them all.
 pub(crate) fn budget(checkout: &Checkout) -> Result<(), Failure> {
     let mut build = checkout.cargo();
     build.args(["test", "--quiet", "--workspace", "--all-features", "--locked", "--no-run"]);

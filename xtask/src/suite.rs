@@ -1,4 +1,4 @@
-//! `cargo xtask test`: every check, in the order in which a mistake is cheapest to hear about.
+//! `cargo xtask test`: runs every check, cheapest first.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use clap::Args;
 use crate::checkout::{Checkout, Failure, capture, run as execute};
 use crate::{docs, floors, namespaces, packages, programs, sim, tools, unused};
 
-/// What to run of the suite.
+/// The steps to run.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Runs only this step; may be given several times.
@@ -16,7 +16,7 @@ pub(crate) struct Options {
     only: Vec<String>,
 }
 
-/// A step: its name on the command line, what it is for, and how it is done.
+/// A step of the suite: its command-line name, description and function.
 struct Step {
     name: &'static str,
     does: &'static str,
@@ -49,21 +49,21 @@ const STEPS: &[Step] = &[
     Step { name: "doc-tests", does: "the code in doc comments and in README.md", run: doc_tests },
 ];
 
-/// What the steps leave behind for the summary.
+/// The state shared by the steps and the summary.
 #[derive(Debug, Default)]
 struct Log {
     /// Things that were not checked, each with its reason.
     skipped: Vec<String>,
-    /// Whether the tests in network namespaces can run here; unknown until somebody looked.
+    /// Whether network namespaces are available. `None` until checked.
     namespaces: Option<bool>,
-    /// Whether pages can be looked at here; unknown until somebody looked.
+    /// Whether a browser is available. `None` until checked.
     browser: Option<bool>,
-    /// Whether there is an etcd here; unknown until somebody looked.
+    /// Whether etcd is available. `None` until checked.
     etcd: Option<bool>,
 }
 
 impl Log {
-    /// Says now, and again in the summary, that something was not checked.
+    /// Prints a skipped check and records it for the summary.
     fn skip(&mut self, sentence: String) {
         println!("NOT CHECKED: {sentence}");
         self.skipped.push(sentence);
@@ -114,7 +114,7 @@ fn needed_packages(_: &Checkout, log: &mut Log) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Finds out once whether namespaces work here, and says so when they do not.
+/// Checks once whether network namespaces work, and records a skip if not.
 fn look_for_namespaces(log: &mut Log) -> bool {
     if let Some(known) = log.namespaces {
         return known;
@@ -129,10 +129,10 @@ fn look_for_namespaces(log: &mut Log) -> bool {
     answer.is_ok()
 }
 
-/// The variable by which `crates/purlin-browser` learns that its tests must not skip.
+/// The environment variable that forbids tests using `crates/purlin-browser` to skip.
 const BROWSER_REQUIRED: &str = "PURLIN_BROWSER_REQUIRED";
 
-/// Finds out once whether there is a browser that runs, and says so when there is none.
+/// Checks once whether Chromium runs, installing it if needed. Records a skip if it does not.
 fn look_for_browser(log: &mut Log) -> bool {
     if let Some(known) = log.browser {
         return known;
@@ -146,10 +146,10 @@ fn look_for_browser(log: &mut Log) -> bool {
     answer.is_ok()
 }
 
-/// The variable by which the tests of the feature `etcd` learn that they must not skip.
+/// The environment variable that forbids the tests of the `etcd` feature to skip.
 const ETCD_REQUIRED: &str = "PURLIN_ETCD_REQUIRED";
 
-/// Finds out once whether there is an etcd, and says so when there is none.
+/// Checks once for etcd, installing it if needed. Records a skip if it is unavailable.
 fn look_for_etcd(log: &mut Log) -> bool {
     if let Some(known) = log.etcd {
         return known;
@@ -180,7 +180,7 @@ fn clippy(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
 }
 
 fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
-    // `--lib`: the binary is called purlin like the façade, and their pages would collide.
+    // `--lib`: the binary and the library are both named purlin, so their pages would collide.
     execute(
         checkout
             .cargo()
@@ -193,7 +193,8 @@ fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
                 "--locked",
                 "--keep-going",
             ])
-            // A module's reading order names private modules too: links for us, text for users.
+            // Module docs link to private modules. In the public docs these links become plain
+            // text.
             .env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links"),
     )
 }

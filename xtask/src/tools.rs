@@ -1,12 +1,11 @@
-//! cargo-deny, at one version, installed where only this checkout sees it.
+//! Installs a pinned version of cargo-deny into this checkout's target directory.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::checkout::{Checkout, Failure, capture, run};
 
-/// Bump by hand: a new cargo-deny may know new lints, and CI must not fail on a day nobody changed
-/// anything.
+/// Update manually. A new cargo-deny may add lints, and CI must not start failing without a commit.
 const CARGO_DENY: &str = "0.20.2";
 
 /// The pinned cargo-deny, installed into the target directory unless it is already there.
@@ -25,7 +24,7 @@ pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
         .arg("--root")
         .arg(&root)
         .env("CARGO_TARGET_DIR", root.join("build")))?;
-    // Half a gigabyte that nobody needs again.
+    // Remove the build directory, which takes half a gigabyte and is not needed again.
     let build = root.join("build");
     std::fs::remove_dir_all(&build)
         .map_err(|error| Failure(format!("cannot remove {}: {error}", build.display())))?;

@@ -1,8 +1,8 @@
-//! Dependencies that no source file names: build time and risk for nothing.
+//! Finds dependencies that no source file names. They only add build time and risk.
 //!
-//! Rust's own lint for this sees one target at a time and cannot tell a dependency of the tests
-//! from one of the library. This looks for the crate's name as a word, which errs on the side of
-//! silence.
+//! Rust's own lint sees one target at a time and cannot distinguish test dependencies from library
+//! dependencies. This check searches for the crate's name as a word, so it may miss some unused
+//! ones.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn unused(checkout: &Checkout) -> Result<Vec<String>, Failure> {
             let word = renamed
                 .get(name.as_str())
                 .map_or_else(|| name.replace('-', "_"), |&crate_name| crate_name.to_owned());
-            // A library listed for tests too is there for its features.
+            // A dependency is repeated as a dev-dependency to enable additional features.
             let twice = dependency.kind == DependencyKind::Development
                 && package.dependencies.iter().any(|other| is_the_same(other, dependency));
             if !twice && !has_word(sources.seen_by(dependency.kind), &word) {

@@ -1,9 +1,9 @@
-//! Floors 0 to 7 take time, randomness, sockets, files and threads from outside.
+//! Checks that layers 0 to 7 get time, randomness, sockets, files and threads from the injected
+//! environment.
 //!
-//! A simulation repeats itself only as long as nobody reaches past its environment, and one line is
-//! enough to break it: a clock read in passing, a `select!` that polls in a random order. Such a
-//! line works in every other test, so it is looked for here. The few places where the world may
-//! enter are listed beside what may enter there.
+//! A simulation is deterministic only if no code bypasses its environment. One direct clock read,
+//! or one `select!` that polls in random order, breaks that and still passes every other test. This
+//! module searches the source for such calls, and lists the few files in which each is allowed.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -13,10 +13,10 @@ use crate::{
     floors::{Place, place},
 };
 
-/// The highest floor that a simulated node is made of.
+/// The highest layer that runs in a simulated node.
 const TOP: u64 = 7;
 
-/// What stands for a part of the world, and the files it may stand in.
+/// The non-deterministic calls, each with the files that may contain it.
 const DOORS: &[(&str, &[&str])] = &[
     ("Instant::now()", &["purlin-core/src/time.rs"]),
     ("SystemTime::now()", &["purlin-core/src/time.rs"]),
@@ -27,7 +27,7 @@ const DOORS: &[(&str, &[&str])] = &[
             "purlin-process/src/system.rs",
             "purlin/src/dev.rs",
             "purlin/src/environment.rs",
-            // A guard is a process of its own, beside a node and not in it; no simulated node starts one.
+            // The guard is a separate OS process, which simulated nodes never start.
             "purlin-dist/src/exec/guard.rs",
             // A configuration is checked before there is a node.
             "purlin/src/config/check.rs",
@@ -42,7 +42,7 @@ const DOORS: &[(&str, &[&str])] = &[
     ("thread::spawn", &["purlin-dist/src/exec/guard.rs"]),
     ("thread::sleep", &["purlin-dist/src/exec/os.rs"]),
     ("thread::Builder", &["purlin-store/src/log.rs", "purlin-store/src/shared/upkeep.rs"]),
-    // For disks that keep a thread waiting; simulated ones do not.
+    // For blocking disk I/O. Simulated disks do not block.
     (
         "spawn_blocking",
         &[
@@ -57,24 +57,23 @@ const DOORS: &[(&str, &[&str])] = &[
     ("TcpListener::bind", &["purlin-net/src/network.rs"]),
     ("UdpSocket::bind", &["purlin-net/src/network.rs"]),
     ("lookup_host", &["purlin-cluster/src/discovery/static_seeds.rs"]),
-    // The output of programs, which no simulated node runs.
+    // `exec/files.rs` stores program output. Simulated nodes run no programs.
     ("tokio::fs", &["purlin-cluster/src/discovery/seed_file.rs", "purlin-dist/src/exec/files.rs"]),
     (
         "std::fs::",
         &[
             "purlin-store/src/disk.rs",
-            // Whom to ask for names; a simulated node has no name servers.
+            // Reads the resolver configuration. Simulated nodes have no name servers.
             "purlin-cluster/src/discovery/dns.rs",
             "purlin/src/config/check.rs",
             "purlin/src/config/source.rs",
-            // Read only where memory has a limit, which no simulated node has.
+            // Reads files only if a memory limit is set, which simulated nodes never have.
             "purlin/src/memory.rs",
         ],
     ),
 ];
 
-/// Every line of the house that lets the world in where it should not, and every door that nobody
-/// uses any more.
+/// Finds forbidden non-deterministic calls, and entries of `DOORS` that are no longer needed.
 fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut found = Vec::new();
     let mut used = BTreeSet::new();
@@ -106,20 +105,20 @@ fn is_test(path: &Path) -> bool {
     path.components().any(|part| matches!(part.as_os_str().to_str(), Some("tests.rs" | "tests")))
 }
 
-/// The leaks of one file with their line numbers; its doors are noted in `used`.
+/// Returns one file's forbidden calls with their line numbers. Records its allowed calls in `used`.
 fn leaks_in<'a>(
     text: &str,
     name: &str,
     used: &mut BTreeSet<(&'a str, &'a str)>,
 ) -> Vec<(usize, String)> {
     let mut found = Vec::new();
-    // A module of tests written out ends the file; one in a file of its own does not.
+    // Stop at an inline test module. A `mod tests;` declaration does not end the search.
     let end = text.find("\nmod tests {").unwrap_or(text.len());
     let code: Vec<(usize, &str)> = (1..)
         .zip(text[..end].lines())
         .filter(|(_, line)| !line.trim_start().starts_with("//"))
         .collect();
-    // Tokio's clock is the runtime's, which a simulation drives.
+    // Tokio's `Instant` is allowed, because the simulation controls the runtime's clock.
     let has_tokio_instant = text[..end]
         .split("\nuse tokio::")
         .skip(1)
