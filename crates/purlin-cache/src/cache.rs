@@ -639,34 +639,56 @@ impl RawCache {
         Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
         E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
     {
-        let key = Self::key(key.as_ref())?;
-        let entry = match self.look(&key).await {
-            Ok(entry) => entry,
-            Err(error) => {
-                tracing::debug!(%error, cache = %self.core.name, "not readable; loading");
-                None
-            }
+        self.decoded_or_loaded(Self::key(key.as_ref())?, Some, load).await
+    }
+
+    /// Implements [`RawCache::get_or_load`]. A value that `decode` rejects is removed and reloaded.
+    async fn decoded_or_loaded<V, F, Fut, E>(
+        &self,
+        key: Bytes,
+        decode: impl Fn(Bytes) -> Option<V>,
+        load: F,
+    ) -> Result<Option<V>, LoadError>
+    where
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
+    {
+        let miss = |error: CacheError| {
+            tracing::debug!(%error, cache = %self.core.name, "not readable; loading");
+            None
         };
+        let mut entry = self.look(&key).await.unwrap_or_else(miss);
         let counts = &self.core.counts;
-        match self.judge(entry.as_deref()) {
-            Found::Fresh(value) => {
+        let found = self.judge(entry.as_deref());
+        let is_stale = matches!(found, Found::Stale(_));
+        match found {
+            Found::Fresh(None) => {
                 self.saw(&key, true);
-                Ok(value)
+                return Ok(None);
             }
-            Found::Stale(value) => {
-                count(&counts.stale_hits);
-                drop(self.fly(&key, entry.as_deref(), load));
-                Ok(Some(value))
-            }
-            Found::Nothing => {
-                self.saw(&key, false);
-                let ticket = self.fly(&key, entry.as_deref(), load);
-                if !ticket.is_first {
-                    count(&counts.loads_shared);
+            Found::Fresh(Some(value)) | Found::Stale(value) => {
+                if let Some(value) = decode(value) {
+                    if is_stale {
+                        count(&counts.stale_hits);
+                        drop(self.fly(&key, entry.as_deref(), load));
+                    } else {
+                        self.saw(&key, true);
+                    }
+                    return Ok(Some(value));
                 }
-                ticket.wait().await
+                // If the removal fails, the next call repeats it.
+                Box::pin(self.remove(&key)).await.ok();
+                entry = self.look(&key).await.unwrap_or_else(miss);
             }
+            Found::Nothing => {}
         }
+        self.saw(&key, false);
+        let ticket = self.fly(&key, entry.as_deref(), load);
+        if !ticket.is_first {
+            count(&counts.loads_shared);
+        }
+        Ok(ticket.wait().await?.and_then(decode))
     }
 
     fn fly<F, Fut, E>(&self, key: &Bytes, seen: Option<&Entry>, load: F) -> Ticket
@@ -913,7 +935,8 @@ impl<V: Serialize + DeserializeOwned> Cache<V> {
             let json = found.map(|value| Self::encode(&value)).transpose()?;
             Ok::<_, Box<dyn Error + Send + Sync>>(json)
         };
-        Ok(self.decode(self.raw.get_or_load(key, encoded).await?))
+        let decode = |json| self.decode(Some(json));
+        self.raw.decoded_or_loaded(RawCache::key(key)?, decode, encoded).await
     }
 }
 

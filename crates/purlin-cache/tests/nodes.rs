@@ -628,3 +628,16 @@ async fn what_is_out_of_bounds_is_refused_with_its_bound_and_counted() {
     assert_eq!(words.get("w").await.unwrap(), None);
     assert_eq!(words.stats().undecodable, 1);
 }
+
+#[tokio::test]
+async fn a_value_that_does_not_decode_is_loaded_again() {
+    for config in [CacheConfig::local(), CacheConfig::near(), CacheConfig::replicated(), patient()]
+    {
+        let nodes = cluster_of(1).await;
+        let prices: Cache<u32> = nodes[0].open(&config).typed();
+        prices.raw().put("beam", "\"twelve\"", Ttl::Usual).await.unwrap();
+        let loaded = prices.get_or_load("beam", async || Ok::<_, std::io::Error>(Some(12))).await;
+        assert_eq!(loaded.unwrap(), Some(12), "{config:?}");
+        assert_eq!(prices.get("beam").await.unwrap(), Some(12), "{config:?}");
+    }
+}

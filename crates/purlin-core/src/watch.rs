@@ -16,7 +16,7 @@ use std::{
 
 /// The sender was dropped, so the value will not change again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody is left to change the value")]
+#[error("the sender was dropped")]
 pub struct Closed;
 
 struct Shared<T> {
@@ -199,11 +199,18 @@ impl<T> Receiver<T> {
         &mut self,
         mut is_wanted: impl FnMut(&T) -> bool,
     ) -> Result<Ref<'_, T>, Closed> {
+        let Self { shared, seen } = self;
         loop {
-            if is_wanted(&self.borrow_and_update()) {
-                return Ok(self.borrow());
+            {
+                // Keep the lock, so that the sender cannot replace the value after the check.
+                let value = shared.borrow();
+                *seen = shared.queue().version;
+                if is_wanted(&value) {
+                    return Ok(value);
+                }
             }
-            self.changed().await?;
+            let mut place = Place { shared, ticket: None };
+            poll_fn(|cx| Pin::new(&mut place).poll_past(*seen, cx)).await?;
         }
     }
 }
@@ -345,5 +352,25 @@ mod tests {
             poll(pin!(receiver.wait_for(|value| *value == 2)), Waker::noop()),
             Poll::Ready(Ok(_))
         ));
+    }
+
+    #[test]
+    fn wait_for_returns_the_value_that_satisfied_the_predicate() {
+        for _ in 0..100 {
+            let (sender, mut receiver) = channel(0);
+            let shared = Arc::clone(&receiver.shared);
+            std::thread::scope(|scope| {
+                let is_zero = |value: &i32| {
+                    scope.spawn(|| sender.send_replace(1));
+                    // Give the sender time to queue for the lock, which then refuses new readers.
+                    for _ in (0..1_000).take_while(|_| shared.value.try_read().is_ok()) {
+                        std::thread::yield_now();
+                    }
+                    *value == 0
+                };
+                let found = poll(pin!(receiver.wait_for(is_zero)), Waker::noop());
+                assert!(matches!(found, Poll::Ready(Ok(value)) if *value == 0));
+            });
+        }
     }
 }

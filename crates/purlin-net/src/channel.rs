@@ -152,7 +152,7 @@ impl ChannelSpec {
     }
 
     /// The four channels every node has, in the order of the [`ChannelId`] constants. Users append
-    /// their own. The bounds are estimates, intended to fit 64 peers into 2 GiB at worst.
+    /// their own. Their backlogs hold at most 120 MiB for a peer that reads nothing.
     #[must_use]
     pub fn built_in() -> Vec<Self> {
         let named = |name| Self::named(ChannelName::parse(name).expect("a literal that fits"));

@@ -85,6 +85,8 @@ pub(crate) struct Outbox {
     pending: Vec<u8>,
     /// Bytes handed to the writer and not yet on the socket.
     writing_bytes: usize,
+    /// The backlog when the latest message was refused for its size. A retry needs a smaller one.
+    refused_at_bytes: Option<usize>,
     bounds: Bounds,
     /// Payload bytes sent for which the receiver has not yet returned credit.
     unconsumed_bytes: u64,
@@ -102,6 +104,7 @@ impl Outbox {
         Self {
             pending: Vec::new(),
             writing_bytes: 0,
+            refused_at_bytes: None,
             bounds,
             unconsumed_bytes: 0,
             writer: Writer::Detached,
@@ -141,8 +144,10 @@ impl Outbox {
         if self.backlog_bytes() > self.bounds.backlog_bytes_max {
             self.pending.truncate(start);
             self.sent.full += 1;
+            self.refused_at_bytes = Some(self.backlog_bytes());
             return Err(self.full(Bound::Backlog));
         }
+        self.refused_at_bytes = None;
         self.finish(start, service, bytes);
         self.unconsumed_bytes += bytes as u64;
         self.sent.frames += 1;
@@ -289,7 +294,7 @@ impl Outbox {
     }
 
     pub(crate) fn has_room(&self) -> bool {
-        self.backlog_bytes() < self.bounds.backlog_bytes_max
+        self.backlog_bytes() < self.refused_at_bytes.unwrap_or(self.bounds.backlog_bytes_max)
     }
 
     pub(crate) fn backlog_bytes_max(&self) -> usize {

@@ -587,7 +587,7 @@ impl<S: Server> Mailbox<S> {
         let mut evicted = Vec::new();
         let (mut messages, mut left) = (fill.messages, fill.bytes);
         let mut batch = self.batch.lock();
-        // Infos, such as exits, must be delivered and are never evicted. They are few.
+        // Notifications from the runtime, such as exits, are never evicted. They are few.
         let fits = |messages: usize, left: usize| {
             messages < self.limits.messages_max
                 && (messages == 0 || left.saturating_add(bytes) <= self.limits.bytes_max)
@@ -623,7 +623,10 @@ impl<S: Server> Mailbox<S> {
 }
 
 fn oldest_message<S: Server>(items: &VecDeque<Envelope<S>>) -> Option<usize> {
-    items.iter().position(|envelope| !matches!(envelope.body, Body::Info(_)))
+    items.iter().position(|envelope| match &envelope.body {
+        Body::Info(info) => matches!(info, Info::Message(_)),
+        _ => true,
+    })
 }
 
 impl<S: Server> Mailbox<S> {

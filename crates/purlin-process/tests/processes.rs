@@ -1226,3 +1226,14 @@ async fn a_caller_elsewhere_hears_of_a_crash_and_of_an_end() {
     let before = back.answer(1).await.unwrap_err();
     assert_eq!(before, CallError::ExitedBefore(ExitReason::Killed));
 }
+
+#[tokio::test]
+async fn info_messages_cannot_overfill_a_mailbox_that_drops_the_oldest() {
+    let processes = Processes::for_tests();
+    let (puppet, _seen) = puppet(&processes, small(2, Overload::DropOldest)).await;
+    let _release = stuck(&puppet).await;
+    for n in 0..10_u32 {
+        puppet.send_info(n).unwrap();
+    }
+    assert_eq!(puppet.untyped().info().mailbox_messages, 2);
+}

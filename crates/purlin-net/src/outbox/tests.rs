@@ -199,3 +199,13 @@ proptest! {
         prop_assert_eq!(seen, expected);
     }
 }
+
+#[test]
+fn a_sender_whose_message_did_not_fit_waits_until_the_backlog_shrinks() {
+    let mut outbox = Outbox::new(bounds());
+    outbox.attach(window(1 << 20));
+    while send(&mut outbox, 99_000, Urgency::Now).is_ok() {}
+    assert!(!outbox.has_room(), "the sender would retry in a busy loop");
+    drain(&mut outbox);
+    assert!(outbox.has_room());
+}
