@@ -31,7 +31,7 @@ use crate::{
     Causal, CausalContext, Delta, DotStore, Knows, Replica,
     context::{Dots, WINDOW, bits_of},
     store::{Moved, Scope, Sum},
-    tree::{Entries, Node, Seek, Tree, TreeMap},
+    tree::{End, Entries, Node, Seek, Tree, TreeMap},
 };
 
 /// The size limit of a text in bytes. An insert beyond it is rejected. Joining the two sides of a
@@ -188,7 +188,7 @@ pub struct TextStore<R> {
 }
 
 /// Characters of one run that are adjacent in the text.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 struct Segment<R> {
     key: RunKey<R>,
     mask: u64,
@@ -554,19 +554,51 @@ impl<R: Replica> TextStore<R> {
         Some(Place { bunch: segment.key.0.clone(), at: segment.counter(within) })
     }
 
+    /// Returns a stretch that covers all changes since `before`: the index of its first character,
+    /// its old content and its new content. It may include unchanged characters.
+    ///
+    /// If `before` is an earlier clone of this text, the cost depends on the length of the stretch.
+    #[must_use]
+    pub fn changed_since(&self, before: &Self) -> (usize, String, String) {
+        let common = |from| self.order().common(before.order(), from, Segment::sum).count;
+        let prefix = common(End::Front);
+        let suffix = common(End::Back).min(self.chars().min(before.chars()) - prefix);
+        let [old, new] = [before, self].map(|text| text.slice(prefix..text.chars() - suffix));
+        (prefix, old, new)
+    }
+
+    /// Returns the characters in `range`.
+    fn slice(&self, range: Range<usize>) -> String {
+        let mut text = String::new();
+        self.visit(range, |run, mask, grows| match grows {
+            Grows::Right => text.push_str(&run.only(mask).chars),
+            Grows::Left => text.extend(run.only(mask).chars.chars().rev()),
+        });
+        text
+    }
+
     /// Returns the size in bytes of the characters in `range`.
     fn bytes_of(&self, range: Range<usize>) -> usize {
-        let (mut at, mut bytes) = (range.start, 0);
+        let mut bytes = 0;
+        self.visit(range, |run, mask, _| {
+            bytes += if mask == run.mask { run.chars.len() } else { run.only(mask).chars.len() };
+        });
+        bytes
+    }
+
+    /// Calls `each` for the segments in `range`, in reading order, with the mask of the characters
+    /// that lie in the range.
+    fn visit(&self, range: Range<usize>, mut each: impl FnMut(&Run, u64, Grows)) {
+        let mut at = range.start;
         while at < range.end
             && let Some((segment, within)) = self.find(at)
         {
             let upto = segment.len().min(within + (range.end - at));
             let mask = segment.first(upto) & !segment.first(within);
             let run = self.runs.get(&segment.key).expect("a segment shows what a run holds");
-            bytes += if mask == run.mask { run.chars.len() } else { run.only(mask).chars.len() };
+            each(run, mask, segment.grows);
             at += upto - within;
         }
-        bytes
     }
 
     /// Returns the anchor in `root` through which `bunch` descends from `root`. Returns `None` if

@@ -106,6 +106,66 @@ impl<T: PartialEq> PartialEq for Tree<T> {
 
 impl<T: Eq> Eq for Tree<T> {}
 
+/// The end of a tree at which a comparison starts.
+#[derive(Clone, Copy)]
+pub(crate) enum End {
+    Front,
+    Back,
+}
+
+/// The items and subtrees that a comparison has not visited yet. The next one is last.
+struct Unvisited<'a, T> {
+    items: Vec<&'a T>,
+    nodes: Vec<&'a Node<T>>,
+}
+
+impl<'a, T> Unvisited<'a, T> {
+    /// Returns the next subtree, unless items come before it.
+    fn node(&self) -> Option<&'a Node<T>> {
+        self.nodes.last().copied().filter(|_| self.items.is_empty())
+    }
+
+    /// Replaces the next subtree with its children.
+    fn expand(&mut self, from: End) {
+        let Some(node) = self.nodes.pop() else { return };
+        match (&node.items, from) {
+            (Items::Leaf(items), End::Front) => self.items.extend(items.iter().rev()),
+            (Items::Leaf(items), End::Back) => self.items.extend(items),
+            (Items::Inner(nodes), End::Front) => {
+                self.nodes.extend(nodes.iter().rev().map(Arc::as_ref))
+            }
+            (Items::Inner(nodes), End::Back) => self.nodes.extend(nodes.iter().map(Arc::as_ref)),
+        }
+    }
+}
+
+impl<T: PartialEq> Tree<T> {
+    /// Sums the items that both trees have at the end `from`. Shared nodes are not visited.
+    pub(crate) fn common(&self, other: &Self, from: End, of: impl Fn(&T) -> Sum) -> Sum {
+        let [mut ours, mut theirs] = [self, other].map(|tree| Unvisited {
+            items: Vec::new(),
+            nodes: tree.root.as_deref().into_iter().collect(),
+        });
+        let mut sum = Sum::default();
+        loop {
+            match (ours.node(), theirs.node()) {
+                (Some(mine), Some(their)) if std::ptr::eq(mine, their) => {
+                    sum = sum.add(mine.sum(&of));
+                    ours.nodes.pop();
+                    theirs.nodes.pop();
+                }
+                (Some(mine), Some(their)) if mine.len < their.len => theirs.expand(from),
+                (Some(_), _) => ours.expand(from),
+                (None, Some(_)) => theirs.expand(from),
+                (None, None) => match ours.items.pop().zip(theirs.items.pop()) {
+                    Some((mine, their)) if mine == their => sum = sum.add(of(mine)),
+                    _ => return sum,
+                },
+            }
+        }
+    }
+}
+
 impl<T: fmt::Debug> fmt::Debug for Tree<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()

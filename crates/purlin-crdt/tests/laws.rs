@@ -515,8 +515,7 @@ fn a_counter_at_its_end_says_so_and_keeps_its_value() {
 
 #[test]
 fn a_thousand_puts_are_a_thousand_keys_on_every_replica() {
-    // Guards against a failure of a comparable library, which permanently keeps only 200 of the
-    // keys.
+    // A limit on the size of one exchange must not limit the number of keys that arrive.
     let node = NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1));
     let clock = Hlc::new(&node);
     let mut writer = AwLwwMap::<u8, u32, u32>::default();

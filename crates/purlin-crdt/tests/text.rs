@@ -71,6 +71,7 @@ proptest! {
         let (mut inserted, mut deleted) = (Vec::new(), Vec::new());
         let mut looks: Vec<Vec<char>> = Vec::new();
         for step in &steps {
+            let earlier = docs.clone();
             match *step {
                 Step::Insert(who, at, count) => {
                     let doc = &mut docs[usize::from(who)];
@@ -95,8 +96,13 @@ proptest! {
                     docs[usize::from(to)].join(&from);
                 }
             }
-            for doc in &docs {
+            for (doc, before) in docs.iter().zip(&earlier) {
                 let text: Vec<char> = doc.to_string().chars().collect();
+                let (at, old, new) = doc.store().changed_since(before.store());
+                let mut patched: Vec<char> = before.to_string().chars().collect();
+                let replaced = patched.splice(at..at + old.chars().count(), new.chars());
+                prop_assert_eq!(replaced.collect::<String>(), old);
+                prop_assert_eq!(&patched, &text);
                 prop_assert_eq!(doc.chars(), text.len());
                 prop_assert_eq!(doc.store().bytes(), text.iter().map(|c| c.len_utf8()).sum::<usize>());
                 // The incrementally updated reading order must equal a rebuilt one.
@@ -332,4 +338,17 @@ fn a_text_written_in_too_many_places_says_so() {
     let mut doc: Doc = postcard::from_bytes(&bytes).unwrap();
     let refused = doc.insert(&1, 0, "x").unwrap_err();
     assert_eq!(refused, TextError::TooManyBunches { bunches: BUNCHES_MAX });
+}
+
+#[test]
+fn the_changed_stretch_of_a_long_text_is_short() {
+    let mut doc = Doc::default();
+    drop(doc.insert(&0, 0, &"abc".repeat(100_000)).unwrap());
+    for at in [0, 77, 150_001, 300_003] {
+        let before = doc.clone();
+        drop(doc.insert(&1, at, "X").unwrap());
+        let (from, old, new) = doc.store().changed_since(before.store());
+        assert!(old.len() <= 128 && new.len() == old.len() + 1, "{old} {new}");
+        assert_eq!(new.find('X'), Some(at - from));
+    }
 }

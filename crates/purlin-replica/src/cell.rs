@@ -579,6 +579,22 @@ impl Cell {
         changed_in(&before.parts().unwrap_or(&nothing).map, &now.map)
     }
 
+    /// Returns the elements that were added to the set since `before`, and those that were removed.
+    #[must_use]
+    pub fn changed_elements(&self, before: &Self) -> (Vec<Bytes>, Vec<Bytes>) {
+        let nothing = Parts::default();
+        let [before, now] = [before, self].map(|cell| &cell.parts().unwrap_or(&nothing).set);
+        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        for difference in before.differences(now) {
+            match difference {
+                (element, None, _) => added.push(element.clone()),
+                (element, _, None) => removed.push(element.clone()),
+                _ => {}
+            }
+        }
+        (added, removed)
+    }
+
     /// Like [`Cell::changed_fields`], for the paths of the nested map.
     #[must_use]
     pub fn changed_leaves(&self, before: &Self) -> Vec<(Path, Option<Written>)> {

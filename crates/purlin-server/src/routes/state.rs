@@ -158,8 +158,12 @@ fn change_report(app: &App, change: &Change) -> StateChange {
         }
         Kind::Text => {
             let text = |cell: &Cell| cell.text().map(ToString::to_string).unwrap_or_default();
-            let Splice { at, delete, insert } = Splice::between(&text(before), &text(now));
-            let splice = SpliceReport { at: at as u64, delete: delete as u64, insert };
+            let (from, old, new) = match before.text().zip(now.text()) {
+                Some((before, now)) => now.changed_since(before),
+                None => (0, text(before), text(now)),
+            };
+            let Splice { at, delete, insert } = Splice::between(&old, &new);
+            let splice = SpliceReport { at: (from + at) as u64, delete: delete as u64, insert };
             StateChange { splice: Some(splice), ..report }
         }
         Kind::Map if !key_is_given => {
@@ -174,9 +178,8 @@ fn change_report(app: &App, change: &Change) -> StateChange {
             StateChange { entries, removed, ..report }
         }
         Kind::Set if !key_is_given => {
-            let new = now.elements().filter(|one| !before.contains(one));
-            let gone = before.elements().filter(|one| !now.contains(one));
-            let (added, removed) = (new.map(listed).collect(), gone.map(listed).collect());
+            let (added, removed) = now.changed_elements(before);
+            let [added, removed] = [added, removed].map(|all| all.iter().map(listed).collect());
             StateChange { added, removed, ..report }
         }
         Kind::NestedMap => {
