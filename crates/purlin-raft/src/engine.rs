@@ -574,11 +574,6 @@ impl Engine {
         ReadError::NotLeader(self.leader())
     }
 
-    /// Whether this node leads as the only voter.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.0.gate.standing().is_some_and(|standing| standing.is_alone)
-    }
-
     /// Returns the index that a linearizable read must see. Works only on the leader, which first
     /// confirms its leadership with a majority.
     ///

@@ -200,7 +200,15 @@ impl Shell {
     /// Whether this node has left the cluster, so that no other member replies to it. Always false
     /// for a sole voter, which accepts commands until it is stopped.
     fn has_left(&self) -> bool {
-        self.rpc.cluster().has_left() && !self.engine().is_some_and(|engine| engine.is_alone())
+        self.rpc.cluster().has_left() && !self.is_only_voter()
+    }
+
+    fn is_only_voter(&self) -> bool {
+        let Some(engine) = self.engine() else { return false };
+        let voters = engine.standing().voters;
+        // A group that is not initialised yet has only its configured voters.
+        let voters = if voters.is_empty() { &self.voters } else { &voters };
+        voters.iter().eq([&self.me])
     }
 
     /// Waits until the group has permanently ended.

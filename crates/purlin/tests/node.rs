@@ -55,7 +55,7 @@ struct Ledger {
 #[purlin::server]
 impl Ledger {
     #[init]
-    fn open((node, saved): (Node, tokio::sync::mpsc::UnboundedSender<Result<(), String>>)) -> Self {
+    fn open(node: Node, saved: tokio::sync::mpsc::UnboundedSender<Result<(), String>>) -> Self {
         Self { node, saved }
     }
 
@@ -81,7 +81,7 @@ async fn processes_of_a_node_that_is_alone_can_still_save_when_it_stops() {
     let builder = Node::builder().name("n1").dev(&authority).data_dir(dir.path());
     let node = builder.raft_voters(["n1"]).start().await.unwrap();
     let (saved, mut outcome) = tokio::sync::mpsc::unbounded_channel();
-    let ledger = LedgerHandle::spawn(node.processes(), (node.clone(), saved)).await.unwrap();
+    let ledger = LedgerHandle::spawn(node.processes(), node.clone(), saved).await.unwrap();
     assert!(ledger.is_open().await.unwrap());
     node.shutdown().await;
     assert_eq!(outcome.recv().await, Some(Ok(())));
