@@ -215,7 +215,7 @@ async fn a_child_that_is_begun_once_is_interrupted_by_the_deadline_of_a_drain_an
     let (_, stays) = cluster.nodes.first_key_value().unwrap();
     let supervisor = stays.supervisor("test").unwrap();
     let status = || supervisor.status("job").map(|status| status.to_string());
-    let expected = format!("interrupted: {} has left", node.id().name);
+    let expected = format!("interrupted: the drain deadline of {} passed", node.id().name);
     until("it is listed as interrupted", || status() == Some(expected.clone())).await;
     assert!(stays.processes().list().iter().all(|it| it.kind != "Slow"), "it is begun again");
 }

@@ -297,10 +297,17 @@ impl Until {
 
 impl io::Read for Until {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.until.map(|until| until - self.clock.continuous());
-        // A zero timeout is an error, which ends the read once the deadline has passed.
-        self.node.set_read_timeout(left)?;
-        self.node.read(buffer)
+        // Socket timeouts do not count suspended time, so check the clock this often.
+        const SLICE: Duration = Duration::from_millis(250);
+        loop {
+            let left = self.until.map(|until| (until - self.clock.continuous()).min(SLICE));
+            // A zero timeout is an error, which ends the read once the deadline has passed.
+            self.node.set_read_timeout(left)?;
+            match self.node.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && left == Some(SLICE) => {}
+                read => return read,
+            }
+        }
     }
 }
 

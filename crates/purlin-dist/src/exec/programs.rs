@@ -26,6 +26,9 @@ pub const PROGRAMS: &str = "exec";
 const FIND_WITHIN: Duration = Duration::from_secs(2);
 /// Timeout for asking a singleton's node for its fencing token.
 const FENCE_WITHIN: Duration = Duration::from_secs(1);
+/// How long a start waits for a stopped program of the same name. Longer than the default grace.
+const EXIT_WITHIN: Duration = Duration::from_secs(12);
+const EXIT_POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// The stored form of a spec. Each version is a variant, and older releases reject unknown ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +147,9 @@ pub enum RunError {
     /// No node that is up runs programs.
     #[error("no node runs programs: set exec.enabled in the purlin.toml of those that may")]
     NoHost,
+    /// A stopped program of this name has not exited yet. Nothing was started. Retry later.
+    #[error("a stopped program of this name has not exited yet: retry after its grace period")]
+    Stopping,
     /// The supervisor failed to start the program.
     #[error(transparent)]
     Start(#[from] StartChildError),
@@ -155,9 +161,10 @@ impl RunError {
     pub fn outcome(&self) -> Outcome {
         match self {
             // The guard cleans up a program that failed during startup.
-            Self::Start(StartChildError::Kind(_)) | Self::Spec(_) | Self::NoHost => {
-                Outcome::NotDone
-            }
+            Self::Start(StartChildError::Kind(_))
+            | Self::Spec(_)
+            | Self::NoHost
+            | Self::Stopping => Outcome::NotDone,
             Self::Start(error) => error.outcome(),
         }
     }
@@ -167,6 +174,7 @@ impl RunError {
     pub fn advice(&self) -> Advice {
         match self {
             Self::Start(StartChildError::Kind(_)) | Self::Spec(_) | Self::NoHost => Advice::GiveUp,
+            Self::Stopping => Advice::Retry,
             Self::Start(error) => error.advice(),
         }
     }
@@ -246,6 +254,7 @@ impl Programs {
     pub async fn run(&self, name: &str, spec: ExecSpec, wish: Wish) -> Result<Ran, RunError> {
         check_name(name)?;
         spec.check()?;
+        self.wait_for_earlier_run(name).await?;
         let options = options(&spec, wish);
         match self.supervisor.start_child::<ExecKind>(name, &StoredSpec::V1(spec), options).await {
             Ok(_) => Ok(Ran::Started),
@@ -260,6 +269,22 @@ impl Programs {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Waits until no reachable node is still stopping a removed program called `name`.
+    async fn wait_for_earlier_run(&self, name: &str) -> Result<(), RunError> {
+        let (all, request) = (Selector::all(), name.to_owned());
+        let exited = async {
+            while self.which(name).is_none() {
+                let others = self.rpc.multi_call(&all, logs::RUNS, &request, FIND_WITHIN).await;
+                if !self.logs.runs(name) && !others.iter().any(|(_, runs)| *runs == Ok(true)) {
+                    return;
+                }
+                tokio::time::sleep(EXIT_POLL_EVERY).await;
+            }
+        };
+        let waited = tokio::time::timeout(EXIT_WITHIN, exited).await;
+        waited.map_err(|_elapsed| RunError::Stopping)
     }
 
     /// Stops and removes the program `name`. Waits for it to exit, which may take its grace period.

@@ -568,10 +568,10 @@ impl Supervisor {
     /// # Guarantees
     /// The child is not restarted on any node, even if several nodes just started it and their
     /// records have not arrived here. Partitioned: the other side stops it when the partition
-    /// heals.
+    /// heals. After a failover, [`Stopped::Ended`] does not cover a copy on the lost node.
     ///
     /// # Cancel safety
-    /// Dropping the future does not cancel the removal.
+    /// Dropping the future does not cancel the removal. A repeated call waits for the same exit.
     pub async fn stop_child(&self, id: &str) -> Result<Stopped, SupervisorError> {
         self.stop_child_within(id, STOP_WITHIN).await
     }
@@ -980,10 +980,11 @@ impl Room {
         within: Duration,
     ) -> Result<Stopped, SupervisorError> {
         let absent = || SupervisorError::Absent(id.to_string());
-        let (known, node) = {
+        let (known, stopping, node) = {
             let state = self.state.lock();
             let place = state.core.child(id).and_then(|(_, place)| place);
-            (state.core.version(id), place.map(|place| place.node.clone()))
+            let node = place.map(|place| place.node.clone()).filter(|node| *node != hub.me);
+            (state.core.version(id), state.core.version_here(id), node)
         };
         let age = |version: HlcTimestamp| {
             hub.clock.wall().as_millis().saturating_sub(version.millis().as_millis())
@@ -992,19 +993,25 @@ impl Room {
             if self.stop_here(hub, id, version).await {
                 return Ok(Stopped::Ended);
             }
-            let node = node.filter(|node| *node != hub.me);
             return Ok(self.stop_elsewhere(hub, node.as_ref(), id, version, within).await);
         }
         // Other nodes may have started the child concurrently, each with its own spec version and
         // process.
-        let version = hub.latest_version(self, id).await.max(known).ok_or_else(absent)?;
+        let version =
+            hub.latest_version(self, id).await.max(known).max(stopping).ok_or_else(absent)?;
         // Advance the clock past `version`, so that a later start here creates a new child. If this
         // fails, that start fails too.
         hub.records.now_after(version).ok();
         let here = self.stop_here(hub, id, version);
-        let (_, elsewhere) =
+        // A call to all members omits the child's node if that is down or has left.
+        let lost =
+            node.filter(|node| self.state.lock().core.gone_for(hub.clock.now(), node).is_some());
+        let (_, mut stopped) =
             tokio::join!(here, self.stop_elsewhere(hub, None, id, version, within));
-        Ok(elsewhere)
+        if stopped == Stopped::Ended && lost.is_some() {
+            stopped = self.stop_elsewhere(hub, lost.as_ref(), id, version, within).await;
+        }
+        Ok(stopped)
     }
 
     /// Asks other nodes to stop the child. `node` is its last known location.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use purlin_core::Instant;
 
-use super::{Core, HAND_OFFS_MAX, Output, Stage, Then};
+use super::{Core, HAND_OFFS_MAX, Output, Stage, StopWhy, Then};
 use crate::supervisor::record::{Cause, PlaceState, Spec};
 
 /// Draining.
@@ -35,6 +35,26 @@ impl Core {
         for id in here {
             self.hand_off(now, &id, out);
             self.reschedule(now, &id);
+        }
+    }
+
+    /// Stops the programs that the drain could not move, and marks run-once programs as
+    /// interrupted. The node is still a member, so other nodes can read their last output.
+    ///
+    /// This applies to all kinds that support running once. Other children keep answering calls
+    /// until the node has left.
+    pub(crate) fn stop_stranded(&mut self, out: &mut Vec<Output>) {
+        let is_program =
+            |id: &&Arc<str>| self.child(id).is_some_and(|(spec, _)| self.once.contains(&spec.kind));
+        let ids: Vec<Arc<str>> = self.children.ids().filter(is_program).cloned().collect();
+        for id in ids {
+            let Some(local) = self.local_of_any(&id) else { continue };
+            let Stage::Running(process) = local.stage else { continue };
+            local.stage = Stage::Stopping(Some(process));
+            out.push(Output::Stop(Arc::clone(&id), process, StopWhy::Elsewhere));
+            if self.runs_once(&id) {
+                self.interrupt(&id, &format!("the drain deadline of {} passed", self.me.name), out);
+            }
         }
     }
 

@@ -233,4 +233,13 @@ mod tests {
         assert_eq!(place.unwrap().state, PlaceState::Running(ProcessId(7)));
         assert!(!scene.is_started());
     }
+
+    #[test]
+    fn a_child_that_misses_the_drain_deadline_is_interrupted_with_that_cause() {
+        let mut scene = Scene::new("n1");
+        scene.core.drain(NOW, &mut scene.out);
+        scene.core.stop_stranded(&mut scene.out);
+        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Shutdown, &mut scene.out);
+        assert!(scene.is_interrupted("the drain deadline of n1 passed"));
+    }
 }

@@ -152,6 +152,11 @@ impl Core {
         self.complete
     }
 
+    /// Returns the spec version of the child's local process, also while a removed child stops.
+    pub(crate) fn version_here(&self, id: &str) -> Option<HlcTimestamp> {
+        Some(self.children.get(id)?.local.as_ref()?.spec)
+    }
+
     /// What is left here of the child `id` that was removed as of `version`.
     pub(crate) fn remains(&self, id: &str, version: HlcTimestamp) -> Remains {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());

@@ -86,9 +86,11 @@ impl Core {
         }
         if let Some(from) = lost_from {
             let (how, after) = (self.absence(&node), from.saturating_since(now));
-            let gone = ChildStatus::NodeGone { node, how, after };
-            let none = if after.is_zero() { self.without_node(spec) } else { None };
-            return none.unwrap_or(gone);
+            if self.is_once(spec) {
+                let needs = format!("{}, which {how}; it is not started again", node.name).into();
+                return ChildStatus::Waiting { node, needs };
+            }
+            return self.without_node(spec).unwrap_or(ChildStatus::NodeGone { node, how, after });
         }
         let outlook = child.outlook.as_ref();
         if let Some(needs) = outlook.and_then(|outlook| outlook.needs.clone()) {

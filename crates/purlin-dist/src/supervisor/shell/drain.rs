@@ -47,17 +47,24 @@ impl DrainHook for HandOver {
             if !waits_for.is_empty() {
                 tracing::info!(children = %waits_for, "the drain waits for children that run once");
             }
+            let stop_stranded = || {
+                for room in hub.all() {
+                    room.step(&hub, |core, _, out| core.stop_stranded(out));
+                }
+            };
             let mut emptied_at = hub.clock.now();
+            let mut stranded = None;
             loop {
                 let rooms = hub.all();
                 let here: usize = rooms.iter().map(|room| room.state.lock().core.here()).sum();
                 if here == 0 {
-                    return Ok(());
+                    return stranded.map_or(Ok(()), Err);
                 }
                 let now = hub.clock.now();
                 let left = deadline.remaining(now).unwrap_or_default();
                 if left < DRAIN_RESERVE {
                     let interrupted = finishing();
+                    stop_stranded();
                     if !interrupted.is_empty() {
                         return Err(format!("interrupted before they had finished: {interrupted}"));
                     }
@@ -65,8 +72,12 @@ impl DrainHook for HandOver {
                 }
                 if rooms.iter().any(|room| room.state.lock().core.is_emptying()) {
                     emptied_at = now;
+                } else if let Some(problem) = stranded {
+                    return Err(problem);
                 } else if now.saturating_since(emptied_at) >= NO_TAKER_FOR {
-                    return Err(format!("{here} children end here: no other node could take them"));
+                    stop_stranded();
+                    stranded =
+                        Some(format!("{here} children end here: no other node could take them"));
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

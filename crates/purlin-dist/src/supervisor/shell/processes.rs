@@ -233,7 +233,7 @@ pub(super) async fn stop(process: AnyProcess, why: StopWhy, within: Duration) {
         StopWhy::Removed => process.drain(),
         StopWhy::Replaced => process.stop(ExitReason::stopped("started anew from other arguments")),
         StopWhy::Split(why) => process.stop(ExitReason::stopped(why)),
-        StopWhy::Elsewhere => process.stop(ExitReason::stopped("it is to run elsewhere")),
+        StopWhy::Elsewhere => process.stop(ExitReason::stopped("it must leave this node")),
         StopWhy::Fresh => process.kill(),
     }
     if tokio::time::timeout(within, process.exited()).await.is_err() {

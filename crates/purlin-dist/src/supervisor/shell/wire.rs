@@ -137,8 +137,8 @@ impl Hub {
             let hub = weak.upgrade();
             async move {
                 let (_, room) = found(hub, &supervisor)?;
-                let version = room.state.lock().core.version(&id);
-                Ok(version)
+                let state = room.state.lock();
+                Ok(state.core.version(&id).max(state.core.version_here(&id)))
             }
         })?;
         let weak = Weak::clone(&self.weak);
