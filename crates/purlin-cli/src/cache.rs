@@ -103,7 +103,7 @@ async fn change(
 
 fn stats(report: CachesReport, output: &mut Output) -> Done {
     if output.is_json() {
-        return output.json(&report);
+        return output.json_entry(&report);
     }
     let is_everywhere = !report.nodes.is_empty();
     let mut rows = Vec::new();

@@ -111,11 +111,8 @@ fn valid_for(authority: &Authority, days: Option<u32>) -> Result<Duration, Failu
 
 fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> Done {
     let authority = authority(ca)?;
-    let old = fs::read_to_string(file).map_err(|error| {
-        Failure::NotDone(format!(
-            "cannot read {}: {error}; `purlin cert issue` makes a first certificate",
-            file.display()
-        ))
+    let old = files::read_text(file).map_err(|why| {
+        Failure::NotDone(format!("{why}; `purlin cert issue` makes a first certificate"))
     })?;
     let names = CertificateSummary::of_pem(&old)
         .map_err(|why| Failure::NotDone(format!("{}: {why}", file.display())))?
@@ -129,7 +126,9 @@ fn renew(ca: &Path, name: &str, file: &Path, days: Option<u32>) -> Done {
     }
     let renewed =
         authority.renew(&old, now(), valid_for(&authority, days)?).map_err(Failure::not_done)?;
-    files::write(file, renewed.as_bytes(), files::Access::Public)
+    // Write through a symbolic link instead of replacing it.
+    fs::canonicalize(file)
+        .and_then(|file| files::write(&file, renewed.as_bytes(), files::Access::Public))
         .map_err(|error| Failure::NotDone(format!("cannot write {}: {error}", file.display())))
 }
 

@@ -434,6 +434,8 @@ fn read_token(path: &Path) -> Result<Secret, Failure> {
 
 /// Parses `host:port` or `http://host:port/` into a base URL.
 fn url(text: &str) -> Result<String, Failure> {
+    // The console URL that `purlin up` prints has the token in its fragment.
+    let text = text.split_once('#').map_or(text, |(base, _)| base);
     let bad = |why: &str| {
         Failure::Usage(format!(
             "--node {text:?}: {why}; expected a URL such as http://127.0.0.1:4900, or a node of the last `purlin up`"
@@ -582,6 +584,7 @@ mod tests {
     #[test]
     fn a_node_may_be_given_with_or_without_scheme() {
         assert_eq!(url("http://10.0.0.1:4900/").unwrap(), "http://10.0.0.1:4900");
+        assert_eq!(url("http://10.0.0.1:4900/#token=a").unwrap(), "http://10.0.0.1:4900");
         assert_eq!(url("localhost:4900").unwrap(), "http://localhost:4900");
         for bad in ["n9", "ftp://x:1", "https://x:1", "http://x:1/v1", "http://"] {
             assert!(matches!(url(bad), Err(Failure::Usage(_))), "{bad}");

@@ -87,6 +87,11 @@ pub(crate) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         if !process_ended {
             output.note("its process still runs and holds its ports");
         }
+        // Report what the drain has stopped. This fails if no other node is known.
+        let alarms = crate::status::alarms(client).await.unwrap_or_default();
+        for alarm in alarms.iter().filter(|it| matches!(&*it.code, "program" | "no_majority")) {
+            output.note(&alarm.text);
+        }
         Ok(())
     } else {
         Err(Failure::NotDone(format!(

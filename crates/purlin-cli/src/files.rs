@@ -15,6 +15,9 @@ use purlin::core::text;
 /// # Errors
 /// The message includes the path but never the content, which may be secret.
 pub(crate) fn read_text(path: &Path) -> Result<String, String> {
+    if text::looks_secret(&path.to_string_lossy()) && !path.exists() {
+        return Err("cannot read a file: give its path, not its content".to_owned());
+    }
     let cannot = |error: &dyn fmt::Display| format!("cannot read {}: {error}", path.display());
     let bytes = fs::read(path).map_err(|error| cannot(&error))?;
     text::decode(&bytes).map_err(|error| cannot(&error))
@@ -94,15 +97,12 @@ pub(crate) fn write(path: &Path, content: &[u8], access: Access) -> io::Result<(
     fs::rename(&aside, path)
 }
 
-/// Returns `N` random bytes in hexadecimal, from a generator seeded by the operating system.
+/// Returns `N` random bytes in hexadecimal, from the operating system. Fit for tokens.
 pub(crate) fn random_hex<const N: usize>() -> String {
-    let mut rng = purlin::core::Rng::from_os();
-    let mut text = String::with_capacity(2 * N);
-    for _ in 0..N.div_ceil(8) {
-        text.push_str(&format!("{:016x}", rng.next_u64()));
-    }
-    text.truncate(2 * N);
-    text
+    use ring::rand::{SecureRandom as _, SystemRandom};
+    let mut bytes = [0_u8; N];
+    SystemRandom::new().fill(&mut bytes).expect("the operating system gives randomness after boot");
+    bytes.map(|byte| format!("{byte:02x}")).concat()
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(crate) async fn flag(client: &Client, command: &FlagCommand, output: &mut Ou
         FlagCommand::Get { name } => {
             let report = get(client, name).await?;
             if output.is_json() {
-                return output.json(&report);
+                return output.json_entry(&report);
             }
             let text = serde_json::to_string_pretty(&definition(report))
                 .map_err(|error| Failure::NotDone(error.to_string()))?;

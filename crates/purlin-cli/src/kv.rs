@@ -61,7 +61,7 @@ pub(crate) async fn kv(client: &Client, command: &KvCommand, output: &mut Output
             let body = serde_json::to_vec(&txn).map_err(Failure::not_done)?;
             let report: TxnReport = client.post("/v1/kv-txn", body).await?;
             if output.is_json() {
-                output.json(&report)?;
+                output.json_entry(&report)?;
             } else {
                 say_txn(&report, output)?;
             }
@@ -106,7 +106,7 @@ async fn cas(client: &Client, key: &str, expected: &str, value: &str, output: &m
         return say_written(&KvWritten { version, revision: report.revision }, output);
     }
     if output.is_json() {
-        output.json(&report)?;
+        output.json_entry(&report)?;
     }
     Err(Failure::NotDone(match result.and_then(|result| result.entry.as_ref()) {
         Some(entry) => format!("{key:?} is {}, not {expected:?}", value_text(entry)),

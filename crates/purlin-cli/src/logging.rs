@@ -10,8 +10,9 @@ use crate::exit::{Done, Failure};
 /// Builds the log filter from `log.level`.
 pub(crate) fn filter(log: &LogSection) -> Result<EnvFilter, String> {
     // openraft logs every message at `info`, and the node logs the important events itself. An
-    // `openraft` directive in `log.level` overrides this default.
-    EnvFilter::try_new(format!("openraft=error,{}", log.level))
+    // `openraft` directive in `log.level` overrides this default. A filter that names only modules,
+    // perhaps misspelt, still logs errors.
+    EnvFilter::try_new(format!("error,openraft=error,{}", log.level))
         .map_err(|error| format!("{:?} is not a level or filter: {error}", log.level))
 }
 

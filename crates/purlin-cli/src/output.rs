@@ -118,7 +118,7 @@ impl Output {
     }
 
     /// Sanitizes `text` for use within a line if standard output is a terminal.
-    fn piece<'a>(&self, text: &'a str) -> std::borrow::Cow<'a, str> {
+    pub(crate) fn piece<'a>(&self, text: &'a str) -> std::borrow::Cow<'a, str> {
         if self.to_terminal { terminal::clean(text) } else { text.into() }
     }
 

@@ -100,7 +100,8 @@ fn row(program: &ProgramReport) -> Row {
     let mut command = program.command.join(" ").replace(char::is_control, " ");
     if let Some(reason) = &program.reason {
         let advice = match program.state.as_str() {
-            "quarantined" | "interrupted" => "; `purlin run` it again to start it now",
+            "quarantined" => "; `purlin run` it again to start it now",
+            "interrupted" => "; check how far it got before you `purlin run` it again",
             _ => "",
         };
         command.push_str(&format!("   ({}{advice})", reason.replace(char::is_control, " ")));

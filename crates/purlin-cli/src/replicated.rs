@@ -66,7 +66,7 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &mut Outp
                 let path = of_type(one(name, element), kind.as_deref());
                 let done: ElementReport = client.send(Method::PUT, &path, Vec::new()).await?;
                 if output.is_json() {
-                    output.json(&done)?;
+                    output.json_entry(&done)?;
                 }
             }
             Ok(())
@@ -80,7 +80,8 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &mut Outp
         SetCommand::Has { name, element } => {
             let found = client.find(&one(name, element)).await?.is_some();
             if output.is_json() {
-                output.json(&json!({ "name": name, "element": element, "present": found }))?;
+                output
+                    .json_entry(&json!({ "name": name, "element": element, "present": found }))?;
             }
             if found {
                 return Ok(());
@@ -99,7 +100,7 @@ async fn list_set(client: &Client, path: &str, output: &mut Output) -> Done {
     loop {
         let page: SetReport = client.get(&format!("{path}?limit=10000{after}")).await?;
         for element in &page.elements {
-            output.line(element)?;
+            output.line(&output.piece(element))?;
         }
         for element in &page.elements_base64 {
             output.note(&format!("not text, base64: {element}"));

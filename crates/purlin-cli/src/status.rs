@@ -68,9 +68,17 @@ pub(crate) async fn status(client: &Client, output: &mut Output) -> Done {
 }
 
 /// Fetches the cluster's alarms. Returns none if the node's release lacks the endpoint.
-async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure> {
+pub(crate) async fn alarms(client: &Client) -> Result<Vec<AlarmReport>, Failure> {
     match client.get::<AlarmsReport>("/v1/alarms").await {
-        Ok(report) => Ok(report.alarms),
+        Ok(report) => {
+            let unanswered = report.unanswered.into_iter().map(|node| AlarmReport {
+                code: "unanswered".to_owned(),
+                severity: Severity::Warning,
+                text: "did not answer, so its disk and certificate were not checked".to_owned(),
+                node: Some(node),
+            });
+            Ok(report.alarms.into_iter().chain(unanswered).collect())
+        }
         Err(Failure::Refused { code, .. }) if code == "no_such_route" => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }

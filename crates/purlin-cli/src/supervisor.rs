@@ -72,7 +72,7 @@ pub(crate) async fn supervisor(
 async fn all(client: &Client, output: &mut Output) -> Done {
     let report: SupervisorsReport = client.get("/v1/supervisors").await?;
     if output.is_json() {
-        return output.json(&report);
+        return output.json_entry(&report);
     }
     let rows: Vec<Row> = report.supervisors.iter().map(row).collect();
     table(&["SUPERVISOR", "CHILDREN", "MOVES", "CUT", "PLANNER", "NODES"], &rows, output)

@@ -11,6 +11,8 @@ use unicode_width::UnicodeWidthStr as _;
 /// The replacement for an unsafe character.
 const REPLACEMENT: char = '\u{fffd}';
 
+const RESET: &str = "\u{1b}[0m";
+
 /// Sanitizes part of a line: removes colours and replaces control characters, including newlines.
 pub(crate) fn clean(text: &str) -> Cow<'_, str> {
     if !text.contains(is_harmful) {
@@ -32,6 +34,7 @@ pub(crate) fn clean(text: &str) -> Cow<'_, str> {
 }
 
 /// Sanitizes whole lines: replaces control characters, but keeps tabs, line endings and colours.
+/// Colours are reset at the end, so that they cannot hide later output.
 pub(crate) fn clean_line(text: &str) -> Cow<'_, str> {
     let is_shown = |c| matches!(c, '\t' | '\n');
     if !text.contains(|c| is_harmful(c) && !is_shown(c)) {
@@ -54,6 +57,9 @@ pub(crate) fn clean_line(text: &str) -> Cow<'_, str> {
         rest = &rest[kept.max(first_bytes(rest))..];
     }
     cleaned.push_str(rest);
+    if cleaned.rfind('\u{1b}').is_some_and(|at| !cleaned[at..].starts_with(RESET)) {
+        cleaned.push_str(RESET);
+    }
     Cow::Owned(cleaned)
 }
 
@@ -143,5 +149,10 @@ mod tests {
         {
             assert_eq!(width(text), columns, "{text}");
         }
+    }
+
+    #[test]
+    fn a_colour_ends_with_the_text_that_set_it() {
+        assert_eq!(clean_line("a\u{1b}[8mb"), "a\u{1b}[8mb\u{1b}[0m");
     }
 }

@@ -1,14 +1,15 @@
-//! Checks the commands in README.md against the binary's help.
+//! Checks the commands in README.md and the tour against the binary's help.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Every `purlin …` in a code block of README.md uses only commands and flags listed in the help.
+/// Every `purlin …` in a code block uses only commands and flags listed in the help.
 #[test]
 fn every_command_in_the_readme_is_one_the_binary_knows() {
-    let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
-    let text = std::fs::read_to_string(readme).unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |page| std::fs::read_to_string(root.join(page)).unwrap();
+    let text = ["README.md", "docs/tour.md"].map(read).concat();
     let commands = commands(&text);
     assert!(!commands.is_empty(), "README.md shows no command");
     let wrong: Vec<String> =
@@ -52,7 +53,8 @@ fn commands(text: &str) -> Vec<String> {
                     .strip_prefix("purlin ")
                     .or_else(|| part.strip_prefix("target/release/purlin "))
                     .or_else(|| part.strip_prefix("cargo run --release -- "));
-                if let Some(arguments) = arguments {
+                // `purlin = …` is a dependency in a manifest.
+                if let Some(arguments) = arguments.filter(|it| !it.starts_with('=')) {
                     found.push(arguments.trim().to_owned());
                 }
             }

@@ -65,6 +65,15 @@ fn is_wide(bytes: &[u8]) -> bool {
     head.starts_with(b"\xff\xfe") || head.starts_with(b"\xfe\xff") || zeros(0) || zeros(1)
 }
 
+/// Whether `text` looks like a key or token rather than a path or an address. Messages must not
+/// quote such text.
+#[must_use]
+pub fn looks_secret(text: &str) -> bool {
+    let is_encoded = |byte: u8| byte.is_ascii_alphanumeric() || b"+=".contains(&byte);
+    text.contains("-----BEGIN")
+        || text.split_whitespace().any(|word| word.len() >= 32 && word.bytes().all(is_encoded))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -152,20 +152,24 @@ impl Own {
 #[cfg(unix)]
 fn disk_alarm(data_dir: &Path) -> Option<(Severity, String)> {
     let disk = nix::sys::statvfs::statvfs(data_dir).ok()?;
-    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    space_alarm(data_dir, disk.blocks_available().saturating_mul(disk.fragment_size()))
+}
+
+/// Returns an alarm if `free` bytes are too few for the disk of `data_dir`.
+fn space_alarm(data_dir: &Path, free: u64) -> Option<(Severity, String)> {
     let at = data_dir.display();
     let mib = free >> 20;
     if free < FULL_BELOW_BYTES {
         return Some((
             Severity::Error,
             format!(
-                "the disk of {at} is full ({mib} MiB free): this node refuses writes until there is room"
+                "the disk of {at} is full ({mib} MiB free): writes on this node can fail until space is freed"
             ),
         ));
     }
     (free < SCARCE_BELOW_BYTES).then(|| {
         let text = format!(
-            "the disk of {at} has {mib} MiB free: when it is full, this node refuses writes"
+            "the disk of {at} has {mib} MiB free: when it is full, writes on this node fail"
         );
         (Severity::Warning, text)
     })
@@ -308,39 +312,32 @@ fn does_not_run(status: &ChildStatus) -> bool {
 /// Returns alarms for programs that are not running, with the reason.
 fn failing_programs(node: &Node) -> Vec<AlarmReport> {
     let Ok(programs) = node.supervisor(PROGRAMS) else { return Vec::new() };
-    let failing: Vec<Listed> = programs
-        .list("", None, PROGRAMS_READ_MAX)
-        .into_iter()
-        .filter(|program| does_not_run(&program.status))
-        .collect();
-    let is_stopped = |status: &ChildStatus| {
-        matches!(
-            status,
+    let listed = programs.list("", None, PROGRAMS_READ_MAX);
+    program_alarms(listed.iter().map(|Listed { child, status, .. }| (&*child.id, status)))
+}
+
+/// Names the most severe of the `programs` that do not run, and counts the rest.
+fn program_alarms<'a>(
+    programs: impl Iterator<Item = (&'a str, &'a ChildStatus)>,
+) -> Vec<AlarmReport> {
+    let alarm = |(name, status): (&str, &ChildStatus)| AlarmReport {
+        code: "program".to_owned(),
+        severity: match status {
             ChildStatus::Quarantined { .. }
-                | ChildStatus::NoNode { .. }
-                | ChildStatus::Blocked { .. }
-        )
+            | ChildStatus::NoNode { .. }
+            | ChildStatus::Blocked { .. } => Severity::Error,
+            _ => Severity::Warning,
+        },
+        text: format!("program {name} does not run: {status}"),
+        node: None,
     };
-    let mut alarms: Vec<AlarmReport> = failing
-        .iter()
-        .take(PROGRAMS_NAMED_MAX)
-        .map(|Listed { child, status, .. }| AlarmReport {
-            code: "program".to_owned(),
-            severity: if is_stopped(status) { Severity::Error } else { Severity::Warning },
-            text: format!("program {} does not run: {status}", child.id),
-            node: None,
-        })
-        .collect();
-    if failing.len() > PROGRAMS_NAMED_MAX {
-        alarms.push(AlarmReport {
-            code: "program".to_owned(),
-            severity: Severity::Warning,
-            text: format!(
-                "{} more programs do not run: `purlin ps` lists them",
-                failing.len() - PROGRAMS_NAMED_MAX
-            ),
-            node: None,
-        });
+    let mut alarms: Vec<_> =
+        programs.filter(|(_, status)| does_not_run(status)).map(alarm).collect();
+    alarms.sort_by_key(|alarm| alarm.severity);
+    let count = alarms.len();
+    alarms.truncate(PROGRAMS_NAMED_MAX + 1);
+    if let Some(rest) = alarms.get_mut(PROGRAMS_NAMED_MAX) {
+        rest.text = format!("programs that do not run: {count} in all; `purlin ps` lists them");
     }
     alarms
 }
@@ -375,6 +372,26 @@ mod tests {
             text,
             "no majority: 1 of 3 voters reachable (n2, n3 not), so keys, locks, elections and leases \
              take no writes until 1 more is back"
+        );
+    }
+
+    #[test]
+    fn warnings_about_programs_do_not_hide_an_error() {
+        let interrupted =
+            ChildStatus::Interrupted { node: "n1@1".parse().unwrap(), why: "x".into() };
+        let unplaceable = ChildStatus::NoNode { missing: "no node in zone-2".into() };
+        let programs = std::iter::repeat_n(("job", &interrupted), 9).chain([("web", &unplaceable)]);
+        let alarms = program_alarms(programs);
+        assert_eq!(alarms[0].text, "program web does not run: no node in zone-2");
+        assert_eq!(alarms.len(), PROGRAMS_NAMED_MAX + 1);
+    }
+
+    #[test]
+    fn a_filling_disk_is_a_warning_before_it_is_an_error() {
+        let severity = |mib: u64| space_alarm(Path::new("/data"), mib << 20).map(|alarm| alarm.0);
+        assert_eq!(
+            [1_000, 100, 1].map(severity),
+            [None, Some(Severity::Warning), Some(Severity::Error)]
         );
     }
 }

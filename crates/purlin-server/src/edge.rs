@@ -83,7 +83,7 @@ fn panicked(path: &str) -> Response {
 }
 
 /// Replaces the segments `%FF.` and `%FF..` with `.` and `..`. Returns `None` if there are none.
-fn restore_dots(uri: &Uri) -> Option<Uri> {
+pub(crate) fn restore_dots(uri: &Uri) -> Option<Uri> {
     let restored = |segment: &str| match segment.as_bytes() {
         [b'%', b'f' | b'F', b'f' | b'F', b'.'] => Some("."),
         [b'%', b'f' | b'F', b'f' | b'F', b'.', b'.'] => Some(".."),

@@ -129,12 +129,21 @@ struct Connection {
     turn: Arc<Turn>,
 }
 
+/// Sets the socket options for event streams.
+fn tune(stream: &TcpStream) -> std::io::Result<()> {
+    // By default the kernel buffers megabytes and wakes the writer only when a third of them is
+    // sent. A subscriber that reads 100 kB/s would seem stalled for more than ten seconds.
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(32 << 10)?;
+    // Events are small and latency-sensitive.
+    stream.set_nodelay(true)
+}
+
 impl Connection {
     async fn serve(self, stream: TcpStream) {
         let (peer, bounds, closing) = (self.peer, self.bounds, self.closing.clone());
-        // Events are small and latency-sensitive. Failing to set this only adds latency.
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
+        if let Err(error) = tune(&stream) {
+            tracing::debug!(%error, %peer, "cannot set socket options");
         }
         let stream = Explained::new(stream, Arc::clone(&self.turn), bounds.head_bytes_max);
         let head_within = match self.is_crowded {
@@ -173,5 +182,24 @@ impl Connection {
             edge::answer(self.router, request, self.closing).await
         };
         response.map(|body| Answer::new(body, self.turn))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_kernel_buffers_little_for_a_client_that_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        client.set_recv_buffer_size(64 << 10).unwrap();
+        let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        tune(&stream).unwrap();
+        stream.writable().await.unwrap();
+        let buffered: usize = std::iter::from_fn(|| stream.try_write(&[0; 4096]).ok()).sum();
+        assert!(buffered < 512 << 10, "{buffered}");
     }
 }

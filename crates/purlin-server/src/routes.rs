@@ -343,9 +343,28 @@ async fn method_not_allowed(method: Method, uri: Uri) -> Response {
         shapes::WatchReport, shapes::FlagsChanged, shapes::ValueReport, shapes::ReadyReport,
         shapes::PresenceDiff, shapes::LogSourceReport, shapes::RefusedStream, shapes::KvChange, shapes::LeaderReport,
     )),
-    modifiers(&BearerToken),
+    modifiers(&BearerToken, &StatusDescriptions),
 )]
 pub(crate) struct Description;
+
+/// Describes each response that has no description by its status. OpenAPI 3.1 requires one.
+struct StatusDescriptions;
+
+impl utoipa::Modify for StatusDescriptions {
+    fn modify(&self, openapi: &mut utoipa::openapi::OpenApi) {
+        let operations = openapi.paths.paths.values_mut().flat_map(|path| {
+            [&mut path.get, &mut path.put, &mut path.post, &mut path.patch, &mut path.delete]
+        });
+        for (status, response) in operations.flatten().flat_map(|it| &mut it.responses.responses) {
+            if let utoipa::openapi::RefOr::T(response) = response
+                && response.description.is_empty()
+            {
+                let reason = status.parse::<StatusCode>().ok().and_then(|it| it.canonical_reason());
+                reason.unwrap_or(status).clone_into(&mut response.description);
+            }
+        }
+    }
+}
 
 struct BearerToken;
 

@@ -703,3 +703,13 @@ async fn beyond_loopback_everything_but_health_and_the_page_needs_the_token() {
     }
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_topic_named_dot_opens_in_a_combined_stream() {
+    let world = World::start(1).await;
+    let mut streams = world.open(0, "/v1/streams?open=/v1/topics/%25FF./stream").await;
+    let first = streams.next().await.unwrap();
+    assert!(!first.name.contains("refused"), "{}", first.data);
+    drop(streams);
+    world.stop().await;
+}

@@ -267,3 +267,22 @@ fn every_command_teaches_by_example() {
         assert!(out.contains("Examples:"), "{command}:\n{out}");
     }
 }
+
+#[test]
+fn a_secret_given_in_place_of_its_file_is_not_repeated() {
+    let scene = Scene::new();
+    prepared(&scene, "");
+    let secret = "0123456789abcdef".repeat(4);
+    let key = format!("tls.key=-----BEGIN PRIVATE KEY-----\n{secret}");
+    let token = format!("http.token_file={secret}");
+    let console = format!("https://127.0.0.1:1/#token={secret}");
+    for args in [
+        &["config", "check", "--data", "n1", "--set", &key][..],
+        &["config", "check", "--data", "n1", "--set", &token],
+        &["status", "--node", "127.0.0.1:1", "--token-file", &secret],
+        &["status", "--node", &console],
+    ] {
+        let (code, out, err) = told(&scene.run(args));
+        assert!(code != Some(0) && !format!("{out}{err}").contains(&secret), "{out}{err}");
+    }
+}

@@ -276,3 +276,74 @@ fn programs_need_the_token() {
         assert!(err.contains("token"), "{args:?}: {err}");
     }
 }
+
+/// Runs `script` as the program `job` in `zone`, and returns a follower of its log at n1 once the
+/// script has printed `ready`.
+fn run_job(cluster: &Cluster, zone: &str, options: &[&str], script: &str) -> Following {
+    let run = [&["run", "job", "--zone", zone], options, &["--", "sh", "-c", script]].concat();
+    wait_until("it runs", PATIENCE, || (cluster.ask(1, &run).0 == Some(0)).then_some(()));
+    let following = Following::start(cluster, 1, "job");
+    following.wait_until_said("ready");
+    following
+}
+
+/// Starts `job` on n2 and abandons a `stop` of it. Returns a file that it creates as it exits.
+fn stopping_job(cluster: &Cluster) -> std::path::PathBuf {
+    let exited = cluster.scene.path("exited");
+    let script = format!(
+        "trap 'echo stopping; sleep 3; touch {}; exit' TERM; echo ready; sleep 1000 & wait",
+        exited.display()
+    );
+    let following = run_job(cluster, "zone-2", &[], &script);
+    let mut stop = cluster.at(1, &["stop", "job"]).spawn().unwrap();
+    following.wait_until_said("stopping");
+    stop.kill().unwrap();
+    stop.wait().unwrap();
+    exited
+}
+
+#[test]
+fn a_repeated_stop_waits_for_the_program_to_exit() {
+    let cluster = Cluster::start(2);
+    let exited = stopping_job(&cluster);
+    let answer = cluster.ask(1, &["stop", "job"]);
+    assert!(exited.exists(), "{answer:?}");
+}
+
+#[test]
+fn run_starts_no_copy_beside_a_program_that_is_stopping() {
+    let cluster = Cluster::start(2);
+    let exited = stopping_job(&cluster);
+    cluster.done(1, &["run", "job", "--zone", "zone-1", "--", "sleep", "1000"]);
+    assert!(exited.exists());
+}
+
+#[test]
+fn the_outcome_of_a_stop_is_unknown_while_the_programs_node_is_paused() {
+    let cluster = Cluster::start(3);
+    let _following = run_job(&cluster, "zone-2", &[], "echo ready; sleep 1000");
+    cluster.signal(2, Signal::SIGSTOP);
+    wait_for_state(&cluster, 1, "job", "no_node");
+    let answer = cluster.ask(1, &["stop", "job"]);
+    cluster.signal(2, Signal::SIGCONT);
+    assert_eq!(answer.0, Some(3), "{answer:?}");
+}
+
+#[test]
+fn a_follower_gets_the_last_lines_of_a_program_that_a_drain_cannot_move() {
+    let cluster = Cluster::start(3);
+    let script = "trap 'sleep 3; echo last; exit' TERM; echo ready; sleep 1000 & wait";
+    let following = run_job(&cluster, "zone-2", &[], script);
+    cluster.done(1, &["drain", "n2"]);
+    following.wait_until_said("last");
+}
+
+#[test]
+fn operators_learn_that_a_drain_interrupted_a_program() {
+    let cluster = Cluster::start(3);
+    let once = ["--restart", "never"];
+    let mut following = run_job(&cluster, "zone-2", &once, "echo ready; sleep 1000");
+    let (_, _, err) = cluster.ask(1, &["drain", "n2", "--deadline", "3s"]);
+    assert!(err.contains("program job does not run"), "{err}");
+    wait_until("`logs -f` ends", PATIENCE, || following.child.try_wait().unwrap());
+}

@@ -66,3 +66,16 @@ fn a_program_that_fails_is_named_with_its_reason() {
         || cluster.logs(),
     );
 }
+
+#[test]
+fn a_certificate_that_expires_soon_is_a_warning_of_status() {
+    let cluster = Cluster::start(1);
+    let path = |name: &str| cluster.dir().join(name).to_str().unwrap().to_owned();
+    // Renewal must read the file as an editor may have saved it.
+    let pem = std::fs::read_to_string(path("n1/node.pem")).unwrap();
+    std::fs::write(path("n1/node.pem"), format!("\u{feff}{pem}")).unwrap();
+    let renew = ["cert", "renew", "n1", "--days", "5", "--ca", &path("ca"), "--out", &path("n1")];
+    let renewed = cluster.scene.run(&renew);
+    assert!(renewed.status.success(), "{renewed:?}");
+    wait_for_status(&cluster, 0, "certificate");
+}

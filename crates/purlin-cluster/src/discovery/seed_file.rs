@@ -151,7 +151,7 @@ fn parse(path: &Path, content: &[u8]) -> Result<Vec<SeedAddr>, DiscoveryError> {
         let bad = |reason| DiscoveryError::Line {
             path: path.to_owned(),
             line: at + 1,
-            text: seed.to_owned(),
+            text: if text::looks_secret(seed) { "(a key?)" } else { seed }.to_owned(),
             reason,
         };
         seeds.push(SeedAddr::parse(seed).map_err(bad)?);
@@ -186,5 +186,12 @@ mod tests {
         assert_eq!(parse(path, b"\xef\xbb\xbf10.0.0.1:1\r\n").unwrap().len(), 1);
         let error = parse(path, b"\xff\xfe1\0").unwrap_err().to_string();
         assert!(error.contains("UTF-16"), "{error}");
+    }
+
+    #[test]
+    fn a_key_in_a_seed_file_is_not_quoted() {
+        let key = "0f".repeat(32);
+        let error = parse(Path::new("seeds"), key.as_bytes()).unwrap_err();
+        assert!(!error.to_string().contains(&key), "{error}");
     }
 }

@@ -359,6 +359,9 @@ fn refused(error: &CacheError) -> Problem {
             "Not on all nodes that should hold it",
             error.to_string(),
         ),
+        CacheError::State(error @ purlin::replica::StateError::Leaving) => {
+            return crate::state::refused(error);
+        }
         CacheError::Unreachable(_) | CacheError::Clock(_) => Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unreachable",

@@ -91,8 +91,9 @@ pub(super) async fn members(
         }
         _ => {
             let spread = request.spread.map_or_else(String::new, |count| count.to_string());
-            let bound = "instead of voters and learners, and always with dry_run";
-            let detail = "spread is for who does not name the members, and only it has a dry run";
+            let bound = "either spread, or voters and learners";
+            let detail =
+                "spread cannot be combined with voters or learners, and dry_run needs spread";
             return Err(Problem::bad_input("spread", &spread, bound, detail));
         }
     };

@@ -84,6 +84,9 @@ fn inner(request: &Request, path: &str) -> Result<Request, Problem> {
     if !path.starts_with("/v1/") {
         return Err(refused());
     }
+    if let Some(uri) = crate::edge::restore_dots(inner.uri()) {
+        *inner.uri_mut() = uri;
+    }
     *inner.headers_mut() = request.headers().clone();
     inner.headers_mut().remove(&LAST_EVENT_ID);
     if let Some(id) = last_id {

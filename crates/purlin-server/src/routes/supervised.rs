@@ -6,13 +6,13 @@ use axum::{
     Json,
     extract::State,
     http::{HeaderMap, StatusCode, Uri},
-    response::Response,
+    response::{IntoResponse as _, Response},
 };
 use futures_util::{StreamExt as _, stream};
 use purlin::dist::{
     exec::{LogError, Programs, Ran, ReadFrom, ReadLog, RunError, SpecError, check_name},
     supervisor::{
-        StartChildError, SupervisorError,
+        ChildStatus, StartChildError, SupervisorError,
         placement::{WISH_TEXT_BYTES_MAX, Wish},
     },
 };
@@ -166,6 +166,7 @@ pub(super) async fn remove(
     ),
     responses(
         (status = 200, description = "Server-Sent Events", content_type = "text/event-stream", body = LogLineReport),
+        (status = 204, description = "With `follow=false`: no line follows `Last-Event-ID`"),
         ReadRefusals,
     ),
 )]
@@ -210,8 +211,14 @@ pub(super) async fn logs(
         first: None,
         _place: place,
     };
+    let is_complete = source.life.is_some() && !follow;
     // Read once before streaming, so that a missing log produces an error response.
-    source.first = Some(source.read(0).await.map_err(|error| no_log(&source.name, &error))?);
+    let first = source.read(0).await.map_err(|error| no_log(&source.name, &error))?;
+    if is_complete && first.page.lines.is_empty() && source.life.as_ref() == Some(&first.node) {
+        // A browser's `EventSource` reconnects until it gets 204.
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    source.first = Some(first);
     Ok(sse::respond(source, app.closing.clone()))
 }
 
@@ -299,10 +306,10 @@ impl LogSource {
         (self.life.as_ref() != Some(&node)).then_some(node)
     }
 
-    /// Whether the output is complete: the program was removed and its last run has exited.
+    /// Whether the output is complete: the program was removed or interrupted, and has exited.
     async fn is_over(&self) -> bool {
         // If this call fails, the node cannot serve log reads either, or runs an earlier release.
-        self.programs.which(&self.name).is_none()
+        matches!(self.programs.status(&self.name), None | Some(ChildStatus::Interrupted { .. }))
             && !self.programs.runs_at(&self.node, &self.name).await.unwrap_or(false)
     }
 }

@@ -272,3 +272,27 @@ fn no_reference_of_the_description_leads_nowhere() {
         assert!(json.pointer(pointer).is_some(), "{target}");
     }
 }
+
+#[test]
+fn an_independent_validator_accepts_the_description() {
+    use roas::validation::{Options, Validate as _};
+    let document: roas::v3_1::spec::Spec = serde_json::from_value(description()).unwrap();
+    // OpenAPI allows both. The schemas of server-sent events are referenced only in prose.
+    let allowed = Options::IgnoreMissingTags | Options::IgnoreUnusedSchemas;
+    let mut errors = document.validate(allowed, None).err().map_or_else(Vec::new, |it| it.errors);
+    // OpenAPI 3.1 allows a `default` of any type beside `$ref`. The validator expects an object.
+    errors.retain(|error| {
+        !(error.path.ends_with("$ref") && error.message.ends_with("expected a map"))
+    });
+    assert!(errors.is_empty(), "{errors:#?}");
+}
+
+#[tokio::test]
+async fn a_node_that_has_left_refuses_cache_writes_as_draining() {
+    let api = Api::start().await;
+    let path = "/v1/caches/c/k?kind=replicated";
+    assert_eq!(api.ask("PUT", path, "1").await.0, StatusCode::OK);
+    api.node.shutdown().await;
+    let refusal = (StatusCode::SERVICE_UNAVAILABLE, "draining".to_owned());
+    assert_eq!(api.ask("PUT", path, "2").await, refusal);
+}

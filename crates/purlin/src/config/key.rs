@@ -556,7 +556,7 @@ impl Kind {
             Self::Labels => "a table of texts".to_owned(),
             Self::Count { min, max } => format!("a whole number from {min} to {max}"),
             Self::Bytes { min, max } => {
-                format!("bytes from {min} to {max}, for instance \"64KiB\"")
+                format!("bytes from {min} to {max}, with a unit such as KiB or MiB")
             }
             Self::Duration { min, max } => {
                 format!("a duration from {min:?} to {max:?}, for instance \"250ms\"")

@@ -286,6 +286,14 @@ impl Reading {
             self.problems.push(Problem { origin, key: path.to_owned(), text: Key::suggest(path) });
             return;
         };
+        if let Raw::Text(text) | Raw::Word(text) = raw
+            && (path.starts_with("tls.") || matches!(path, "http.token_file" | "gossip.key_file"))
+            && text::looks_secret(text)
+            && !base.join(text).exists()
+        {
+            let text = "must be the path of a file, not its content".to_owned();
+            return self.problems.push(Problem { origin, key: path.to_owned(), text });
+        }
         match Value::read(key.kind, raw, base) {
             Ok(value) => {
                 self.settings.values.insert(key.path(), (value, origin));
