@@ -13,11 +13,13 @@
 //! - [`error`]: [`Outcome`] and [`Advice`]: done, not done, **unknown**
 //! - [`watch`]: a watch channel that wakes its waiters in FIFO order
 //! - [`story`]: a bounded in-memory log of numbered events
+//! - [`fnv`]: [`Fnv1a`], a hash that is stable across releases
 //! - [`text`]: decoding of text files written by operators
 //! - [`trace`]: [`TraceContext`], the W3C `traceparent` propagated with every call, and
 //!   [`TraceState`]
 
 pub mod error;
+pub mod fnv;
 pub mod hlc;
 pub mod ids;
 pub mod rng;
@@ -29,6 +31,7 @@ pub mod version;
 pub mod watch;
 
 pub use error::{Advice, Outcome};
+pub use fnv::Fnv1a;
 pub use hlc::{Hlc, HlcError, HlcTimestamp, LocalHlc};
 pub use ids::{ClusterName, Epoch, Incarnation, NameError, NodeId, NodeName};
 pub use rng::Rng;
