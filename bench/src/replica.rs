@@ -223,21 +223,26 @@ fn cost_of_changes(change: MakeChange, scale: usize) -> Result<[f64; 2], Failure
         there.join(&update);
     }
     let (mut updates, mut shown) = (Vec::with_capacity(CHANGES), here.get(&slot).cloned());
-    let started = Instant::now();
+    let started = thread_time()?;
     for n in 1..=CHANGES {
         updates.extend(change(&mut here, &slot, &clock, scale, n)?);
         shown = black_box(here.get(&slot).cloned());
     }
-    let made = nanos(started, CHANGES);
-    let started = Instant::now();
+    let made = thread_time()?;
     for update in &updates {
         shown = there.join(update).pop().and_then(|changed| changed.now);
     }
-    let joined = nanos(started, CHANGES);
+    let joined = thread_time()?;
     if shown != here.get(&slot).cloned() {
         return Err(Failure::Role("the two are not equal".to_owned()));
     }
-    Ok([made, joined])
+    Ok([made - started, joined - made].map(|time| time.as_secs_f64() * 1e9 / CHANGES as f64))
+}
+
+/// Returns the processor time of this thread, which excludes the time it waits for a busy core.
+fn thread_time() -> Result<Duration, Failure> {
+    let time = nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    time.map(Duration::from).map_err(Failure::role("reading the processor time"))
 }
 
 fn edit_text(
@@ -395,6 +400,7 @@ mod tests {
     fn a_change_costs_the_same_however_large_the_object_is() {
         let rows = super::growth(3).unwrap();
         for ratio in rows.iter().skip(1).step_by(2) {
+            // A cost that grows with the size gives about 10.
             assert!(ratio[0] < 4.0, "{rows:?}");
         }
     }

@@ -55,7 +55,7 @@ fn run_contest(
     for contender in contenders {
         progress.say(&format!("{}: starting {}", contest.name, contender.name));
         let mut rig = (contender.start)(workshop)?;
-        let operations = calibrate(&mut rig, effort.round)?;
+        let operations = calibrate(|operations| rig.round(operations), effort.round)?;
         progress.say(&format!("{}: {} does {operations} in a round", contest.name, contender.name));
         let warmed_up = rig.processor_seconds()?;
         let (times, quantiles) = (Vec::new(), Vec::new());
@@ -154,10 +154,13 @@ fn rows_of(specs: &[&RowSpec], entries: &[Entry<'_>]) -> Vec<Row> {
 }
 
 /// Finds how many operations fill one round, warming up on the way.
-fn calibrate(rig: &mut Rig, target: Duration) -> Result<u64, Failure> {
+fn calibrate(
+    mut round: impl FnMut(u64) -> Result<Duration, Failure>,
+    target: Duration,
+) -> Result<u64, Failure> {
     let mut operations: u64 = 64;
     loop {
-        let elapsed = rig.round(operations)?;
+        let elapsed = round(operations)?;
         let missing = target.as_secs_f64() / elapsed.as_secs_f64().max(1e-6);
         if missing < 2.0 {
             // Round up to a multiple of 64, so that 64 callers can share the work evenly.
@@ -207,17 +210,12 @@ fn run_gauge(
 #[cfg(test)]
 mod tests {
     use super::calibrate;
-    use crate::rig::{Process, Rig};
-    use std::process::Command;
     use std::time::Duration;
 
     #[test]
     fn calibration_ends_near_the_wanted_time() {
-        let mut command = Command::new("sh");
-        // About a millisecond for each 64 operations.
-        command.args(["-c", "echo ready; while read w n; do sleep $(printf '0.%03d' $((n / 64))); echo done $n; done"]);
-        let mut rig = Rig::alone(Process::start("sleeper", command).unwrap());
-        let operations = calibrate(&mut rig, Duration::from_millis(100)).unwrap();
-        assert!((64 * 20..64 * 200).contains(&operations), "{operations}");
+        let round = |operations| Ok(Duration::from_micros(1_000 + 10 * operations));
+        let operations = calibrate(round, Duration::from_millis(100)).unwrap();
+        assert!((9_000..11_000).contains(&operations), "{operations}");
     }
 }
