@@ -12,8 +12,8 @@ use cargo_metadata::{Metadata, MetadataCommand};
 pub(crate) struct Failure(pub(crate) String);
 
 impl Failure {
-    pub(crate) fn new(sentence: impl fmt::Display) -> Self {
-        Self(sentence.to_string())
+    pub(crate) fn new(message: impl fmt::Display) -> Self {
+        Self(message.to_string())
     }
 
     /// Creates a failure that lists each finding on its own line below `headline`.
@@ -67,10 +67,18 @@ impl Checkout {
                 command.env_remove(&key);
             }
         }
-        // CI never reuses incremental state, so do not write it.
+        // CI never reuses incremental state or runs a debugger. Panics still show their line.
         if env::var_os("CI").is_some() {
-            command.env("CARGO_INCREMENTAL", "0");
+            command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "false");
         }
+        command
+    }
+
+    /// Creates a `cargo test` command for the whole workspace. Every task uses these flags, because
+    /// another selection of packages or features would compile the dependencies again.
+    pub(crate) fn cargo_test(&self) -> Command {
+        let mut command = self.cargo();
+        command.args(["test", "--workspace", "--all-features", "--locked"]);
         command
     }
 
@@ -103,8 +111,8 @@ pub(crate) fn capture(command: &mut Command) -> Result<String, Failure> {
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
-        let complaint = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        Err(Failure(complaint))
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        Err(Failure(stderr))
     }
 }
 

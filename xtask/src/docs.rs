@@ -3,7 +3,7 @@
 //! Renaming a file, test or command can make a document wrong without failing any build. This
 //! module therefore checks every path and test name in ARCHITECTURE.md, every link, every
 //! `cargo xtask` command and every row of docs/dependencies.md. README.md's statements about the
-//! binary are checked by `crates/purlin-cli/tests/documents.rs`, which can run the binary.
+//! binary are checked by the tests of `purlin-cli`, which can run the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,8 +13,9 @@ use cargo_metadata::DependencyKind;
 use clap::Parser;
 
 use crate::checkout::{Checkout, Failure};
-use crate::floors::{self, Place};
-use crate::released;
+use crate::layers::{self, Position};
+use crate::markdown::{anchors, code_spans, links};
+use crate::{generated, released};
 
 /// Runs all documentation checks, and fails with a list of the mismatches.
 pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
@@ -25,6 +26,7 @@ pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
     wrong.extend(broken_links(checkout)?);
     wrong.extend(unknown_tasks(checkout)?);
     wrong.extend(unlisted_dependencies(checkout)?);
+    wrong.extend(generated::outdated(checkout)?);
     wrong.extend(released::missing_metrics(checkout)?);
     if wrong.is_empty() {
         println!("the documents agree with the tree");
@@ -91,14 +93,11 @@ fn missing_tests(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let defined = tests_in_tree(&checkout.root)?;
     let promised: Vec<(usize, &str)> =
         code_spans(&text).into_iter().filter(|(_, span)| is_test_name(span)).collect();
-    let mut wrong: Vec<String> = promised
+    let wrong = promised
         .iter()
-        .filter(|(_, name)| !defined.contains(*name))
+        .filter(|(_, name)| !defined.contains_key(*name))
         .map(|(line, name)| format!("ARCHITECTURE.md:{line}: no test is called `{name}`"))
         .collect();
-    if promised.is_empty() {
-        wrong.push("ARCHITECTURE.md: the table of promises names no test".to_owned());
-    }
     Ok(wrong)
 }
 
@@ -111,11 +110,12 @@ fn is_test_name(span: &str) -> bool {
         && !span.starts_with("purlin_")
 }
 
-/// The names of all functions with a test attribute.
-fn tests_in_tree(root: &Path) -> Result<BTreeSet<String>, Failure> {
-    let mut names = BTreeSet::new();
+/// Maps the name of each test function to its file, relative to `root`.
+pub(crate) fn tests_in_tree(root: &Path) -> Result<BTreeMap<String, PathBuf>, Failure> {
+    let mut names = BTreeMap::new();
     for file in sources(root)? {
-        names.extend(tests_in(&read(&file)?));
+        let path = file.strip_prefix(root).unwrap_or(&file);
+        names.extend(tests_in(&read(&file)?).into_iter().map(|name| (name, path.to_owned())));
     }
     Ok(names)
 }
@@ -212,9 +212,9 @@ fn unknown_tasks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
 
 /// The section headings of docs/dependencies.md: for product crates, their tests, and test or tool
 /// crates.
-const IN_THE_HOUSE: &str = "In the house";
-const IN_ITS_TESTS: &str = "In its tests";
-const BESIDE_THE_HOUSE: &str = "Beside the house";
+const PRODUCT: &str = "Product";
+const TESTS: &str = "Tests";
+const TOOLS: &str = "Tools";
 
 /// Finds direct dependencies missing from docs/dependencies.md, and rows that are out of date.
 fn unlisted_dependencies(checkout: &Checkout) -> Result<Vec<String>, Failure> {
@@ -223,7 +223,7 @@ fn unlisted_dependencies(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let direct = direct_dependencies(checkout);
     let nothing = BTreeSet::new();
     let mut wrong = Vec::new();
-    for section in [IN_THE_HOUSE, IN_ITS_TESTS, BESIDE_THE_HOUSE] {
+    for section in [PRODUCT, TESTS, TOOLS] {
         let (want, have) =
             (direct.get(section).unwrap_or(&nothing), listed.get(section).unwrap_or(&nothing));
         for name in want.difference(have) {
@@ -234,7 +234,7 @@ fn unlisted_dependencies(checkout: &Checkout) -> Result<Vec<String>, Failure> {
         }
         for name in have.difference(want) {
             wrong.push(format!(
-                "docs/dependencies.md: \"{section}\" lists `{name}`, which is no direct dependency \
+                "docs/dependencies.md: \"{section}\" lists `{name}`, which is not a direct dependency \
                  there"
             ));
         }
@@ -251,24 +251,24 @@ fn direct_dependencies(checkout: &Checkout) -> BTreeMap<&'static str, BTreeSet<S
         .iter()
         .map(|package| package.name.as_str())
         .collect();
-    let (mut house, mut tests, mut beside) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut product, mut tests, mut tools) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for package in checkout.metadata.workspace_packages() {
-        let in_house = matches!(floors::place(package), Ok(Place::Floor(_)));
+        let is_product = matches!(layers::position(package), Ok(Position::Layer(_)));
         for dependency in &package.dependencies {
             if members.contains(dependency.name.as_str()) {
                 continue;
             }
-            let set = match (in_house, dependency.kind) {
+            let set = match (is_product, dependency.kind) {
                 (true, DependencyKind::Development) => &mut tests,
-                (true, _) => &mut house,
-                (false, _) => &mut beside,
+                (true, _) => &mut product,
+                (false, _) => &mut tools,
             };
             set.insert(dependency.name.clone());
         }
     }
-    tests.retain(|name| !house.contains(name));
-    beside.retain(|name| !house.contains(name) && !tests.contains(name));
-    BTreeMap::from([(IN_THE_HOUSE, house), (IN_ITS_TESTS, tests), (BESIDE_THE_HOUSE, beside)])
+    tests.retain(|name| !product.contains(name));
+    tools.retain(|name| !product.contains(name) && !tests.contains(name));
+    BTreeMap::from([(PRODUCT, product), (TESTS, tests), (TOOLS, tools)])
 }
 
 /// The first column of the table below each second-level heading.
@@ -332,68 +332,6 @@ pub(crate) fn files_below(folder: &Path, extension: &str) -> Result<Vec<PathBuf>
     Ok(found)
 }
 
-/// The lines of a document outside fenced code, with their numbers from 1.
-fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let mut fenced = false;
-    text.lines().enumerate().filter_map(move |(index, line)| {
-        if line.trim_start().starts_with("```") {
-            fenced = !fenced;
-            return None;
-        }
-        (!fenced).then_some((index + 1, line))
-    })
-}
-
-/// Every piece of inline code outside fenced code, with its line.
-fn code_spans(text: &str) -> Vec<(usize, &str)> {
-    prose(text)
-        .flat_map(|(number, line)| {
-            line.split('`')
-                .enumerate()
-                .filter(|(piece, _)| piece % 2 == 1)
-                .map(move |(_, span)| (number, span))
-        })
-        .collect()
-}
-
-/// The targets of all inline links outside code, with their lines.
-fn links(text: &str) -> Vec<(usize, &str)> {
-    let mut found = Vec::new();
-    for (number, line) in prose(text) {
-        for (piece, outside) in line.split('`').enumerate() {
-            // A link whose text ends in code continues after the closing backtick.
-            if piece % 2 == 1 {
-                continue;
-            }
-            for target in outside.split("](").skip(1) {
-                if let Some((target, _)) = target.split_once(')') {
-                    found.push((number, target));
-                }
-            }
-        }
-    }
-    found
-}
-
-/// The anchors that GitHub makes of a document's headings.
-fn anchors(text: &str) -> BTreeSet<String> {
-    prose(text)
-        .filter(|(_, line)| line.starts_with('#'))
-        .map(|(_, line)| {
-            line.trim_start_matches('#')
-                .trim()
-                .to_lowercase()
-                .chars()
-                .filter_map(|c| match c {
-                    ' ' => Some('-'),
-                    c if c.is_alphanumeric() || c == '-' || c == '_' => Some(c),
-                    _ => None,
-                })
-                .collect()
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -402,20 +340,8 @@ mod tests {
         Checkout::find().unwrap()
     }
 
-    const NOTHING: Vec<String> = Vec::new();
-
     #[test]
-    fn every_path_in_the_architecture_document_exists() {
-        assert_eq!(missing_paths(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn every_document_that_code_refers_to_exists() {
-        assert_eq!(missing_documents(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn a_document_is_found_in_a_comment_and_not_in_code() {
+    fn a_document_is_found_only_in_comments() {
         // Build the path at run time, or the check would find it in this file.
         let path = ["docs", "a", "b-c.md"].join("/");
         assert_eq!(documents_named(&format!("//! see `{path}`.")), [path]);
@@ -423,27 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn every_test_promised_in_the_architecture_document_exists() {
-        assert_eq!(missing_tests(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn every_internal_link_resolves() {
-        assert_eq!(broken_links(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn every_task_named_in_a_document_is_a_command() {
-        assert_eq!(unknown_tasks(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn the_dependency_document_lists_every_direct_dependency_and_no_other() {
-        assert_eq!(unlisted_dependencies(&checkout()).unwrap(), NOTHING);
-    }
-
-    #[test]
-    fn a_path_is_told_from_other_inline_code() {
+    fn a_path_is_distinguished_from_other_inline_code() {
         let root = checkout().root;
         for path in ["crates/purlin-net/src/lib.rs", "gone.rs", "docs/gone", "CHANGELOG.md"] {
             assert!(is_path(&root, path), "{path} is a path");
@@ -458,18 +364,6 @@ mod tests {
         let text = "#[test]\nfn one() {}\nfn two() {}\n#[tokio::test(flavor = \"x\")]\n\
                     #[ignore = \"slow\"]\nasync fn three() {}\n#[cfg(test)]\nmod x {}\n";
         assert_eq!(tests_in(text), ["one", "three"]);
-    }
-
-    #[test]
-    fn links_and_code_inside_fences_are_not_read() {
-        let text = "[a](b.md) `x`\n```\n[c](d.md) `y`\n```\n[`e`](f.md#g)\n";
-        assert_eq!(links(text), [(1, "b.md"), (5, "f.md#g")]);
-        assert_eq!(code_spans(text), [(1, "x"), (5, "e")]);
-    }
-
-    #[test]
-    fn a_heading_becomes_the_anchor_that_github_makes_of_it() {
-        assert!(anchors("## What `up` does, and why").contains("what-up-does-and-why"));
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
         checkout
             .cargo()
             .args(["test", "--release", "--package", "purlin-net"])
-            .args(["--test", "fuzz_decoders", "--", "--nocapture"])
+            .args(["--test", "integration", "--", "fuzz_decoders", "--nocapture"])
             .env("PURLIN_FUZZ_SECONDS", (options.minutes * 60).to_string()),
     )
 }

@@ -1,28 +1,30 @@
 //! Development tasks, run as `cargo xtask <task>`.
 //!
 //! Read in this order: [`checkout`] locates the workspace and runs commands. [`suite`] implements
-//! `cargo xtask test`. The other modules are its steps ([`packages`], [`floors`], [`unused`],
-//! [`docs`], [`tools`]) and the long-running tasks ([`bench`], [`fuzz`], [`sim`]).
-#![expect(
-    clippy::print_stdout,
-    reason = "a task's result is what it prints; there is no other reader"
-)]
+//! `cargo xtask test`. The other modules are its steps ([`packages`], [`layers`], [`unused`],
+//! [`docs`], [`features`], [`test_binaries`],
+//! [`tools`]) and the long-running tasks ([`bench`], [`fuzz`], [`sim`]).
+#![expect(clippy::print_stdout, reason = "tasks print their results")]
 
 mod bench;
 mod checkout;
+#[cfg(test)]
+mod determinism;
 mod docs;
-mod floors;
+mod features;
 mod fuzz;
+mod generated;
+mod guarantees;
+mod layers;
+mod markdown;
 mod namespaces;
 mod packages;
-mod programs;
 mod released;
 mod sim;
 mod suite;
+mod test_binaries;
 mod tools;
 mod unused;
-#[cfg(test)]
-mod world;
 
 use std::process::ExitCode;
 
@@ -45,8 +47,11 @@ enum Task {
     /// Builds purlin and the benchmarks in release mode, and compares the results with targets and
     /// other systems.
     Bench(bench::Options),
-    /// Checks that every crate depends only on crates in lower layers (floors).
-    Floors,
+    /// Checks that every crate depends only on crates in lower layers.
+    #[command(alias = "floors")]
+    Layers,
+    /// Regenerates docs/reference and the example programs shown in docs/guide.
+    Docs,
     /// Checks the paths, links, tests, dependencies and commands named in the documentation.
     DocsCheck,
     /// Runs simulation scenarios: replays one seed, or runs many.
@@ -58,8 +63,8 @@ enum Task {
 fn main() -> ExitCode {
     match run(Arguments::parse().task) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure(sentence)) => {
-            println!("xtask: {sentence}");
+        Err(Failure(message)) => {
+            println!("xtask: {message}");
             ExitCode::FAILURE
         }
     }
@@ -70,7 +75,8 @@ fn run(task: Task) -> Result<(), Failure> {
     match task {
         Task::Test(options) => suite::run(&checkout, &options),
         Task::Bench(options) => bench::run(&checkout, &options),
-        Task::Floors => floors::run(&checkout),
+        Task::Layers => layers::run(&checkout),
+        Task::Docs => generated::write(&checkout),
         Task::DocsCheck => docs::run(&checkout),
         Task::Sim(options) => sim::run(&checkout, &options),
         Task::Fuzz(options) => fuzz::run(&checkout, &options),

@@ -85,8 +85,9 @@ fn elevation() -> Option<&'static [&'static str]> {
     if is_root() {
         return Some(&[]);
     }
-    let silent_sudo = on_path("sudo") && capture(Command::new("sudo").args(["-n", "true"])).is_ok();
-    silent_sudo.then_some(&["sudo", "-n"])
+    let passwordless_sudo =
+        on_path("sudo") && capture(Command::new("sudo").args(["-n", "true"])).is_ok();
+    passwordless_sudo.then_some(&["sudo", "-n"])
 }
 
 fn apt(prefix: &[&str], arguments: &[&str]) -> Result<String, Failure> {
@@ -94,8 +95,8 @@ fn apt(prefix: &[&str], arguments: &[&str]) -> Result<String, Failure> {
     // Through env(1), because sudo drops the environment it was given.
     words.extend(["env", "DEBIAN_FRONTEND=noninteractive", "apt-get"]);
     words.extend(arguments);
-    capture(Command::new(words[0]).args(&words[1..])).map_err(|Failure(complaint)| {
-        let last = complaint.lines().last().unwrap_or("no reason given");
+    capture(Command::new(words[0]).args(&words[1..])).map_err(|Failure(stderr)| {
+        let last = stderr.lines().last().unwrap_or("no reason given");
         Failure(format!("apt-get {} failed: {last}", arguments[0]))
     })
 }

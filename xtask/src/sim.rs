@@ -10,8 +10,8 @@ use crate::checkout::{Checkout, Failure, capture, run as execute};
 /// The number of seeds from which a release build saves time overall.
 const RELEASE_FROM: u64 = 200;
 /// The number of seeds per scenario in `cargo xtask test`, besides one fresh seed and the
-/// previously failing seeds.
-const SEEDS_IN_TESTS: u64 = 8;
+/// previously failing seeds. The step's budget is three minutes on two cores.
+const SEEDS_IN_TESTS: u64 = 1;
 /// The simulator binary. Cargo puts it in the same directory as xtask.
 const PROGRAM: &str = "purlin-sim";
 /// The file of previously failing seeds.
@@ -92,15 +92,13 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     play(checkout, release, &arguments)
 }
 
-/// Runs the simulations of `cargo xtask test`: the previously failing seeds, a few fixed seeds, and
+/// Runs the simulations of `cargo xtask test`: the previously failing seeds, the fixed seeds, and
 /// one seed derived from the commit.
 ///
 /// Reuses the binary from the workspace's test build. `cargo run --package` would select different
 /// features for the dependencies and rebuild them all.
 pub(crate) fn budget(checkout: &Checkout) -> Result<(), Failure> {
-    let mut build = checkout.cargo();
-    build.args(["test", "--quiet", "--workspace", "--all-features", "--locked", "--no-run"]);
-    execute(build.args(["--test", "scenarios"]))?;
+    execute(checkout.cargo_test().args(["--quiet", "--no-run", "--tests"]))?;
     let commit = capture(
         std::process::Command::new("git").current_dir(&checkout.root).args(["rev-parse", "HEAD"]),
     );

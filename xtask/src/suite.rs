@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::checkout::{Checkout, Failure, capture, run as execute};
-use crate::{docs, floors, namespaces, packages, programs, sim, tools, unused};
+use crate::{docs, features, layers, namespaces, packages, sim, test_binaries, tools, unused};
 
 /// The steps to run.
 #[derive(Debug, Args)]
@@ -26,24 +26,30 @@ struct Step {
 const STEPS: &[Step] = &[
     Step { name: "packages", does: "what the tests need from Debian", run: needed_packages },
     Step { name: "fmt", does: "formatting", run: fmt },
-    Step { name: "floors", does: "who may know whom", run: |checkout, _| floors::run(checkout) },
     Step {
-        name: "unused",
-        does: "dependencies that nobody needs",
-        run: |checkout, _| unused::run(checkout),
+        name: "layers",
+        does: "dependencies between crates",
+        run: |checkout, _| layers::run(checkout),
     },
+    Step { name: "unused", does: "unused dependencies", run: |checkout, _| unused::run(checkout) },
     Step {
         name: "docs-check",
-        does: "what the documents claim about the tree",
+        does: "links, paths and generated pages",
         run: |checkout, _| docs::run(checkout),
     },
     Step { name: "clippy", does: "lints, warnings are errors", run: clippy },
     Step { name: "rustdoc", does: "doc comments and the links between them", run: rustdoc },
     Step { name: "deny", does: "licences, bans, sources, advisories", run: deny },
+    Step { name: "package", does: "every published crate can be packaged", run: package },
+    Step {
+        name: "features",
+        does: "each feature of purlin alone, and its number of crates",
+        run: |checkout, _| features::run(checkout),
+    },
     Step { name: "tests", does: "all tests, and every example in a test of its own", run: tests },
     Step {
         name: "sim",
-        does: "past offenders, some seeds and a fresh one of every scenario",
+        does: "previously failing seeds, fixed seeds and one new seed per scenario",
         run: |checkout, _| sim::budget(checkout),
     },
     Step { name: "doc-tests", does: "the code in doc comments and in README.md", run: doc_tests },
@@ -54,6 +60,8 @@ const STEPS: &[Step] = &[
 struct Log {
     /// Things that were not checked, each with its reason.
     skipped: Vec<String>,
+    /// The duration and name of each test that ran.
+    test_times: Vec<(Duration, String)>,
     /// Whether network namespaces are available. `None` until checked.
     namespaces: Option<bool>,
     /// Whether a browser is available. `None` until checked.
@@ -64,9 +72,9 @@ struct Log {
 
 impl Log {
     /// Prints a skipped check and records it for the summary.
-    fn skip(&mut self, sentence: String) {
-        println!("NOT CHECKED: {sentence}");
-        self.skipped.push(sentence);
+    fn skip(&mut self, message: String) {
+        println!("NOT CHECKED: {message}");
+        self.skipped.push(message);
     }
 }
 
@@ -91,75 +99,83 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
             break;
         }
     }
-    summarize(&taken, &log);
+    summarize(taken, log);
     failed.map_or(Ok(()), Err)
 }
 
-fn summarize(taken: &[(&str, Duration)], log: &Log) {
-    println!("\n==> time per step");
-    for (name, time) in taken {
+fn summarize(mut taken: Vec<(&str, Duration)>, mut log: Log) {
+    if !log.test_times.is_empty() {
+        println!("\n==> the slowest of {} tests", log.test_times.len());
+    }
+    log.test_times.sort();
+    for (time, name) in log.test_times.iter().rev().take(10) {
+        println!("{:>8.1} s  {name}", time.as_secs_f64());
+    }
+    println!("\n==> time per step, slowest first");
+    taken.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
+    for (name, time) in &taken {
         println!("{name:>12} {:>8.1} s", time.as_secs_f64());
     }
     let total: Duration = taken.iter().map(|(_, time)| *time).sum();
     println!("{:>12} {:>8.1} s", "total", total.as_secs_f64());
-    for sentence in &log.skipped {
-        println!("NOT CHECKED: {sentence}");
+    for message in &log.skipped {
+        println!("NOT CHECKED: {message}");
     }
 }
 
 fn needed_packages(_: &Checkout, log: &mut Log) -> Result<(), Failure> {
-    look_for_namespaces(log);
-    look_for_browser(log);
-    look_for_etcd(log);
+    check_namespaces(log);
+    check_browser(log);
+    check_etcd(log);
     Ok(())
 }
 
 /// Checks once whether network namespaces work, and records a skip if not.
-fn look_for_namespaces(log: &mut Log) -> bool {
+fn check_namespaces(log: &mut Log) -> bool {
     if let Some(known) = log.namespaces {
         return known;
     }
-    let answer = namespaces::available();
-    log.namespaces = Some(answer.is_ok());
-    if let Err(Failure(why)) = &answer {
+    let result = namespaces::available();
+    log.namespaces = Some(result.is_ok());
+    if let Err(Failure(why)) = &result {
         log.skip(format!(
             "partitions in network namespaces (crates/purlin-cli/tests/namespaces.rs): {why}"
         ));
     }
-    answer.is_ok()
+    result.is_ok()
 }
 
 /// The environment variable that forbids tests using `crates/purlin-browser` to skip.
 const BROWSER_REQUIRED: &str = "PURLIN_BROWSER_REQUIRED";
 
 /// Checks once whether Chromium runs, installing it if needed. Records a skip if it does not.
-fn look_for_browser(log: &mut Log) -> bool {
+fn check_browser(log: &mut Log) -> bool {
     if let Some(known) = log.browser {
         return known;
     }
     let runs = || capture(Command::new("chromium").arg("--version"));
-    let answer = packages::ensure(packages::FOR_PAGES).and_then(|()| runs());
-    log.browser = Some(answer.is_ok());
-    if let Err(Failure(why)) = &answer {
+    let result = packages::ensure(packages::FOR_PAGES).and_then(|()| runs());
+    log.browser = Some(result.is_ok());
+    if let Err(Failure(why)) = &result {
         log.skip(format!("pages in a browser (crates/purlin-browser): {why}"));
     }
-    answer.is_ok()
+    result.is_ok()
 }
 
 /// The environment variable that forbids the tests of the `etcd` feature to skip.
 const ETCD_REQUIRED: &str = "PURLIN_ETCD_REQUIRED";
 
 /// Checks once for etcd, installing it if needed. Records a skip if it is unavailable.
-fn look_for_etcd(log: &mut Log) -> bool {
+fn check_etcd(log: &mut Log) -> bool {
     if let Some(known) = log.etcd {
         return known;
     }
-    let answer = packages::ensure(packages::FOR_SERVICES);
-    log.etcd = Some(answer.is_ok());
-    if let Err(Failure(why)) = &answer {
+    let result = packages::ensure(packages::FOR_SERVICES);
+    log.etcd = Some(result.is_ok());
+    if let Err(Failure(why)) = &result {
         log.skip(format!("keys, locks and elections over a real etcd: {why}"));
     }
-    answer.is_ok()
+    result.is_ok()
 }
 
 fn fmt(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
@@ -199,6 +215,13 @@ fn rustdoc(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
     )
 }
 
+fn package(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
+    let mut command = checkout.cargo();
+    // Verifying would compile the workspace a second time.
+    command.args(["package", "--quiet", "--workspace", "--allow-dirty", "--no-verify"]);
+    execute(&mut command)
+}
+
 fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
     let binary = tools::cargo_deny(checkout)?;
     let deny = || {
@@ -209,8 +232,8 @@ fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
     execute(deny().args(["check", "--hide-inclusion-graph", "bans", "licenses", "sources"]))?;
     match capture(deny().args(["fetch", "db"])) {
         Ok(_) => execute(deny().args(["check", "--disable-fetch", "advisories"])),
-        Err(Failure(complaint)) => {
-            let why = complaint.lines().last().unwrap_or("no reason given");
+        Err(Failure(stderr)) => {
+            let why = stderr.lines().last().unwrap_or("no reason given");
             log.skip(format!(
                 "security advisories: the RustSec database cannot be fetched here ({why})"
             ));
@@ -220,21 +243,18 @@ fn deny(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
 }
 
 fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
-    let mut build = checkout.cargo();
-    build.args(["test", "--workspace", "--all-features", "--locked", "--no-run"]);
-    build.args(["--lib", "--bins", "--tests", "--examples"]);
+    let mut build = checkout.cargo_test();
+    build.args(["--no-run", "--tests"]);
     let required = [
-        (look_for_namespaces(log), namespaces::REQUIRED),
-        (look_for_browser(log), BROWSER_REQUIRED),
-        (look_for_etcd(log), ETCD_REQUIRED),
+        (check_namespaces(log), namespaces::REQUIRED),
+        (check_browser(log), BROWSER_REQUIRED),
+        (check_etcd(log), ETCD_REQUIRED),
     ];
     let environment: Vec<_> =
         required.iter().filter(|(is_there, _)| *is_there).map(|(_, name)| (*name, "1")).collect();
-    programs::build_and_run(checkout, &mut build, &environment)
+    test_binaries::build_and_run(checkout, &mut build, &environment, &mut log.test_times)
 }
 
 fn doc_tests(checkout: &Checkout, _: &mut Log) -> Result<(), Failure> {
-    let mut command = checkout.cargo();
-    command.args(["test", "--workspace", "--all-features", "--locked", "--no-fail-fast", "--doc"]);
-    execute(&mut command)
+    execute(checkout.cargo_test().args(["--no-fail-fast", "--doc"]))
 }

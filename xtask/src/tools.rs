@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::checkout::{Checkout, Failure, capture, run};
+use crate::checkout::{Checkout, Failure, capture, on_path, run};
 
 /// Update manually. A new cargo-deny may add lints, and CI must not start failing without a commit.
-const CARGO_DENY: &str = "0.20.2";
+const CARGO_DENY: &str = "0.19.0";
 
 /// The pinned cargo-deny, installed into the target directory unless it is already there.
 pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
@@ -16,6 +16,15 @@ pub(crate) fn cargo_deny(checkout: &Checkout) -> Result<PathBuf, Failure> {
         return Ok(binary);
     }
     println!("installing cargo-deny {CARGO_DENY} into {}", root.display());
+    // conda-forge has a binary, which saves a build of 100 s.
+    if on_path("micromamba") {
+        let mut install = Command::new("micromamba");
+        install.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
+        match capture(install.arg(&root).arg(format!("cargo-deny={CARGO_DENY}"))) {
+            Ok(_) => return Ok(binary),
+            Err(Failure(why)) => println!("micromamba failed, so cargo builds it: {why}"),
+        }
+    }
     // A debug build takes a quarter of the time of a release build and checks this tree in seconds.
     run(checkout
         .cargo()

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::Mutex;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cargo_metadata::{Artifact, Message, Package};
 
@@ -42,6 +42,10 @@ impl Program {
 
     fn run(&self, environment: &[(&str, &str)]) -> std::io::Result<Output> {
         Command::new(&self.path)
+            // The test harness reports the time per test only through an unstable option. The
+            // variable unlocks it at run time; compilation stays on stable Rust.
+            .args(["-Zunstable-options", "--report-time"])
+            .env("RUSTC_BOOTSTRAP", "1")
             .current_dir(&self.folder)
             .env("CARGO_MANIFEST_DIR", &self.folder)
             .env("CARGO_PKG_NAME", &self.package)
@@ -53,6 +57,7 @@ impl Program {
 }
 
 /// Runs `build`, a `cargo test --no-run` command, and then every test program that it built.
+/// Appends the duration and name of each test to `times`.
 ///
 /// # Errors
 /// Fails if the build or any test program fails. A failing program does not stop the others.
@@ -60,6 +65,7 @@ pub(crate) fn build_and_run(
     checkout: &Checkout,
     build: &mut Command,
     environment: &[(&str, &str)],
+    times: &mut Vec<(Duration, String)>,
 ) -> Result<(), Failure> {
     let mut programs = built(checkout, build)?;
     // Programs that spawn processes take longest. Start them first, so that none runs alone at the
@@ -70,22 +76,32 @@ pub(crate) fn build_and_run(
     });
     let waiting = Mutex::new(VecDeque::from(programs));
     let failed = Mutex::new(Vec::new());
-    let lanes = thread::available_parallelism().map_or(1, usize::from);
+    let times = Mutex::new(times);
+    let workers = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
-        for _ in 0..lanes {
+        for _ in 0..workers {
             scope.spawn(|| {
-                while let Some(program) = { waiting.lock().expect("no lane panics").pop_front() } {
+                while let Some(program) = { waiting.lock().expect("no worker panics").pop_front() }
+                {
                     let started = Instant::now();
                     let output = program.run(environment);
-                    let is_right = report(&program, &output, started);
-                    if !is_right {
-                        failed.lock().expect("no lane panics").push(program.title);
+                    if let Ok(output) = &output {
+                        let text = String::from_utf8_lossy(&output.stdout);
+                        let timed = text
+                            .lines()
+                            .filter_map(test_time)
+                            .map(|(time, name)| (time, format!("{} {name}", program.package)));
+                        times.lock().expect("no worker panics").extend(timed);
+                    }
+                    let passed = report(&program, &output, started);
+                    if !passed {
+                        failed.lock().expect("no worker panics").push(program.title);
                     }
                 }
             });
         }
     });
-    let failed = failed.into_inner().expect("no lane panics");
+    let failed = failed.into_inner().expect("no worker panics");
     if failed.is_empty() {
         Ok(())
     } else {
@@ -125,7 +141,11 @@ fn report(program: &Program, output: &std::io::Result<Output>, started: Instant)
     println!("\n{} ({:.1} s)", program.title, started.elapsed().as_secs_f64());
     match output {
         Ok(output) => {
-            print!("{}", String::from_utf8_lossy(&output.stdout));
+            let text = String::from_utf8_lossy(&output.stdout);
+            // Omit passed tests, so that failures are easy to find.
+            for line in text.lines().filter(|line| !line.is_empty() && !line.contains(" ... ok")) {
+                println!("{line}");
+            }
             if !output.status.success() {
                 println!(
                     "{}\nended with {}",
@@ -139,5 +159,24 @@ fn report(program: &Program, output: &std::io::Result<Output>, started: Instant)
             println!("cannot start: {error}");
             false
         }
+    }
+}
+
+/// Parses a result line of the test harness into the test's duration and name.
+fn test_time(line: &str) -> Option<(Duration, &str)> {
+    let (name, result) = line.strip_prefix("test ")?.split_once(" ... ")?;
+    let (_, seconds) = result.strip_suffix("s>")?.rsplit_once('<')?;
+    Some((Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_result_lines_have_a_test_time() {
+        let expected = (Duration::from_millis(1500), "log::opens");
+        assert_eq!(test_time("test log::opens ... ok <1.500s>"), Some(expected));
+        assert_eq!(test_time("test result: ok. 1 passed; finished in 1.50s"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Checks that layers 0 to 7 get time, randomness, sockets, files and threads from the injected
+//! Checks that `purlin` and the layers below it get time, randomness, sockets, files and threads from the injected
 //! environment.
 //!
 //! A simulation is deterministic only if no code bypasses its environment. One direct clock read,
@@ -10,14 +10,14 @@ use std::{collections::BTreeSet, fs, path::Path};
 use crate::{
     checkout::{Checkout, Failure},
     docs::files_below,
-    floors::{Place, place},
+    layers::{Position, position},
 };
 
 /// The highest layer that runs in a simulated node.
 const TOP: u64 = 7;
 
 /// The non-deterministic calls, each with the files that may contain it.
-const DOORS: &[(&str, &[&str])] = &[
+const RESTRICTED_CALLS: &[(&str, &[&str])] = &[
     ("Instant::now()", &["purlin-core/src/time.rs"]),
     ("SystemTime::now()", &["purlin-core/src/time.rs"]),
     (
@@ -73,12 +73,12 @@ const DOORS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Finds forbidden non-deterministic calls, and entries of `DOORS` that are no longer needed.
+/// Finds forbidden non-deterministic calls, and entries of `RESTRICTED_CALLS` that are no longer needed.
 fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
     let mut found = Vec::new();
     let mut used = BTreeSet::new();
     for package in checkout.metadata.workspace_packages() {
-        if !matches!(place(package), Ok(Place::Floor(floor)) if floor <= TOP) {
+        if !matches!(position(package), Ok(Position::Layer(layer)) if layer <= TOP) {
             continue;
         }
         let folder = package.manifest_path.with_file_name("src");
@@ -92,7 +92,7 @@ fn leaks(checkout: &Checkout) -> Result<Vec<String>, Failure> {
             }
         }
     }
-    for (what, files) in DOORS {
+    for (what, files) in RESTRICTED_CALLS {
         let unused = files.iter().filter(|file| !used.contains(&(*what, **file)));
         found.extend(
             unused.map(|file| format!("crates/{file} has no `{what}`: take it off the list")),
@@ -129,13 +129,15 @@ fn leaks_in<'a>(
         None => false,
     };
     for (at, (number, line)) in code.iter().enumerate() {
-        for (what, files) in DOORS {
+        for (what, files) in RESTRICTED_CALLS {
             if !line.contains(what) || (*what == "Instant::now()" && is_tokio_instant(line)) {
                 continue;
             }
             match files.iter().find(|file| **file == name) {
                 Some(file) => drop(used.insert((*what, *file))),
-                None => found.push((*number, format!("`{what}` is for the environment to give"))),
+                None => {
+                    found.push((*number, format!("`{what}` bypasses the injected environment")))
+                }
             }
         }
         let next = code.get(at + 1).map_or("", |(_, next)| next.trim());
@@ -151,12 +153,12 @@ fn leaks_in<'a>(
 }
 
 #[test]
-fn nobody_below_the_facade_reaches_past_the_environment() {
+fn library_code_never_bypasses_the_environment() {
     assert_eq!(leaks(&Checkout::find().unwrap()).unwrap(), Vec::<String>::new());
 }
 
 #[test]
-fn a_leak_is_found_in_code_and_not_in_comments_or_tests() {
+fn restricted_calls_are_reported_only_in_product_code() {
     let text = "// Instant::now() is not for us\nlet at = std::time::Instant::now();\n\
                 tokio::select! {\n    // Why.\n    biased;\n}\ntokio::select! {\n    a = b => {}\n}\n\
                 use tokio::sync::{mpsc, watch};\nlet at = tokio::time::Instant::now();\n\
@@ -165,7 +167,7 @@ fn a_leak_is_found_in_code_and_not_in_comments_or_tests() {
         leaks_in(text, name, &mut BTreeSet::new()).into_iter().map(|(line, _)| line).collect()
     };
     assert_eq!(lines("purlin-net/src/peer.rs"), [2, 7, 10]);
-    assert_eq!(lines("purlin-core/src/time.rs"), [7, 10], "it has a door there");
+    assert_eq!(lines("purlin-core/src/time.rs"), [7, 10], "this file may read the clock");
     let clocks = |import: &str| {
         let text = format!(
             "//! A file.\n{import}\nlet a = Instant::now();\nlet b = std::time::Instant::now();"

@@ -1,0 +1,42 @@
+//! Checks that each cargo feature of `purlin` compiles alone, and that small selections stay small.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use crate::checkout::{Checkout, Failure, capture, run as execute};
+
+/// Feature selections, each with the most crates that it may compile.
+const CRATES_MAX: &[(&str, usize)] = &[("", 60), ("cluster,pubsub", 120)];
+
+/// Fails if a selection exceeds its number of crates, or if a feature does not compile alone.
+pub(crate) fn run(checkout: &Checkout) -> Result<(), Failure> {
+    for &(features, limit) in CRATES_MAX {
+        let count = crate_count(checkout, features)?;
+        println!("features [{features}] compile {count} crates (limit {limit})");
+        if count > limit {
+            return Err(Failure(format!("features [{features}] exceed {limit} crates")));
+        }
+    }
+    let packages = checkout.metadata.workspace_packages();
+    let purlin = packages.iter().find(|package| package.name.as_str() == "purlin");
+    let features = purlin.expect("the workspace contains purlin").features.keys();
+    for feature in features.map(String::as_str).filter(|name| *name != "default").chain([""]) {
+        println!("checking features [{feature}]");
+        execute(cargo(checkout, "clippy", feature).args(["--quiet", "--", "-D", "warnings"]))?;
+    }
+    Ok(())
+}
+
+fn crate_count(checkout: &Checkout, features: &str) -> Result<usize, Failure> {
+    let mut command = cargo(checkout, "tree", features);
+    let tree = capture(command.args(["--edges", "normal,build", "--prefix", "none"]))?;
+    let crates: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
+    Ok(crates.len())
+}
+
+fn cargo(checkout: &Checkout, subcommand: &str, features: &str) -> Command {
+    let mut command = checkout.cargo();
+    command.args([subcommand, "--locked", "--package", "purlin", "--no-default-features"]);
+    command.args(["--features", features]);
+    command
+}
