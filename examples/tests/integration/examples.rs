@@ -1,7 +1,5 @@
 //! Runs the examples and checks their output.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
-
 use std::{
     io::{BufRead as _, BufReader, Read, Write as _},
     process::{Child, Command, Stdio},
@@ -95,6 +93,40 @@ fn virtual_actors_fail_no_call_and_lose_no_count_in_a_rolling_restart() {
             " 0 meters with a wrong count",
         ],
     );
+}
+
+#[test]
+fn supervised_worker_restarts_after_a_panic() {
+    says(
+        env!("CARGO_BIN_EXE_supervised_worker"),
+        &["7 items left", "outcome Unknown", "restarted with 10 items"],
+    );
+}
+
+#[test]
+fn ticket_sales_sells_a_seat_once() {
+    says(
+        env!("CARGO_BIN_EXE_ticket_sales"),
+        &["ada bought seat 14c", "bob is too late", "wrote the report"],
+    );
+}
+
+#[test]
+fn http_service_serves_its_data_through_the_mounted_api_until_sigterm() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_http_service"));
+    let mut service = command.arg("127.0.0.1:0").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(service.stdout.take().unwrap()).lines();
+    let url = lines.next().unwrap().unwrap();
+    let address = url.split('/').nth(2).unwrap();
+    let [visit, counter] = ["POST /visits", "GET /purlin/v1/counters/visits"].map(|request| {
+        let mut stream = std::net::TcpStream::connect(address).unwrap();
+        write!(stream, "{request} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
+        std::io::read_to_string(stream).unwrap()
+    });
+    Command::new("sh").args(["-c", &format!("kill {}", service.id())]).status().unwrap();
+    assert!(service.wait().unwrap().success());
+    assert!(visit.ends_with("visit 1\n"), "{visit}");
+    assert!(counter.contains("\"value\":1"), "{counter}");
 }
 
 /// A chat process and its captured output.

@@ -1,7 +1,5 @@
 //! Tests the browser chat end to end, with two nodes and two browsers.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot set up its scene has failed")]
-
 use std::{
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},

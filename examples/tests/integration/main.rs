@@ -1,0 +1,7 @@
+//! Runs every example program.
+
+#![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
+
+mod chat_web;
+mod examples;
+mod under_a_partition;
