@@ -33,7 +33,7 @@ impl Stock {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let node = Node::builder().name("shop").local().start().await?;
+    let node = LocalNode::builder().name("shop").start().await?;
     let child = ChildSpec::remote_server::<Stock>("stock", || 10);
     let child = child.options(SpawnOptions::named("stock"));
     let spec = SupervisorSpec::new(Strategy::OneForOne).child(child);
