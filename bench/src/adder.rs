@@ -126,7 +126,7 @@ mod tests {
     use purlin_process::Encode as _;
 
     #[test]
-    fn a_payload_travels_whole() {
+    fn a_payload_is_encoded_as_a_byte_string() {
         let mut encoded = Vec::new();
         Payload([7; 16]).encode(&mut encoded).unwrap();
         assert_eq!(encoded.len(), 17, "a length and the bytes");

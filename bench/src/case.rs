@@ -1,59 +1,61 @@
 //! The types that the topic modules use to define benchmark cases and their result rows.
 //!
-//! A row compares two medians from the same run. A [`Contest`] holds the contenders for one
+//! A row compares two medians from the same run. A [`Comparison`] holds the contenders for one
 //! workload and the rows computed from their medians. Purlin is the first contender, and the others
 //! are baselines (`peers` in the code). One measurement of Purlin is compared with every baseline.
-//! A [`Gauge`] compares Purlin with a fixed limit instead. To add a row, write or reuse the
+//! A [`Measurement`] compares Purlin with a fixed limit instead. To add a row, write or reuse the
 //! contenders' `start` functions and add a [`RowSpec`].
 
 use std::fmt;
 use std::time::Duration;
 
+use crate::deployment::Deployment;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::machine::Software;
-use crate::rig::Rig;
-use crate::workshop::Workshop;
 
 /// A benchmark case.
 #[derive(Debug)]
 pub(crate) enum Case {
     /// Several contenders doing the same work in turns.
-    Contest(Contest),
+    Comparison(Comparison),
     /// A measurement of Purlin alone, compared with a fixed limit.
-    Gauge(Gauge),
+    Measurement(Measurement),
 }
 
 impl Case {
     pub(crate) fn name(&self) -> &'static str {
         match self {
-            Self::Contest(contest) => contest.name,
-            Self::Gauge(gauge) => gauge.name,
+            Self::Comparison(comparison) => comparison.name,
+            Self::Measurement(measurement) => measurement.name,
         }
     }
 
     pub(crate) fn about(&self) -> &'static str {
         match self {
-            Self::Contest(contest) => contest.about,
-            Self::Gauge(gauge) => gauge.about,
+            Self::Comparison(comparison) => comparison.about,
+            Self::Measurement(measurement) => measurement.about,
         }
     }
 
     /// Returns the name of each row with a description of its target and baselines.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
         match self {
-            Self::Contest(contest) => contest
+            Self::Comparison(comparison) => comparison
                 .rows
                 .iter()
                 .map(|row| (row.name, format!("{} {}", row.bar, row.peers.join(" | "))))
                 .collect(),
-            Self::Gauge(gauge) => gauge.rows.iter().map(|row| (row.name, row.promise())).collect(),
+            Self::Measurement(measurement) => {
+                measurement.rows.iter().map(|row| (row.name, row.describe_limit())).collect()
+            }
         }
     }
 }
 
 /// One workload, run by Purlin and by the baselines in interleaved rounds.
 #[derive(Debug)]
-pub(crate) struct Contest {
+pub(crate) struct Comparison {
     pub(crate) name: &'static str,
     /// A one-line description of one operation.
     pub(crate) about: &'static str,
@@ -62,13 +64,13 @@ pub(crate) struct Contest {
     pub(crate) rows: &'static [RowSpec],
 }
 
-/// One implementation in a contest: a set of OS processes that run rounds on request.
+/// One implementation in a comparison: a set of OS processes that run rounds on request.
 pub(crate) struct Contender {
     pub(crate) name: &'static str,
     /// The third-party programs that must be installed.
     pub(crate) needs: &'static [Software],
-    /// Starts the contender's processes. They stay idle between rounds until the contest ends.
-    pub(crate) start: fn(&Workshop) -> Result<Rig, Failure>,
+    /// Starts the contender's processes. They stay idle between rounds until the comparison ends.
+    pub(crate) start: fn(&Harness) -> Result<Deployment, Failure>,
 }
 
 impl fmt::Debug for Contender {
@@ -82,7 +84,7 @@ impl fmt::Debug for Contender {
 pub(crate) struct RowSpec {
     pub(crate) name: &'static str,
     pub(crate) unit: Unit,
-    /// Names of contenders in the same contest. The best of their medians is the baseline.
+    /// Names of contenders in the same comparison. The best of their medians is the baseline.
     pub(crate) peers: &'static [&'static str],
     pub(crate) bar: Bar,
 }
@@ -95,10 +97,10 @@ pub(crate) enum Unit {
     /// Time per operation in microseconds; less is better.
     Micros,
     /// The median latency of a round's operations in microseconds; less is better. The driver times
-    /// each operation, see [`crate::rig`].
-    MiddleMicros,
-    /// The 99th percentile latency, measured like [`Unit::MiddleMicros`].
-    SlowMicros,
+    /// each operation, see [`crate::deployment`].
+    P50Micros,
+    /// The 99th percentile latency, measured like [`Unit::P50Micros`].
+    P99Micros,
     /// Items per second; more is better. The fields are the item's name and the items per
     /// operation: a message published to 16 subscribers is 16 deliveries.
     PerSecond(&'static str, u64),
@@ -110,7 +112,7 @@ impl Unit {
         let seconds = elapsed.as_secs_f64();
         match self {
             Self::Nanos => seconds * 1e9 / count as f64,
-            Self::Micros | Self::MiddleMicros | Self::SlowMicros => seconds * 1e6 / count as f64,
+            Self::Micros | Self::P50Micros | Self::P99Micros => seconds * 1e6 / count as f64,
             Self::PerSecond(_, per_operation) => (count * per_operation) as f64 / seconds,
         }
     }
@@ -118,7 +120,7 @@ impl Unit {
     /// Is `left` the better value of the two?
     pub(crate) fn is_better(self, left: f64, right: f64) -> bool {
         match self {
-            Self::Nanos | Self::Micros | Self::MiddleMicros | Self::SlowMicros => left < right,
+            Self::Nanos | Self::Micros | Self::P50Micros | Self::P99Micros => left < right,
             Self::PerSecond(..) => left > right,
         }
     }
@@ -129,8 +131,8 @@ impl fmt::Display for Unit {
         match self {
             Self::Nanos => f.write_str("ns"),
             Self::Micros => f.write_str("us"),
-            Self::MiddleMicros => f.write_str("us p50"),
-            Self::SlowMicros => f.write_str("us p99"),
+            Self::P50Micros => f.write_str("us p50"),
+            Self::P99Micros => f.write_str("us p99"),
             Self::PerSecond(what, _) => write!(f, "{what}/s"),
         }
     }
@@ -164,37 +166,37 @@ impl fmt::Display for Bar {
 }
 
 /// A measurement of Purlin alone, compared with a fixed limit.
-pub(crate) struct Gauge {
+pub(crate) struct Measurement {
     pub(crate) name: &'static str,
     pub(crate) about: &'static str,
-    pub(crate) rows: &'static [GaugeRow],
-    /// Takes the readings. `brief` selects a shorter run.
-    pub(crate) read: fn(&Workshop, brief: bool) -> Result<Readings, Failure>,
+    pub(crate) rows: &'static [LimitRow],
+    /// Takes the readings. `quick` selects a shorter run.
+    pub(crate) read: fn(&Harness, quick: bool) -> Result<Readings, Failure>,
 }
 
-impl fmt::Debug for Gauge {
+impl fmt::Debug for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gauge")
+        f.debug_struct("Measurement")
             .field("name", &self.name)
             .field("rows", &self.rows)
             .finish_non_exhaustive()
     }
 }
 
-/// One list of readings per row, in the order of the gauge's rows.
+/// One list of readings per row, in the order of the measurement's rows.
 pub(crate) type Readings = Vec<Vec<f64>>;
 
-/// One row of a gauge. It passes if the worst reading is within the limit. A row with an infinite
+/// A measured row. Its worst reading must be within the limit. A row with an infinite
 /// limit is only reported.
 #[derive(Debug)]
-pub(crate) struct GaugeRow {
+pub(crate) struct LimitRow {
     pub(crate) name: &'static str,
     pub(crate) unit: &'static str,
     pub(crate) limit: f64,
 }
 
-impl GaugeRow {
-    fn promise(&self) -> String {
+impl LimitRow {
+    fn describe_limit(&self) -> String {
         if self.limit.is_finite() {
             format!("<= {} {}", self.limit, self.unit)
         } else {
@@ -211,7 +213,7 @@ impl GaugeRow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bar, GaugeRow, Unit};
+    use super::{Bar, LimitRow, Unit};
     use std::time::Duration;
 
     #[test]
@@ -223,14 +225,14 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_nothing_holds_for_nothing_and_no_limit_for_everything() {
-        let row = |limit| GaugeRow { name: "row", unit: "ns", limit };
+    fn a_limit_may_be_zero_or_infinite() {
+        let row = |limit| LimitRow { name: "row", unit: "ns", limit };
         assert_eq!(row(0.0).share(0.0), 0.0);
         assert!(row(0.0).share(1.0) > 1.0);
         assert_eq!(row(f64::INFINITY).share(1e9), 0.0);
         assert_eq!(row(4.0).share(2.0), 0.5);
-        assert_eq!(row(4.0).promise(), "<= 4 ns");
-        assert_eq!(row(f64::INFINITY).promise(), "reported, ns");
+        assert_eq!(row(4.0).describe_limit(), "<= 4 ns");
+        assert_eq!(row(f64::INFINITY).describe_limit(), "reported, ns");
     }
 
     #[test]

@@ -17,20 +17,20 @@ use purlin_core::{Incarnation, NodeId, NodeName};
 use tokio::runtime::Runtime;
 
 use crate::adder::Adder;
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
+use crate::deployment::Process;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::idle::resident_megabytes;
 use crate::nodes;
-use crate::puppet::{Arguments, Puppet, Role, runtime};
-use crate::rig::Process;
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker, runtime};
 
 /// The subprocess roles of the supervisor benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("children-node", node)];
 
 /// The timeout for every wait.
-const WITHIN: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);
 /// The number of children in the failover case. A third of them run on the killed node.
 const CHILDREN: usize = 1_000;
 /// The number of children in the join case.
@@ -40,34 +40,34 @@ const SLACK_PERCENT: u32 = 10;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "supervisor-start",
-            about: "children started on three nodes by one caller, one after the other; and with 64 starts under way",
+            about: "children started on three nodes by one caller, sequentially and with 64 concurrent starts",
             rows: &[
                 // 10 times Horde's 2,200 starts per second.
-                GaugeRow { name: "supervisor-start", unit: "us", limit: 45.4 },
-                GaugeRow { name: "supervisor-start-64", unit: "us", limit: 45.4 },
+                LimitRow { name: "supervisor-start", unit: "us", limit: 45.4 },
+                LimitRow { name: "supervisor-start-64", unit: "us", limit: 45.4 },
             ],
             read: starts,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "supervisor-failover",
-            about: "one of three nodes with 1,000 children is killed (SIGKILL): until all run once and are found from both others; the worst of 30 times",
-            rows: &[GaugeRow { name: "supervisor-failover", unit: "ms", limit: 1_500.0 }],
+            about: "time from SIGKILL of one of three nodes until both survivors find all 1,000 children running once; worst of 30",
+            rows: &[LimitRow { name: "supervisor-failover", unit: "ms", limit: 1_500.0 }],
             read: failover,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "supervisor-memory",
-            about: "memory of one idle child on a node that stands alone, its record included",
-            rows: &[GaugeRow { name: "supervisor-memory", unit: "B a child", limit: 3_072.0 }],
+            about: "memory of one idle child on a single node, its record included",
+            rows: &[LimitRow { name: "supervisor-memory", unit: "B a child", limit: 3_072.0 }],
             read: memory,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "supervisor-join",
-            about: "the share of 100,000 children on four nodes that moves when a fifth joins; and what it takes to plan that",
+            about: "the share of 100,000 children on four nodes that moves when a fifth joins, and the time to plan the moves",
             rows: &[
-                GaugeRow { name: "supervisor-join", unit: "%", limit: 25.0 },
-                GaugeRow { name: "supervisor-join-plan", unit: "ms", limit: f64::INFINITY },
+                LimitRow { name: "supervisor-join", unit: "%", limit: 25.0 },
+                LimitRow { name: "supervisor-join-plan", unit: "ms", limit: f64::INFINITY },
             ],
             read: join,
         }),
@@ -96,12 +96,12 @@ struct Host {
 }
 
 /// Runs a node that handles the harness's `ask` requests one at a time.
-fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let host = Host::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
-    puppet.ready(&host.node.cluster_addr().to_string());
-    while let Some(asked) = puppet.next_question() {
-        let words: Vec<&str> = asked.split_whitespace().collect();
-        puppet.answer(&host.answer(&words)?);
+    worker.ready(&host.node.cluster_addr().to_string());
+    while let Some(request) = worker.next_request() {
+        let words: Vec<&str> = request.split_whitespace().collect();
+        worker.answer(&host.answer(&words)?);
     }
     Ok(())
 }
@@ -120,7 +120,7 @@ impl Host {
         match *words {
             ["hosts", nodes] => {
                 let nodes = number(nodes)?;
-                self.until("all take children", || {
+                self.until("all nodes accept children", || {
                     self.supervisor.hosts(Adders::NAME).len() == nodes
                         && self.node.cluster().view().alive().count() == nodes
                 })?;
@@ -134,7 +134,7 @@ impl Host {
                 self.until("all children run", || self.running(children, nodes))?;
             }
             ["here"] => return Ok(self.here().to_string()),
-            _ => return Err(Failure::Role(format!("asked {words:?}"))),
+            _ => return Err(Failure::Role(format!("unknown request {words:?}"))),
         }
         Ok(String::new())
     }
@@ -201,10 +201,12 @@ impl Host {
     }
 
     fn until(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + TIMEOUT;
         while !holds() {
             if Instant::now() > deadline {
-                return Err(Failure::Role(format!("waited {WITHIN:?} in vain until {what}")));
+                return Err(Failure::Role(format!(
+                    "timed out after {TIMEOUT:?} waiting until {what}"
+                )));
             }
             self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(2)).await });
         }
@@ -224,51 +226,51 @@ fn micros(started: Instant, count: usize) -> f64 {
 }
 
 /// Starts three nodes and waits until each knows that all three can run children.
-fn three(workshop: &Workshop) -> Result<[Process; 3], Failure> {
-    let cluster = workshop.new_folder("children")?;
-    let first = workshop.role("children-node", &[&cluster, "n1"])?;
-    let second = workshop.role("children-node", &[&cluster, "n2", &first.ready])?;
-    let third = workshop.role("children-node", &[&cluster, "n3", &first.ready, &second.ready])?;
+fn three(harness: &Harness) -> Result<[Process; 3], Failure> {
+    let cluster = harness.new_folder("children")?;
+    let first = harness.role("children-node", &[&cluster, "n1"])?;
+    let second = harness.role("children-node", &[&cluster, "n2", &first.ready])?;
+    let third = harness.role("children-node", &[&cluster, "n3", &first.ready, &second.ready])?;
     let mut all = [first, second, third];
-    of_all(&mut all, "hosts 3")?;
+    request_all(&mut all, "hosts 3")?;
     Ok(all)
 }
 
-fn of_all(nodes: &mut [Process], what: &str) -> Result<Vec<String>, Failure> {
+fn request_all(nodes: &mut [Process], what: &str) -> Result<Vec<String>, Failure> {
     nodes.iter_mut().try_for_each(|node| node.ask(what))?;
     nodes.iter_mut().map(Process::answer).collect()
 }
 
-fn starts(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let (rounds, children) = if brief { (3, 1_000) } else { (7, 4_000) };
-    let mut all = three(workshop)?;
+fn starts(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let (rounds, children) = if quick { (3, 1_000) } else { (7, 4_000) };
+    let mut all = three(harness)?;
     let (mut one_by_one, mut at_once) = (Vec::new(), Vec::new());
     for round in 0..rounds {
-        let said = all[0].question(&format!("start one{round} {children}"))?;
-        one_by_one.push(said.parse().map_err(Failure::role("reading a time"))?);
-        let said = all[0].question(&format!("start many{round} {children} 64"))?;
-        at_once.push(said.parse().map_err(Failure::role("reading a time"))?);
-        of_all(&mut all, &format!("know {} 3", 2 * children * (round + 1)))?;
+        let reply = all[0].request(&format!("start one{round} {children}"))?;
+        one_by_one.push(reply.parse().map_err(Failure::role("reading a time"))?);
+        let reply = all[0].request(&format!("start many{round} {children} 64"))?;
+        at_once.push(reply.parse().map_err(Failure::role("reading a time"))?);
+        request_all(&mut all, &format!("know {} 3", 2 * children * (round + 1)))?;
     }
     Ok([one_by_one, at_once].map(|readings: Vec<f64>| vec![Median::of(&readings).value]).into())
 }
 
-fn failover(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let runs = if brief { 3 } else { 30 };
-    (0..runs).map(|_| one_failover(workshop)).collect::<Result<_, _>>().map(|times| vec![times])
+fn failover(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let runs = if quick { 3 } else { 30 };
+    (0..runs).map(|_| one_failover(harness)).collect::<Result<_, _>>().map(|times| vec![times])
 }
 
-fn one_failover(workshop: &Workshop) -> Result<f64, Failure> {
-    let mut all = three(workshop)?;
-    all[0].question(&format!("start child {CHILDREN} 64"))?;
-    of_all(&mut all, &format!("know {CHILDREN} 3"))?;
+fn one_failover(harness: &Harness) -> Result<f64, Failure> {
+    let mut all = three(harness)?;
+    all[0].request(&format!("start child {CHILDREN} 64"))?;
+    request_all(&mut all, &format!("know {CHILDREN} 3"))?;
     let [first, second, mut third] = all;
     let started = Instant::now();
     third.kill()?;
     let mut survivors = [first, second];
-    of_all(&mut survivors, &format!("know {CHILDREN} 2"))?;
+    request_all(&mut survivors, &format!("know {CHILDREN} 2"))?;
     let elapsed = started.elapsed();
-    let here: Vec<usize> = of_all(&mut survivors, "here")?
+    let here: Vec<usize> = request_all(&mut survivors, "here")?
         .iter()
         .map(|count| count.parse().map_err(Failure::role("reading a count")))
         .collect::<Result<_, Failure>>()?;
@@ -278,22 +280,22 @@ fn one_failover(workshop: &Workshop) -> Result<f64, Failure> {
     }
 }
 
-fn memory(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let children = if brief { 5_000 } else { 50_000 };
-    let cluster = workshop.new_folder("children")?;
-    let mut node = workshop.role("children-node", &[&cluster, "n1"])?;
-    node.question("hosts 1")?;
+fn memory(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let children = if quick { 5_000 } else { 50_000 };
+    let cluster = harness.new_folder("children")?;
+    let mut node = harness.role("children-node", &[&cluster, "n1"])?;
+    node.request("hosts 1")?;
     // Warm up, so that one-time allocations are not attributed to the children.
-    node.question("start first 100 64")?;
+    node.request("start first 100 64")?;
     let before = resident_megabytes(node.id())?;
-    node.question(&format!("start child {children} 64"))?;
+    node.request(&format!("start child {children} 64"))?;
     let grown = (resident_megabytes(node.id())? - before) * 1e6;
     Ok(vec![vec![grown / children as f64]])
 }
 
 #[expect(clippy::cast_precision_loss, reason = "children here are far below 2^52")]
-fn join(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let many = if brief { MANY / 10 } else { MANY };
+fn join(_: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let many = if quick { MANY / 10 } else { MANY };
     let nodes = (1..=5)
         .map(|n| {
             let name = NodeName::parse(&format!("n{n}")).map_err(Failure::role("naming a node"))?;

@@ -16,7 +16,7 @@ pub(crate) enum Failure {
         package: &'static str,
     },
     /// The `purlin` binary has not been built.
-    #[error("{path} is not there: build it first (cargo build --release -p purlin-cli)")]
+    #[error("{path} is missing: build it first (cargo build --release -p purlin-cli)")]
     NotBuilt {
         /// The expected path of the binary.
         path: String,
@@ -30,18 +30,18 @@ pub(crate) enum Failure {
         source: std::io::Error,
     },
     /// A contender's process exited, sent an invalid reply or timed out.
-    #[error("{who}: {what}")]
+    #[error("{label}: {what}")]
     Process {
         /// The name of the contender's process.
-        who: String,
+        label: String,
         /// A description of the failure.
         what: String,
     },
     /// Messages were lost, so the measured time is invalid.
-    #[error("{who}: {got} of {expected} messages arrived")]
+    #[error("{label}: {got} of {expected} messages arrived")]
     Lost {
         /// The name of the contender's process.
-        who: String,
+        label: String,
         /// The number of messages received.
         got: u64,
         /// The number of messages expected.

@@ -8,30 +8,30 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
+use crate::deployment::Daemon;
 use crate::failure::Failure;
+use crate::harness::{Harness, free_port};
 use crate::machine::{proc_file, processor_seconds};
-use crate::rig::Daemon;
-use crate::workshop::{Workshop, free_port};
 
 const NODES: usize = 3;
 
 pub(crate) fn cases() -> Vec<Case> {
-    vec![Case::Gauge(Gauge {
+    vec![Case::Measurement(Measurement {
         name: "idle-node",
         about: "the worst node of an idle three-node cluster: memory after 10 s, processor over 20 s",
         rows: &[
-            GaugeRow { name: "idle-node-memory", unit: "MB RSS", limit: 25.0 },
-            GaugeRow { name: "idle-node-processor", unit: "% of a core", limit: 0.5 },
+            LimitRow { name: "idle-node-memory", unit: "MB RSS", limit: 25.0 },
+            LimitRow { name: "idle-node-processor", unit: "% of a core", limit: 0.5 },
         ],
         read,
     })]
 }
 
-fn read(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let (settle, watch) = if brief { (3, 5) } else { (10, 20) };
-    let data = workshop.scratch().join("idle");
-    let mut command = Command::new(workshop.purlin()?);
+fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let (settle, watch) = if quick { (3, 5) } else { (10, 20) };
+    let data = harness.scratch().join("idle");
+    let mut command = Command::new(harness.purlin()?);
     command.args(["up", "--nodes", &NODES.to_string(), "--data"]).arg(&data).args([
         "--http-port",
         &free_port()?.to_string(),
@@ -68,7 +68,7 @@ fn pids(data: &Path) -> Result<Vec<u32>, Failure> {
         }
         if Instant::now() > until {
             return Err(Failure::Process {
-                who: "purlin up".to_owned(),
+                label: "purlin up".to_owned(),
                 what: format!("{} of {NODES} nodes had started after 15 s", found.len()),
             });
         }

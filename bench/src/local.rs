@@ -7,12 +7,12 @@ use purlin_process::{CallError, ProcessRef, Processes, SpawnOptions};
 use tokio::runtime::Runtime;
 
 use crate::adder::{Add, Adder};
-use crate::case::{Bar, Case, Contender, Contest, RowSpec, Unit};
+use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
 use crate::machine::{ERL, ERLC};
 use crate::peers::erlang;
-use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
-use crate::rig::Rig;
+use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the local messaging benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("local-call", call), ("local-cast", cast)];
@@ -22,29 +22,29 @@ const CASTS: Unit = Unit::PerSecond("casts", 1);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "local-call",
             about: "one task calls one process and waits for the reply",
             contenders: &[
                 Contender {
                     name: "ours",
                     needs: &[],
-                    start: |workshop| workshop.role("local-call", &[]).map(Rig::alone),
+                    start: |harness| harness.role("local-call", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "mpsc+oneshot",
                     needs: &[],
-                    start: |workshop| workshop.role("mpsc-call", &[]).map(Rig::alone),
+                    start: |harness| harness.role("mpsc-call", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "ractor",
                     needs: &[],
-                    start: |workshop| workshop.role("ractor-call", &[]).map(Rig::alone),
+                    start: |harness| harness.role("ractor-call", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "kameo",
                     needs: &[],
-                    start: |workshop| workshop.role("kameo-call", &[]).map(Rig::alone),
+                    start: |harness| harness.role("kameo-call", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "Erlang gen_server",
@@ -73,19 +73,19 @@ pub(crate) fn cases() -> Vec<Case> {
                 },
             ],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "local-cast",
             about: "one task casts to one process; all are handled at the end",
             contenders: &[
                 Contender {
                     name: "ours",
                     needs: &[],
-                    start: |workshop| workshop.role("local-cast", &[]).map(Rig::alone),
+                    start: |harness| harness.role("local-cast", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "mpsc",
                     needs: &[],
-                    start: |workshop| workshop.role("mpsc-cast", &[]).map(Rig::alone),
+                    start: |harness| harness.role("mpsc-cast", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "Erlang gen_server",
@@ -122,11 +122,11 @@ fn spawn_adder(runtime: &Runtime) -> Result<ProcessRef<Adder>, Failure> {
 }
 
 /// Makes sequential calls from one task.
-fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = spawn_adder(&runtime)?;
-    puppet.ready("");
-    while let Some(calls) = puppet.next_round() {
+    worker.ready("");
+    while let Some(calls) = worker.next_round() {
         let adder = adder.clone();
         let round = async move {
             let before = adder.call(Add(0)).await?;
@@ -135,17 +135,17 @@ fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             Ok::<_, CallError>(adder.call(Add(0)).await? - before)
         };
-        puppet.done(perform(&runtime, round)?);
+        worker.done(run_round(&runtime, round)?);
     }
     Ok(())
 }
 
 /// Sends casts from one task. A final call for the sum ensures that all casts were handled.
-fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+fn cast(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = spawn_adder(&runtime)?;
-    puppet.ready("");
-    while let Some(casts) = puppet.next_round() {
+    worker.ready("");
+    while let Some(casts) = worker.next_round() {
         let adder = adder.clone();
         let round = async move {
             let before = adder.call(Add(0)).await?;
@@ -154,7 +154,7 @@ fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             Ok::<_, CallError>(adder.call(Add(0)).await? - before)
         };
-        puppet.done(perform(&runtime, round)?);
+        worker.done(run_round(&runtime, round)?);
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ use purlin::store::{AppendError, GroupId, GroupLog, RealDisk, SharedLog, SharedL
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::case::{Bar, Case, Contender, Contest, RowSpec, Unit};
+use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
-use crate::rig::Rig;
-use crate::workshop::Workshop;
+use crate::harness::Harness;
+use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the log benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("log-append", append), ("log-bare", bare)];
@@ -32,11 +32,11 @@ const KEPT: u64 = 4_096;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "log-append",
             about: "one writer appends 256 B to the shared log and waits until it is on disk",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| ours(workshop, "1") },
+                Contender { name: "ours", needs: &[], start: |harness| ours(harness, "1") },
                 Contender { name: "write+fdatasync", needs: &[], start: floor },
             ],
             rows: &[RowSpec {
@@ -46,11 +46,11 @@ pub(crate) fn cases() -> Vec<Case> {
                 bar: Bar::AtMost(1.75),
             }],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "log-append-many",
             about: "64 writers of 64 groups append 256 B to the shared log and each waits until its own is on disk",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| ours(workshop, "64") },
+                Contender { name: "ours", needs: &[], start: |harness| ours(harness, "64") },
                 Contender { name: "write+fdatasync", needs: &[], start: floor },
             ],
             rows: &[RowSpec {
@@ -63,14 +63,14 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-fn ours(workshop: &Workshop, writers: &str) -> Result<Rig, Failure> {
-    let folder = workshop.new_folder("log")?;
-    workshop.role("log-append", &[&folder, writers]).map(Rig::alone)
+fn ours(harness: &Harness, writers: &str) -> Result<Deployment, Failure> {
+    let folder = harness.new_folder("log")?;
+    harness.role("log-append", &[&folder, writers]).map(Deployment::with_driver)
 }
 
-fn floor(workshop: &Workshop) -> Result<Rig, Failure> {
-    let folder = workshop.new_folder("bare")?;
-    workshop.role("log-bare", &[&folder]).map(Rig::alone)
+fn floor(harness: &Harness) -> Result<Deployment, Failure> {
+    let folder = harness.new_folder("bare")?;
+    harness.role("log-bare", &[&folder]).map(Deployment::with_driver)
 }
 
 /// Appends one entry and waits until it is durable, as a group does to commit a command.
@@ -85,13 +85,13 @@ async fn durable(group: &GroupLog, entry: &Bytes) -> Result<(), AppendError> {
     Ok(())
 }
 
-fn append(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn append(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let (folder, writers) = (arguments.text(0)?, arguments.number(1)?);
     let runtime = runtime()?;
     let log = SharedLog::open(RealDisk::shared(), Path::new(folder), SharedLogConfig::default())
         .map_err(Failure::role("opening the log"))?;
-    puppet.ready("");
-    while let Some(appends) = puppet.next_round() {
+    worker.ready("");
+    while let Some(appends) = worker.next_round() {
         let log = log.clone();
         let round = async move {
             let mut tasks = JoinSet::new();
@@ -112,14 +112,14 @@ fn append(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
             }
             Ok::<_, AppendError>(done)
         };
-        puppet.done(perform(&runtime, round)?);
+        worker.done(run_round(&runtime, round)?);
     }
     Ok(())
 }
 
 /// Runs the baseline: writes and syncs preallocated blocks, which costs only the system calls and
 /// the disk.
-fn bare(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn bare(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let path = Path::new(arguments.text(0)?).join("bare");
     let file = OpenOptions::new()
         .read(true)
@@ -137,8 +137,8 @@ fn bare(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
     }
     let record = [7; RECORD_BYTES];
     let mut offset = 0;
-    puppet.ready("");
-    while let Some(appends) = puppet.next_round() {
+    worker.ready("");
+    while let Some(appends) = worker.next_round() {
         for _ in 0..appends {
             if offset + RECORD_BYTES as u64 > FILE_BYTES {
                 offset = 0;
@@ -146,7 +146,7 @@ fn bare(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
             write(&record, offset).map_err(Failure::os("writing"))?;
             offset += RECORD_BYTES as u64;
         }
-        puppet.done(appends);
+        worker.done(appends);
     }
     Ok(())
 }

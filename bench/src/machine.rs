@@ -47,12 +47,12 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn look() -> Self {
+    pub(crate) fn sample() -> Self {
         let (stolen, total) = cpu_ticks();
         Self { load_before: load(), stolen, total }
     }
 
-    /// Describes the machine and its load since `look`, in one line.
+    /// Describes the machine and its load since `sample`, in one line.
     pub(crate) fn line(&self) -> String {
         let (stolen, total) = cpu_ticks();
         let share = 100.0 * (stolen - self.stolen) as f64 / (total - self.total).max(1) as f64;
@@ -131,13 +131,13 @@ mod tests {
     use super::{Machine, Software, processor_seconds};
 
     #[test]
-    fn what_is_missing_names_its_package() {
+    fn a_missing_program_error_names_its_package() {
         let missing = Software { program: "no-such-program", package: "no-such-package" };
-        let sentence = missing.find().unwrap_err().to_string();
+        let message = missing.find().unwrap_err().to_string();
         assert!(
-            sentence.contains("no-such-program")
-                && sentence.contains("apt-get install no-such-package"),
-            "{sentence}"
+            message.contains("no-such-program")
+                && message.contains("apt-get install no-such-package"),
+            "{message}"
         );
     }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_machine_is_described_in_one_line() {
-        let line = Machine::look().line();
+        let line = Machine::sample().line();
         assert!(
             line.contains("cores") && line.contains("load average") && !line.contains('\n'),
             "{line}"

@@ -7,13 +7,15 @@
 //!
 //! Reading order: [`case`] defines the types. The topic modules ([`local`], [`remote`], [`pubsub`],
 //! [`idle`], [`pure`], [`log`], [`replica`], [`presence`], [`membership`], [`simulator`]) define
-//! the rows. [`run`] measures them, [`rig`] drives the processes, and [`peers`] holds the
+//! the rows. [`run`] measures them, [`deployment`] drives the processes, and [`peers`] holds the
 //! baselines. `docs/benchmarks.md` explains each row and how the comparison is kept fair.
 
 mod adder;
 mod case;
 mod children;
+mod deployment;
 mod failure;
+mod harness;
 mod idle;
 mod local;
 mod log;
@@ -24,18 +26,16 @@ mod peers;
 mod presence;
 mod progress;
 mod pubsub;
-mod puppet;
 mod pure;
 mod raft;
 mod registry;
 mod remote;
 mod replica;
 mod report;
-mod rig;
 mod run;
 mod simulator;
 mod stats;
-mod workshop;
+mod worker;
 
 use std::fs;
 use std::io::Write as _;
@@ -47,12 +47,12 @@ use clap::Parser;
 
 use crate::case::Case;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::machine::Machine;
 use crate::progress::Progress;
-use crate::puppet::{Arguments, Role, play};
 use crate::report::Row;
 use crate::run::{Effort, run};
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, run_role};
 
 /// Benchmarks purlin against comparable systems and prints a table of ratios.
 ///
@@ -130,7 +130,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     if let Some((name, arguments)) = cli.role.split_first() {
         return match role(name) {
-            Some(role) => play(role, &Arguments(arguments.to_vec())),
+            Some(role) => run_role(role, &Arguments(arguments.to_vec())),
             None => ExitCode::from(2),
         };
     }
@@ -157,12 +157,12 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
         return list(&cases).map(|()| ExitCode::SUCCESS);
     }
     let effort = effort(cli);
-    let machine = Machine::look();
-    let workshop = Workshop::open(Duration::from_secs(cli.cut_seconds))?;
+    let machine = Machine::sample();
+    let harness = Harness::open(Duration::from_secs(cli.cut_seconds))?;
     let (mut rows, mut unmeasured) = (Vec::new(), 0_usize);
     for case in &cases {
         let wanted = wanted_rows(case, &cli.only);
-        match run(case, &wanted, &workshop, effort, progress) {
+        match run(case, &wanted, &harness, effort, progress) {
             Ok(measured) => rows.extend(measured),
             Err(failure) => {
                 unmeasured += 1;
@@ -185,15 +185,15 @@ fn bench(cli: &Cli, progress: &Progress) -> Result<ExitCode, Failure> {
 fn effort(cli: &Cli) -> Effort {
     let (rounds, round) =
         if cli.quick { (3, Duration::from_millis(150)) } else { (7, Duration::from_millis(600)) };
-    Effort { rounds: cli.rounds.map_or(rounds, usize::from), round, brief: cli.quick }
+    Effort { rounds: cli.rounds.map_or(rounds, usize::from), round, quick: cli.quick }
 }
 
 /// Returns the rows of `case` that `only` selects, by row name or case name.
 fn wanted_rows(case: &Case, only: &[String]) -> Vec<&'static str> {
-    let asked = |row: &str| {
+    let selected = |row: &str| {
         only.is_empty() || only.iter().any(|name| case.name().contains(name) || row.contains(name))
     };
-    case.rows().into_iter().map(|(row, _)| row).filter(|row| asked(row)).collect()
+    case.rows().into_iter().map(|(row, _)| row).filter(|row| selected(row)).collect()
 }
 
 fn list(cases: &[Case]) -> Result<(), Failure> {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_asked_for_by_their_name_or_their_case() {
+    fn rows_are_selected_by_row_or_case_name() {
         let cases = cases();
         let case = cases.iter().find(|case| case.name() == "local-call").unwrap();
         assert_eq!(wanted_rows(case, &["local-call-floor".into()]), ["local-call-floor"]);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_has_a_name_of_its_own() {
+    fn row_names_are_unique() {
         let cases = cases();
         let names: Vec<&str> =
             cases.iter().flat_map(|case| case.rows()).map(|(name, _)| name).collect();
@@ -260,14 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn every_row_names_peers_that_take_part_and_not_ours() {
+    fn every_row_names_only_peers_of_its_case() {
         for case in cases() {
-            let Case::Contest(contest) = case else {
+            let Case::Comparison(comparison) = case else {
                 continue;
             };
             let peers: Vec<&str> =
-                contest.contenders.iter().skip(1).map(|contender| contender.name).collect();
-            for row in contest.rows {
+                comparison.contenders.iter().skip(1).map(|contender| contender.name).collect();
+            for row in comparison.rows {
                 assert!(
                     !row.peers.is_empty() && row.peers.iter().all(|name| peers.contains(name)),
                     "{}",

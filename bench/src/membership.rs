@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use purlin_cluster::swim::State;
 
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
 use crate::failure::Failure;
-use crate::workshop::Workshop;
+use crate::harness::Harness;
 
 #[path = "../../crates/purlin-cluster/tests/world/mod.rs"]
 #[allow(dead_code, reason = "the tests of purlin-cluster use all of it")]
@@ -26,14 +26,14 @@ const LOSSY: Duration = Duration::from_secs(60);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "membership-128",
-            about: "128 simulated nodes with default settings: idle traffic; a node falls silent, until the last of 127 has it down; the same at 25 % loss, with false verdicts counted over 17 node-hours in 8 seeds",
+            about: "128 simulated nodes with default settings: idle traffic; time until all 127 others mark a crashed node down, also at 25 % loss; false detections counted over 17 node-hours in 8 seeds",
             rows: &[
-                GaugeRow { name: "membership-idle", unit: "B/s a node", limit: 500.0 },
-                GaugeRow { name: "membership-detection", unit: "s, last of 127", limit: 3.0 },
-                GaugeRow { name: "membership-false-deaths", unit: "at 25 % loss", limit: 0.0 },
-                GaugeRow {
+                LimitRow { name: "membership-idle", unit: "B/s a node", limit: 500.0 },
+                LimitRow { name: "membership-detection", unit: "s, last of 127", limit: 3.0 },
+                LimitRow { name: "membership-false-deaths", unit: "at 25 % loss", limit: 0.0 },
+                LimitRow {
                     name: "membership-detection-lossy",
                     unit: "s, last of 127",
                     limit: f64::INFINITY,
@@ -41,17 +41,17 @@ pub(crate) fn cases() -> Vec<Case> {
             ],
             read: at_128,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "membership-1000",
-            about: "1,000 simulated nodes that all join through one: until everybody sees everybody",
-            rows: &[GaugeRow { name: "membership-join-1000", unit: "s", limit: f64::INFINITY }],
+            about: "time until membership converges when 1,000 simulated nodes join through one seed",
+            rows: &[LimitRow { name: "membership-join-1000", unit: "s", limit: f64::INFINITY }],
             read: at_1000,
         }),
     ]
 }
 
-fn at_128(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let seeds = if brief { 1 } else { 8 };
+fn at_128(_: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let seeds = if quick { 1 } else { 8 };
     let mut readings: Readings = vec![Vec::new(); 4];
     for seed in 0..seeds {
         let mut world = World::formed(seed, NODES, lan());
@@ -59,7 +59,7 @@ fn at_128(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
         world.clear_records();
         world.run_for(secs(20));
         readings[0].push(world.bytes_per_node_second(secs(20)));
-        readings[1].push(silenced(&mut world).as_secs_f64());
+        readings[1].push(detection_time(&mut world).as_secs_f64());
 
         let mut world = World::formed(seed, NODES, lan());
         // Datagrams only: the control channel would hide most of the loss.
@@ -68,13 +68,13 @@ fn at_128(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
         world.clear_records();
         world.run_for(LOSSY);
         readings[2].push(world.verdicts().len() as f64);
-        readings[3].push(silenced(&mut world).as_secs_f64());
+        readings[3].push(detection_time(&mut world).as_secs_f64());
     }
     Ok(readings)
 }
 
 /// Crashes one node and returns the time until all other nodes declare it down.
-fn silenced(world: &mut World) -> Duration {
+fn detection_time(world: &mut World) -> Duration {
     const VICTIM: usize = NODES / 2;
     let observers: Vec<usize> = world.up().into_iter().filter(|node| *node != VICTIM).collect();
     world.crash(VICTIM);
@@ -83,7 +83,7 @@ fn silenced(world: &mut World) -> Duration {
     })
 }
 
-fn at_1000(_: &Workshop, _: bool) -> Result<Readings, Failure> {
+fn at_1000(_: &Harness, _: bool) -> Result<Readings, Failure> {
     let mut world = World::new(1, MANY, lan());
     for node in 1..MANY {
         world.meet(node, 0);

@@ -9,7 +9,7 @@ pub(crate) mod ractor;
 pub(crate) mod ractor_cluster;
 pub(crate) mod tcp_echo;
 
-use crate::puppet::Role;
+use crate::worker::Role;
 
 /// The subprocess roles of the baselines.
 pub(crate) const ROLES: &[(&str, Role)] = &[

@@ -12,13 +12,13 @@ use purlin::dist::Tracked;
 use purlin::process::Metadata;
 use tokio::runtime::Runtime;
 
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
+use crate::deployment::Process;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::nodes;
-use crate::puppet::{Arguments, Puppet, Role, runtime};
-use crate::rig::Process;
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker, runtime};
 
 /// The subprocess roles of the presence benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("presence-node", node)];
@@ -32,31 +32,31 @@ const HOT: u64 = 100_000;
 const JOINS: u64 = 100;
 /// The wire overhead per message in bytes: Purlin's frame header (16), a TLS record (22), and TCP
 /// over IPv4 with timestamps (52) for both the segment and its acknowledgement.
-const AROUND_A_FRAME: u64 = 16 + 22 + 2 * 52;
+const FRAME_OVERHEAD_BYTES: u64 = 16 + 22 + 2 * 52;
 /// The timeout for every wait. A row that exceeds it counts as not measured.
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "presence-10k",
             about: "10,000 presences tracked on one node, one by one, until two others list them all",
-            rows: &[GaugeRow { name: "presence-10k", unit: "ms", limit: 300.0 }],
+            rows: &[LimitRow { name: "presence-10k", unit: "ms", limit: 300.0 }],
             read: many,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "presence-dead",
             about: "a node with 1,000 presences is killed, or stopped so that its sockets stay open, until two others list none of them",
             rows: &[
-                GaugeRow { name: "presence-dead-kill", unit: "s", limit: 2.5 },
-                GaugeRow { name: "presence-dead-silent", unit: "s", limit: 2.5 },
+                LimitRow { name: "presence-dead-kill", unit: "s", limit: 2.5 },
+                LimitRow { name: "presence-dead-silent", unit: "s", limit: 2.5 },
             ],
             read: dead,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "presence-join",
-            about: "100,000 in one topic on three nodes, and 100 more join it one by one: what a node sends and receives for one of them, everything counted",
-            rows: &[GaugeRow { name: "presence-join-bytes", unit: "B a node", limit: 1_024.0 }],
+            about: "bytes a node sends and receives per join, with overhead, when 100 presences join a topic of 100,000 on three nodes",
+            rows: &[LimitRow { name: "presence-join-bytes", unit: "B a node", limit: 1_024.0 }],
             read: join,
         }),
     ]
@@ -69,68 +69,68 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn start(workshop: &Workshop, count: usize) -> Result<Self, Failure> {
-        let mut nodes = Self { cluster: workshop.new_folder("presence")?, all: Vec::new() };
+    fn start(harness: &Harness, count: usize) -> Result<Self, Failure> {
+        let mut nodes = Self { cluster: harness.new_folder("presence")?, all: Vec::new() };
         for n in 1..=count {
-            let process = nodes.enter(workshop, &format!("n{n}"))?;
+            let process = nodes.start_node(harness, &format!("n{n}"))?;
             nodes.all.push(process);
         }
         Ok(nodes)
     }
 
     /// Starts another node without adding it to `all`.
-    fn enter(&self, workshop: &Workshop, name: &str) -> Result<Process, Failure> {
+    fn start_node(&self, harness: &Harness, name: &str) -> Result<Process, Failure> {
         let mut arguments = vec![self.cluster.as_str(), name];
         arguments.extend(self.all.iter().map(|node| node.ready.as_str()));
-        workshop.role("presence-node", &arguments)
+        harness.role("presence-node", &arguments)
     }
 
     /// Makes each of `nodes` wait until it lists `count` presences. Returns once all are waiting.
     fn expect(nodes: &mut [Process], count: u64) -> Result<(), Failure> {
         for node in &mut *nodes {
-            node.tell(&format!("expect {count}"))?;
+            node.send_line(&format!("expect {count}"))?;
         }
-        nodes.iter_mut().try_for_each(|node| node.expect("armed", WITHIN).map(drop))
+        nodes.iter_mut().try_for_each(|node| node.expect("armed", TIMEOUT).map(drop))
     }
 
     /// Waits until all `nodes` list the expected number of presences.
     fn listed(nodes: &mut [Process]) -> Result<(), Failure> {
-        nodes.iter_mut().try_for_each(|node| node.expect("done", WITHIN).map(drop))
+        nodes.iter_mut().try_for_each(|node| node.expect("done", TIMEOUT).map(drop))
     }
 }
 
 /// Sends a command to a node and returns the number in its `done` reply.
-fn does(node: &mut Process, what: &str) -> Result<u64, Failure> {
-    node.tell(what)?;
-    node.expect("done", WITHIN)?.parse().map_err(Failure::role("reading a number"))
+fn run_command(node: &mut Process, what: &str) -> Result<u64, Failure> {
+    node.send_line(what)?;
+    node.expect("done", TIMEOUT)?.parse().map_err(Failure::role("reading a number"))
 }
 
-fn many(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::start(workshop, 3)?;
+fn many(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::start(harness, 3)?;
     let (holder, others) = nodes.all.split_first_mut().expect("three were started");
     let mut times = Vec::new();
-    for _ in 0..if brief { 3 } else { 9 } {
+    for _ in 0..if quick { 3 } else { 9 } {
         Nodes::expect(others, MANY)?;
         let started = Instant::now();
-        does(holder, &format!("hold {MANY}"))?;
+        run_command(holder, &format!("hold {MANY}"))?;
         Nodes::listed(others)?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
         Nodes::expect(others, 0)?;
-        does(holder, "hold 0")?;
+        run_command(holder, "hold 0")?;
         Nodes::listed(others)?;
     }
     Ok(vec![vec![Median::of(&times).value]])
 }
 
-fn dead(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::start(workshop, 2)?;
+fn dead(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::start(harness, 2)?;
     let mut readings = vec![Vec::new(), Vec::new()];
-    for round in 0..if brief { 1 } else { 5 } {
+    for round in 0..if quick { 1 } else { 5 } {
         for (times, signal) in readings.iter_mut().zip(["KILL", "STOP"]) {
             let mut victim =
-                nodes.enter(workshop, &format!("v{round}-{}", signal.to_lowercase()))?;
+                nodes.start_node(harness, &format!("v{round}-{}", signal.to_lowercase()))?;
             Nodes::expect(&mut nodes.all, 1_000)?;
-            does(&mut victim, "hold 1000")?;
+            run_command(&mut victim, "hold 1000")?;
             Nodes::listed(&mut nodes.all)?;
             Nodes::expect(&mut nodes.all, 0)?;
             let started = Instant::now();
@@ -143,21 +143,21 @@ fn dead(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "bytes here are far below 2^52")]
-fn join(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let hot = if brief { HOT / 10 } else { HOT };
-    let mut nodes = Nodes::start(workshop, 3)?;
+fn join(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let hot = if quick { HOT / 10 } else { HOT };
+    let mut nodes = Nodes::start(harness, 3)?;
     Nodes::expect(&mut nodes.all[1..], hot)?;
-    does(&mut nodes.all[0], &format!("hold {hot}"))?;
+    run_command(&mut nodes.all[0], &format!("hold {hot}"))?;
     Nodes::listed(&mut nodes.all[1..])?;
     let mut readings = Vec::new();
-    for round in 1..=if brief { 1 } else { 3 } {
+    for round in 1..=if quick { 1 } else { 3 } {
         let count = |nodes: &mut Nodes| -> Result<Vec<u64>, Failure> {
-            nodes.all.iter_mut().map(|node| does(node, "bytes")).collect()
+            nodes.all.iter_mut().map(|node| run_command(node, "bytes")).collect()
         };
         let before = count(&mut nodes)?;
         let (joining, others) = nodes.all.split_last_mut().expect("three were started");
         Nodes::expect(others, hot + round * JOINS)?;
-        does(joining, &format!("join {JOINS}"))?;
+        run_command(joining, &format!("join {JOINS}"))?;
         Nodes::listed(others)?;
         let after = count(&mut nodes)?;
         // The limit applies to each node, so report the worst of the three.
@@ -168,17 +168,17 @@ fn join(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
 }
 
 /// Runs a node that tracks and lists presences and reports its network traffic.
-fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let _inside = runtime.enter();
+    let _runtime_guard = runtime.enter();
     let seeds = arguments.rest(2);
     let (cluster, name) = (arguments.text(0)?, arguments.text(1)?);
     let node = runtime.block_on(nodes::start(cluster, name, seeds))?;
-    let in_touch = || node.dist().rows().status().lag.len() >= seeds.len();
-    until(&runtime, "all are in touch", in_touch)?;
-    puppet.ready(&node.cluster_addr().to_string());
+    let connected = || node.dist().rows().status().lag.len() >= seeds.len();
+    until(&runtime, "all replicas are connected", connected)?;
+    worker.ready(&node.cluster_addr().to_string());
     let mut held: Vec<Tracked> = Vec::new();
-    while let Some(line) = puppet.next_line() {
+    while let Some(line) = worker.next_line() {
         let (what, number) = line.split_once(' ').unwrap_or((&line, "0"));
         let number: usize = number.parse().map_err(Failure::role("reading a number"))?;
         let done = match what {
@@ -198,18 +198,18 @@ fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
                 held.len() as u64
             }
             "expect" => {
-                puppet.armed();
+                worker.armed();
                 let presence = node.presence();
-                until(&runtime, "all are listed", || {
+                until(&runtime, "all presences are listed", || {
                     presence.count(TOPIC) == number
                         && presence.list(TOPIC, None, usize::MAX).len() == number
                 })?;
                 number as u64
             }
-            "bytes" => on_the_wire(&node),
-            _ => return Err(Failure::Role(format!("nobody knows how to `{line}`"))),
+            "bytes" => wire_bytes(&node),
+            _ => return Err(Failure::Role(format!("unknown command `{line}`"))),
         };
-        puppet.done(done);
+        worker.done(done);
     }
     Ok(())
 }
@@ -221,22 +221,22 @@ fn track(node: &Node, name: &str, n: usize) -> Result<Tracked, Failure> {
 }
 
 /// Returns the bytes that this node's connections sent and received, including wire overhead.
-fn on_the_wire(node: &Node) -> u64 {
+fn wire_bytes(node: &Node) -> u64 {
     let channels = node.transport().stats().channels;
     channels
         .iter()
         .map(|it| {
             let frames = it.frames_sent + it.frames_received;
-            it.bytes_sent + it.bytes_received + frames * AROUND_A_FRAME
+            it.bytes_sent + it.bytes_received + frames * FRAME_OVERHEAD_BYTES
         })
         .sum()
 }
 
 fn until(runtime: &Runtime, what: &str, holds: impl Fn() -> bool) -> Result<(), Failure> {
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         if Instant::now() > deadline {
-            return Err(Failure::Role(format!("waited {WITHIN:?} in vain until {what}")));
+            return Err(Failure::Role(format!("timed out after {TIMEOUT:?} waiting until {what}")));
         }
         runtime.block_on(tokio::time::sleep(Duration::from_millis(1)));
     }

@@ -14,7 +14,7 @@ impl Progress {
     }
 
     /// Replaces the status line.
-    pub(crate) fn say(&self, what: &str) {
+    pub(crate) fn status(&self, what: &str) {
         let mut err = std::io::stderr().lock();
         // A failure to print progress must not stop the benchmark.
         if self.terminal {
@@ -27,7 +27,7 @@ impl Progress {
     /// Prints a line that the next status line does not overwrite.
     pub(crate) fn note(&self, what: &str) {
         if self.terminal {
-            self.say("");
+            self.status("");
         }
         drop(writeln!(std::io::stderr().lock(), "{what}"));
     }

@@ -8,15 +8,15 @@ use purlin_pubsub::{Delivery, Overflow, SubscribeOptions, Subscription};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
-use crate::case::{Bar, Case, Contender, Contest, RowSpec, Unit};
+use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::machine::{ERL, ERLC, NATS_SERVER};
 use crate::nodes;
 use crate::peers::erlang::{self, Broadcast};
 use crate::peers::nats;
-use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
-use crate::rig::Rig;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the pub/sub benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
@@ -27,20 +27,20 @@ const PAYLOAD: usize = 128;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "pubsub-16",
             about: "128 bytes to 8 subscribers on each of two other nodes",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| ours(workshop, 8, 0) },
+                Contender { name: "ours", needs: &[], start: |harness| ours(harness, 8, 0) },
                 Contender {
                     name: NATS_SHARED,
                     needs: &[NATS_SERVER],
-                    start: |workshop| nats(workshop, 1, 8),
+                    start: |harness| nats(harness, 1, 8),
                 },
                 Contender {
                     name: NATS_OWN,
                     needs: &[NATS_SERVER],
-                    start: |workshop| nats(workshop, 8, 1),
+                    start: |harness| nats(harness, 8, 1),
                 },
             ],
             rows: &[RowSpec {
@@ -50,20 +50,20 @@ pub(crate) fn cases() -> Vec<Case> {
                 bar: Bar::AtLeast(1.0),
             }],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "pubsub-64",
             about: "128 bytes to 32 subscribers on each of two other nodes",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| ours(workshop, 32, 0) },
+                Contender { name: "ours", needs: &[], start: |harness| ours(harness, 32, 0) },
                 Contender {
                     name: NATS_SHARED,
                     needs: &[NATS_SERVER],
-                    start: |workshop| nats(workshop, 1, 32),
+                    start: |harness| nats(harness, 1, 32),
                 },
                 Contender {
                     name: NATS_OWN,
                     needs: &[NATS_SERVER],
-                    start: |workshop| nats(workshop, 32, 1),
+                    start: |harness| nats(harness, 32, 1),
                 },
             ],
             rows: &[RowSpec {
@@ -73,28 +73,24 @@ pub(crate) fn cases() -> Vec<Case> {
                 bar: Bar::AtLeast(1.0),
             }],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "pubsub-1000",
             about: "128 bytes to 1,000 subscribers on each of three nodes",
             contenders: &[
                 Contender {
                     name: "ours",
                     needs: &[],
-                    start: |workshop| ours(workshop, 1_000, 1_000),
+                    start: |harness| ours(harness, 1_000, 1_000),
                 },
                 Contender {
                     name: "Erlang pg",
                     needs: &[ERL, ERLC],
-                    start: |workshop| {
-                        erlang::broadcast(workshop, Broadcast::Members, 1_000, PAYLOAD)
-                    },
+                    start: |harness| erlang::broadcast(harness, Broadcast::Members, 1_000, PAYLOAD),
                 },
                 Contender {
                     name: "Erlang pg, relays",
                     needs: &[ERL, ERLC],
-                    start: |workshop| {
-                        erlang::broadcast(workshop, Broadcast::Relays, 1_000, PAYLOAD)
-                    },
+                    start: |harness| erlang::broadcast(harness, Broadcast::Relays, 1_000, PAYLOAD),
                 },
             ],
             rows: &[
@@ -123,19 +119,19 @@ const NATS_OWN: &str = "NATS, own connections";
 
 /// Starts NATS with two subscriber processes. Each has `connections` connections, with
 /// `subscriptions` subscriptions per connection.
-fn nats(workshop: &Workshop, connections: u64, subscriptions: u64) -> Result<Rig, Failure> {
-    nats::start(workshop, nats::Audience { processes: 2, connections, subscriptions }, PAYLOAD)
+fn nats(harness: &Harness, connections: u64, subscriptions: u64) -> Result<Deployment, Failure> {
+    nats::start(harness, nats::Subscribers { processes: 2, connections, subscriptions }, PAYLOAD)
 }
 
 /// Starts three Purlin nodes: the publisher's with `local` subscribers, and two with `remote` each.
-fn ours(workshop: &Workshop, remote: u64, local: u64) -> Result<Rig, Failure> {
-    let cluster = workshop.new_folder("pubsub")?;
+fn ours(harness: &Harness, remote: u64, local: u64) -> Result<Deployment, Failure> {
+    let cluster = harness.new_folder("pubsub")?;
     let (remote_text, local_text) = (remote.to_string(), local.to_string());
-    let second = workshop.role("node-subscriber", &[&cluster, "n2", &remote_text])?;
-    let third = workshop.role("node-subscriber", &[&cluster, "n3", &remote_text, &second.ready])?;
+    let second = harness.role("node-subscriber", &[&cluster, "n2", &remote_text])?;
+    let third = harness.role("node-subscriber", &[&cluster, "n3", &remote_text, &second.ready])?;
     let publisher =
-        workshop.role("node-publisher", &[&cluster, &local_text, &second.ready, &third.ready])?;
-    Ok(Rig::default()
+        harness.role("node-publisher", &[&cluster, &local_text, &second.ready, &third.ready])?;
+    Ok(Deployment::default()
         .receiver(second, remote)
         .receiver(third, remote)
         .driver(publisher, local.max(1)))
@@ -146,34 +142,34 @@ const TOPIC: &str = "bench/feed";
 const TAKE_MAX: usize = 1_024;
 
 /// A node with subscribers only.
-fn subscriber(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn subscriber(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(
         arguments.text(0)?,
         arguments.text(1)?,
         arguments.rest(3),
     ))?;
-    let mut audience = Audience::seat(&runtime, &node, arguments.number(2)?)?;
-    puppet.ready(&node.cluster_addr().to_string());
-    while let Some(messages) = puppet.next_round() {
-        audience.expect(messages)?;
-        puppet.armed();
-        puppet.done(runtime.block_on(audience.heard()));
+    let mut receivers = Subscribers::subscribe(&runtime, &node, arguments.number(2)?)?;
+    worker.ready(&node.cluster_addr().to_string());
+    while let Some(messages) = worker.next_round() {
+        receivers.expect(messages)?;
+        worker.armed();
+        worker.done(runtime.block_on(receivers.received()));
     }
     Ok(())
 }
 
 /// The node that publishes; it may have subscribers too.
-fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn publisher(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let seeds = arguments.rest(2);
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "n1", seeds))?;
-    let mut audience = Audience::seat(&runtime, &node, arguments.number(1)?)?;
+    let mut receivers = Subscribers::subscribe(&runtime, &node, arguments.number(1)?)?;
     runtime.block_on(wait_for_interest(&node, seeds.len()))?;
     let topic = node.pubsub().topic(TOPIC).map_err(Failure::role("naming the topic"))?;
-    puppet.ready("");
-    while let Some(messages) = puppet.next_round() {
-        audience.expect(messages)?;
+    worker.ready("");
+    while let Some(messages) = worker.next_round() {
+        receivers.expect(messages)?;
         let topic = topic.clone();
         let round = async move {
             let payload = Bytes::from_static(&[b'x'; PAYLOAD]);
@@ -182,9 +178,9 @@ fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> 
             }
             Ok::<_, purlin_pubsub::PublishError>(messages)
         };
-        let published = perform(&runtime, round)?;
-        let heard = runtime.block_on(audience.heard());
-        puppet.done(if audience.listeners.is_empty() { published } else { heard });
+        let published = run_round(&runtime, round)?;
+        let received = runtime.block_on(receivers.received());
+        worker.done(if receivers.listeners.is_empty() { published } else { received });
     }
     Ok(())
 }
@@ -193,25 +189,25 @@ fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> 
 async fn wait_for_interest(node: &Node, nodes: usize) -> Result<(), Failure> {
     for _ in 0..1_000 {
         let interested =
-            node.pubsub().interested(TOPIC).map_err(Failure::role("asking for interest"))?;
+            node.pubsub().interested(TOPIC).map_err(Failure::role("listing subscribed nodes"))?;
         if interested.len() == nodes {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err(Failure::Role(format!("{nodes} nodes did not show interest within 10 s")))
+    Err(Failure::Role(format!("{nodes} nodes did not subscribe within 10 s")))
 }
 
 /// The subscribers of one node, a task each.
-struct Audience {
+struct Subscribers {
     /// One channel per subscriber, which carries the number of messages to expect.
     listeners: Vec<mpsc::UnboundedSender<u64>>,
     counts: mpsc::UnboundedReceiver<u64>,
 }
 
-impl Audience {
-    fn seat(runtime: &Runtime, node: &Node, subscribers: u64) -> Result<Self, Failure> {
-        let (tell, counts) = mpsc::unbounded_channel();
+impl Subscribers {
+    fn subscribe(runtime: &Runtime, node: &Node, subscribers: u64) -> Result<Self, Failure> {
+        let (sender, counts) = mpsc::unbounded_channel();
         let mut listeners = Vec::new();
         for _ in 0..subscribers {
             // Backpressure loses no message: the publisher waits for the slowest subscriber, as in
@@ -223,19 +219,19 @@ impl Audience {
                 .map_err(Failure::role("subscribing"))?;
             let (listener, rounds) = mpsc::unbounded_channel();
             listeners.push(listener);
-            runtime.spawn(listen(subscription, rounds, tell.clone()));
+            runtime.spawn(listen(subscription, rounds, sender.clone()));
         }
         Ok(Self { listeners, counts })
     }
 
     /// Notifies all subscribers that a round of `messages` messages begins.
     fn expect(&self, messages: u64) -> Result<(), Failure> {
-        let told = self.listeners.iter().try_for_each(|listener| listener.send(messages));
-        told.map_err(Failure::role("telling a subscriber"))
+        let sent = self.listeners.iter().try_for_each(|listener| listener.send(messages));
+        sent.map_err(Failure::role("notifying a subscriber"))
     }
 
     /// Waits until all subscribers finish the round. Returns the total number of deliveries.
-    async fn heard(&mut self) -> u64 {
+    async fn received(&mut self) -> u64 {
         let mut count = 0;
         for _ in &self.listeners {
             count += self.counts.recv().await.unwrap_or(0);
@@ -248,7 +244,7 @@ impl Audience {
 async fn listen(
     mut subscription: Subscription,
     mut rounds: mpsc::UnboundedReceiver<u64>,
-    tell: mpsc::UnboundedSender<u64>,
+    sender: mpsc::UnboundedSender<u64>,
 ) {
     let mut taken: Vec<Delivery> = Vec::new();
     while let Some(expected) = rounds.recv().await {
@@ -258,7 +254,7 @@ async fn listen(
                 taken.iter().filter(|delivery| delivery.payload().len() == PAYLOAD).count() as u64;
             taken.clear();
         }
-        if tell.send(count).is_err() {
+        if sender.send(count).is_err() {
             return;
         }
     }

@@ -1,7 +1,7 @@
 //! Benchmarks that use neither network nor disk: timestamps and placement.
 //!
-//! The gauges run in the harness process: they never wait, so subprocesses would only add startup
-//! time. The jump hash case has baselines and uses subprocesses, like every contest.
+//! Measurements run in the harness: they never wait, so subprocesses would only add startup
+//! time. The jump hash case has baselines and uses subprocesses, like every comparison.
 
 use std::hint::black_box;
 use std::num::NonZeroU32;
@@ -10,12 +10,14 @@ use std::time::{Duration, Instant};
 use purlin_core::{Hlc, Incarnation, LocalHlc, NodeId, NodeName, WallTime};
 use purlin_ring::{Bucket, KeyHash, Ring};
 
-use crate::case::{Bar, Case, Contender, Contest, Gauge, GaugeRow, Readings, RowSpec, Unit};
+use crate::case::{
+    Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit,
+};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, Role};
-use crate::rig::Rig;
+use crate::harness::Harness;
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker};
 
 /// The subprocess roles of the jump hash benchmark.
 pub(crate) const ROLES: &[(&str, Role)] =
@@ -26,44 +28,44 @@ const BUCKETS: u32 = 1_000;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "clock",
             about: "one timestamp of a hybrid logical clock: with one owner, and shared by two threads that do nothing else",
             rows: &[
                 // 200 million and 50 million timestamps per second.
-                GaugeRow { name: "clock-local", unit: "ns", limit: 5.0 },
-                GaugeRow { name: "clock-shared", unit: "ns", limit: 20.0 },
+                LimitRow { name: "clock-local", unit: "ns", limit: 5.0 },
+                LimitRow { name: "clock-shared", unit: "ns", limit: 20.0 },
             ],
             read: clock,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "ring",
             about: "the owner of a hashed key on a ring of 128 virtual nodes for each of 100 or 1,000 nodes",
             rows: &[
                 // 20 million lookups per second.
-                GaugeRow { name: "ring-lookup-100", unit: "ns", limit: 50.0 },
-                GaugeRow { name: "ring-lookup-1000", unit: "ns", limit: f64::INFINITY },
+                LimitRow { name: "ring-lookup-100", unit: "ns", limit: 50.0 },
+                LimitRow { name: "ring-lookup-1000", unit: "ns", limit: f64::INFINITY },
             ],
             read: ring,
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "jump",
             about: "the bucket of a hashed key among 1,000 by jump consistent hash",
             contenders: &[
                 Contender {
                     name: "ours",
                     needs: &[],
-                    start: |workshop| workshop.role("jump-ours", &[]).map(Rig::alone),
+                    start: |harness| harness.role("jump-ours", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "jumpch",
                     needs: &[],
-                    start: |workshop| workshop.role("jump-jumpch", &[]).map(Rig::alone),
+                    start: |harness| harness.role("jump-jumpch", &[]).map(Deployment::with_driver),
                 },
                 Contender {
                     name: "jump-consistent-hash",
                     needs: &[],
-                    start: |workshop| workshop.role("jump-paper", &[]).map(Rig::alone),
+                    start: |harness| harness.role("jump-paper", &[]).map(Deployment::with_driver),
                 },
             ],
             rows: &[RowSpec {
@@ -77,8 +79,8 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 /// Runs rounds of `count` operations and returns the median time per operation in nanoseconds.
-fn nanos(brief: bool, count: u64, mut round: impl FnMut() -> Duration) -> f64 {
-    let rounds = if brief { 3 } else { 9 };
+fn nanos(quick: bool, count: u64, mut round: impl FnMut() -> Duration) -> f64 {
+    let rounds = if quick { 3 } else { 9 };
     // The first round is a warm-up and is not counted.
     let readings: Vec<f64> =
         (0..=rounds).map(|_| round().as_secs_f64() * 1e9 / count as f64).skip(1).collect();
@@ -91,15 +93,15 @@ fn timed(work: impl FnOnce()) -> Duration {
     started.elapsed()
 }
 
-fn clock(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
+fn clock(_: &Harness, quick: bool) -> Result<Readings, Failure> {
     let name = NodeName::parse("n1").map_err(Failure::role("naming a node"))?;
     let node = NodeId::new(name, Incarnation(1));
-    let count: u64 = if brief { 2_000_000 } else { 20_000_000 };
+    let count: u64 = if quick { 2_000_000 } else { 20_000_000 };
     // Keep the wall time fixed: at these rates nearly every timestamp falls in the same millisecond
     // as the previous one.
     let wall = WallTime::from_millis(1_800_000_000_000);
     let mut own = LocalHlc::new(&node);
-    let local = nanos(brief, count, || {
+    let local = nanos(quick, count, || {
         timed(|| {
             for _ in 0..count {
                 // `black_box` prevents the optimizer from removing the work.
@@ -110,7 +112,7 @@ fn clock(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
     });
     let shared = Hlc::new(&node);
     let each = count / 2;
-    let by_two = nanos(brief, count, || {
+    let by_two = nanos(quick, count, || {
         timed(|| {
             std::thread::scope(|scope| {
                 for _ in 0..2 {
@@ -126,15 +128,15 @@ fn clock(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![vec![local], vec![by_two]])
 }
 
-fn ring(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    [100, 1_000].map(|nodes| lookups(nodes, brief)).into_iter().collect()
+fn ring(_: &Harness, quick: bool) -> Result<Readings, Failure> {
+    [100, 1_000].map(|nodes| lookups(nodes, quick)).into_iter().collect()
 }
 
-fn lookups(nodes: usize, brief: bool) -> Result<Vec<f64>, Failure> {
+fn lookups(nodes: usize, quick: bool) -> Result<Vec<f64>, Failure> {
     let buckets = (0..nodes).map(|n| Bucket::new(format!("node-{n}"))).collect();
     let ring = Ring::with_virtual_nodes(buckets, 128).map_err(Failure::role("building a ring"))?;
-    let count: u64 = if brief { 500_000 } else { 5_000_000 };
-    Ok(vec![nanos(brief, count, || {
+    let count: u64 = if quick { 500_000 } else { 5_000_000 };
+    Ok(vec![nanos(quick, count, || {
         timed(|| {
             for key in keys(count) {
                 black_box(ring.owner(key));
@@ -148,25 +150,25 @@ fn keys(count: u64) -> impl Iterator<Item = KeyHash> {
     (0..count).map(|n| KeyHash(purlin_ring::hash::mix(black_box(n))))
 }
 
-fn jump_ours(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+fn jump_ours(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let buckets = NonZeroU32::new(BUCKETS).expect("1,000 is not 0");
-    jumps(puppet, |key| purlin_ring::jump(key, buckets))
+    jumps(worker, |key| purlin_ring::jump(key, buckets))
 }
 
-fn jump_jumpch(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
-    jumps(puppet, |key| jumpch::hash(key.0, BUCKETS))
+fn jump_jumpch(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
+    jumps(worker, |key| jumpch::hash(key.0, BUCKETS))
 }
 
-fn jump_paper(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+fn jump_paper(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let buckets = usize::try_from(BUCKETS).map_err(Failure::role("counting buckets"))?;
-    jumps(puppet, |key| jump_consistent_hash::hash(key.0, buckets))
+    jumps(worker, |key| jump_consistent_hash::hash(key.0, buckets))
 }
 
-fn jumps(puppet: &Puppet, bucket: impl Fn(KeyHash) -> u32) -> Result<(), Failure> {
-    puppet.ready("");
-    while let Some(count) = puppet.next_round() {
+fn jumps(worker: &Worker, bucket: impl Fn(KeyHash) -> u32) -> Result<(), Failure> {
+    worker.ready("");
+    while let Some(count) = worker.next_round() {
         let done = keys(count).filter(|key| black_box(bucket(*key)) < BUCKETS).count();
-        puppet.done(u64::try_from(done).map_err(Failure::role("counting"))?);
+        worker.done(u64::try_from(done).map_err(Failure::role("counting"))?);
     }
     Ok(())
 }

@@ -10,22 +10,24 @@ use futures_util::{StreamExt as _, stream};
 use minicbor::bytes::ByteVec;
 use purlin::agreement::client::LockOptions;
 use purlin::agreement::snapshot::{Cut, SnapshotReader, SnapshotWriter};
-use purlin::agreement::{Effects, Group, Machine, Meta, Role as Standing};
+use purlin::agreement::{Effects, Group, Machine, Meta, Role as RaftRole};
 use purlin::core::NodeName;
 use purlin::net::{Direction, FaultRule};
 use purlin::{DevAuthority, Node};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::case::{Bar, Case, Contender, Contest, Gauge, GaugeRow, Readings, RowSpec, Unit};
+use crate::case::{
+    Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit,
+};
+use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::idle::resident_megabytes;
 use crate::machine::{ERL, ETCD, RABBITMQ, processor_seconds};
 use crate::peers::{erlang, etcd};
-use crate::puppet::{Arguments, Puppet, Role, Timings, perform_timed, runtime};
-use crate::rig::{Process, Rig};
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Timings, Worker, run_timed_round, runtime};
 
 /// The subprocess roles of the Raft benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] = &[("raft-node", node)];
@@ -33,11 +35,11 @@ pub(crate) const ROLES: &[(&str, Role)] = &[("raft-node", node)];
 /// The payload size of a command.
 const VALUE_BYTES: usize = 256;
 /// The number of pipelined commands in flight. The baselines use the same number.
-const UNDER_WAY: usize = 512;
+const IN_FLIGHT: usize = 512;
 /// The maximum number of values in the state machine, and so in its snapshots.
 const KEPT: usize = 10_000;
 /// The timeout for every wait. A row that exceeds it counts as not measured.
-const WITHIN: Duration = Duration::from_secs(50);
+const TIMEOUT: Duration = Duration::from_secs(50);
 /// The state machine stores only values that start with this byte.
 const KEEP: u8 = 1;
 const VOTERS: [&str; 3] = ["n1", "n2", "n3"];
@@ -46,11 +48,11 @@ const GROUP: &str = "bench";
 const RA: &str = "ra";
 const ETCD_3: &str = "etcd";
 
-/// Defines a contest between three-node clusters of Purlin, ra and etcd. Each row has its own
+/// Defines a comparison between three-node clusters of Purlin, ra and etcd. Each row has its own
 /// target.
-macro_rules! contest {
+macro_rules! comparison {
     ($name:literal, $about:literal, $work:literal, $clients:literal, $rows:expr) => {
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: $name,
             about: $about,
             contenders: &[
@@ -87,14 +89,14 @@ const fn time(name: &'static str, unit: Unit) -> RowSpec {
 }
 
 pub(crate) fn cases() -> Vec<Case> {
-    let mut cases = contests();
-    cases.extend(gauges());
+    let mut cases = comparisons();
+    cases.extend(measurements());
     cases
 }
 
-fn contests() -> Vec<Case> {
+fn comparisons() -> Vec<Case> {
     vec![
-        contest!(
+        comparison!(
             "raft-write-1",
             "one client writes 256 B to a group of three and waits until a majority has it on disk",
             "write",
@@ -102,105 +104,105 @@ fn contests() -> Vec<Case> {
             &[
                 rate("raft-write-1-ra", &[RA], 2.0),
                 rate("raft-write-1-etcd", &[ETCD_3], 3.0),
-                time("raft-write-1-p50", Unit::MiddleMicros),
-                time("raft-write-1-p99", Unit::SlowMicros),
+                time("raft-write-1-p50", Unit::P50Micros),
+                time("raft-write-1-p99", Unit::P99Micros),
             ]
         ),
-        contest!(
+        comparison!(
             "raft-write-64",
-            "64 clients do so",
+            "64 concurrent clients write 256 B to a group of three",
             "write",
             64,
             &[
                 rate("raft-write-64-ra", &[RA], 3.0),
                 rate("raft-write-64-etcd", &[ETCD_3], 5.0),
-                time("raft-write-64-p50", Unit::MiddleMicros),
-                time("raft-write-64-p99", Unit::SlowMicros),
+                time("raft-write-64-p50", Unit::P50Micros),
+                time("raft-write-64-p99", Unit::P99Micros),
             ]
         ),
-        contest!(
+        comparison!(
             "raft-pipeline",
-            "one client does not wait: 512 writes of 256 B are under way (of etcd, which has no such thing, 512 clients)",
+            "one client keeps 512 writes of 256 B in flight (etcd has no pipelining and uses 512 clients)",
             "pipeline",
             512,
             &[
                 rate("raft-pipeline-ra", &[RA], 2.0),
                 rate("raft-pipeline-etcd", &[ETCD_3], 5.0),
-                time("raft-pipeline-p50", Unit::MiddleMicros),
-                time("raft-pipeline-p99", Unit::SlowMicros),
+                time("raft-pipeline-p50", Unit::P50Micros),
+                time("raft-pipeline-p99", Unit::P99Micros),
             ]
         ),
-        contest!(
+        comparison!(
             "raft-read-1",
-            "one client reads from the leader of three what every write before has left",
+            "one client makes linearizable reads on the leader of three nodes",
             "read",
             1,
             &[
                 rate("raft-read-1-ra", &[RA], 1.0),
                 rate("raft-read-1-etcd", &[ETCD_3], 1.0),
-                time("raft-read-1-p99", Unit::SlowMicros),
+                time("raft-read-1-p99", Unit::P99Micros),
             ]
         ),
-        contest!(
+        comparison!(
             "raft-read-64",
-            "64 clients do so",
+            "64 concurrent clients make linearizable reads on the leader of three nodes",
             "read",
             64,
             &[
                 rate("raft-read-64-ra", &[RA], 2.0),
                 rate("raft-read-64-etcd", &[ETCD_3], 2.0),
-                time("raft-read-64-p99", Unit::SlowMicros),
+                time("raft-read-64-p99", Unit::P99Micros),
             ]
         ),
     ]
 }
 
-fn gauges() -> Vec<Case> {
+fn measurements() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-lease-read",
             about: "one task reads under the leader's lease, in its process",
             // One million reads per second.
-            rows: &[GaugeRow { name: "raft-lease-read", unit: "ns", limit: 1_000.0 }],
+            rows: &[LimitRow { name: "raft-lease-read", unit: "ns", limit: 1_000.0 }],
             read: leased,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-failover",
-            about: "the leader is killed (SIGKILL) until another node's write is answered, default times; the middle one of nine",
-            rows: &[GaugeRow { name: "raft-failover", unit: "ms", limit: 600.0 }],
+            about: "time from SIGKILL of the leader until another node's write succeeds, with default timeouts; median of nine",
+            rows: &[LimitRow { name: "raft-failover", unit: "ms", limit: 600.0 }],
             read: failover,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-lock",
-            about: "a free lock is taken, by the time of a write of 256 B; medians of both in turns",
-            rows: &[GaugeRow { name: "raft-lock", unit: "x a write", limit: 1.2 }],
+            about: "median time to acquire a free lock, divided by that of an interleaved 256 B write",
+            rows: &[LimitRow { name: "raft-lock", unit: "x a write", limit: 1.2 }],
             read: lock,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-write-floor",
             about: "three processes at once write about as many bytes as a write to a group takes, and each waits for the disk that they share",
-            rows: &[GaugeRow { name: "raft-write-floor", unit: "us", limit: f64::INFINITY }],
+            rows: &[LimitRow { name: "raft-write-floor", unit: "us", limit: f64::INFINITY }],
             read: floor,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-idle",
-            about: "the worst of three nodes with 1,000 groups that nobody uses: memory, and processor over 20 s",
+            about: "the worst of three nodes with 1,000 idle groups: memory, and processor over 20 s",
             rows: &[
-                GaugeRow { name: "raft-idle-memory", unit: "MB RSS", limit: 400.0 },
-                GaugeRow { name: "raft-idle-processor", unit: "% of a core", limit: 3.0 },
+                LimitRow { name: "raft-idle-memory", unit: "MB RSS", limit: 400.0 },
+                LimitRow { name: "raft-idle-processor", unit: "% of a core", limit: 3.0 },
             ],
             read: idle,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-snapshot",
-            about: "p99 of 8 clients' writes while a new member is sent a snapshot of 10,000 entries, by that without",
-            rows: &[GaugeRow { name: "raft-snapshot-p99", unit: "x undisturbed", limit: 2.0 }],
+            about: "p99 of 8 clients' writes while a new member is sent a snapshot of 10,000 entries, divided by p99 without a snapshot",
+            rows: &[LimitRow { name: "raft-snapshot-p99", unit: "x undisturbed", limit: 2.0 }],
             read: snapshot,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "raft-one-way-cut",
-            about: "one follower hears nobody and is heard by everybody for 20 s, or --cut-seconds, while another node writes: elections",
-            rows: &[GaugeRow { name: "raft-one-way-cut", unit: "elections", limit: 0.0 }],
+            about: "elections while one follower can send but not receive for 20 s (--cut-seconds) and another node writes",
+            rows: &[LimitRow { name: "raft-one-way-cut", unit: "elections", limit: 0.0 }],
             read: one_way_cut,
         }),
     ]
@@ -241,10 +243,10 @@ impl Machine for Ledger {
 }
 
 /// Starts three nodes. The last one is the leader and runs the clients.
-fn ours(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
-    let mut nodes = Nodes::start(workshop, work, clients)?;
+fn ours(harness: &Harness, work: &str, clients: u64) -> Result<Deployment, Failure> {
+    let mut nodes = Nodes::start(harness, work, clients)?;
     let driver = nodes.all.pop().expect("three were started");
-    Ok(nodes.all.into_iter().fold(Rig::alone(driver), Rig::passive))
+    Ok(nodes.all.into_iter().fold(Deployment::with_driver(driver), Deployment::passive))
 }
 
 /// Node processes that the harness controls through the line protocol.
@@ -255,32 +257,32 @@ struct Nodes {
 
 impl Nodes {
     /// Starts three voters and makes the last one the leader.
-    fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Self, Failure> {
-        let mut nodes = Self { cluster: workshop.new_folder("raft")?, all: Vec::new() };
+    fn start(harness: &Harness, work: &str, clients: u64) -> Result<Self, Failure> {
+        let mut nodes = Self { cluster: harness.new_folder("raft")?, all: Vec::new() };
         for name in VOTERS {
-            let node = nodes.enter(workshop, name, work, clients)?;
+            let node = nodes.start_node(harness, name, work, clients)?;
             nodes.all.push(node);
         }
-        nodes.all[2].question("lead")?;
+        nodes.all[2].request("lead")?;
         Ok(nodes)
     }
 
-    fn idle(workshop: &Workshop) -> Result<Self, Failure> {
-        Self::start(workshop, "write", 1)
+    fn idle(harness: &Harness) -> Result<Self, Failure> {
+        Self::start(harness, "write", 1)
     }
 
     /// Starts another node without adding it to `all`.
-    fn enter(
+    fn start_node(
         &self,
-        workshop: &Workshop,
+        harness: &Harness,
         name: &str,
         work: &str,
         clients: u64,
     ) -> Result<Process, Failure> {
-        let (data, clients) = (workshop.new_folder(name)?, clients.to_string());
+        let (data, clients) = (harness.new_folder(name)?, clients.to_string());
         let mut arguments = vec![self.cluster.as_str(), &data, name, work, &clients];
         arguments.extend(self.all.iter().map(|node| node.ready.as_str()));
-        workshop.role("raft-node", &arguments)
+        harness.role("raft-node", &arguments)
     }
 }
 
@@ -288,57 +290,57 @@ fn number(answer: &str) -> Result<f64, Failure> {
     answer.parse().map_err(Failure::role("reading a number"))
 }
 
-fn leased(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::idle(workshop)?;
+fn leased(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::idle(harness)?;
     let mut times = Vec::new();
-    for _ in 0..if brief { 3 } else { 9 } {
-        times.push(number(&nodes.all[2].question("leased 1000000")?)?);
+    for _ in 0..if quick { 3 } else { 9 } {
+        times.push(number(&nodes.all[2].request("leased 1000000")?)?);
     }
     Ok(vec![vec![Median::of(&times).value]])
 }
 
-fn failover(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
+fn failover(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let mut times = Vec::new();
-    for _ in 0..if brief { 3 } else { 9 } {
-        let mut nodes = Nodes::idle(workshop)?;
+    for _ in 0..if quick { 3 } else { 9 } {
+        let mut nodes = Nodes::idle(harness)?;
         // Write once first, so that this follower has a session and knows the leader.
-        nodes.all[0].question("write")?;
+        nodes.all[0].request("write")?;
         let started = Instant::now();
         nodes.all[2].kill()?;
-        nodes.all[0].question("write")?;
+        nodes.all[0].request("write")?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
     }
     Ok(vec![vec![Median::of(&times).value]])
 }
 
 /// Measures the median time per durable write while three processes each write sequentially.
-fn floor(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let writers = VOTERS.map(|name| workshop.role("log-bare", &[&workshop.new_folder(name)?]));
+fn floor(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let writers = VOTERS.map(|name| harness.role("log-bare", &[&harness.new_folder(name)?]));
     let mut writers: Vec<Process> = writers.into_iter().collect::<Result<_, _>>()?;
-    let (rounds, writes) = if brief { (3, 200) } else { (9, 1_000) };
+    let (rounds, writes) = if quick { (3, 200) } else { (9, 1_000) };
     let mut times = Vec::new();
     for _ in 0..rounds {
         let started = Instant::now();
         for writer in &mut writers {
-            writer.tell(&format!("round {writes}"))?;
+            writer.send_line(&format!("round {writes}"))?;
         }
         for writer in &mut writers {
-            writer.expect("done", WITHIN)?;
+            writer.expect("done", TIMEOUT)?;
         }
         times.push(started.elapsed().as_secs_f64() * 1e6 / f64::from(writes));
     }
     Ok(vec![vec![Median::of(&times).value]])
 }
 
-fn lock(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::idle(workshop)?;
-    let times = if brief { 200 } else { 2_000 };
-    Ok(vec![vec![number(&nodes.all[2].question(&format!("lock {times}"))?)?]])
+fn lock(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::idle(harness)?;
+    let times = if quick { 200 } else { 2_000 };
+    Ok(vec![vec![number(&nodes.all[2].request(&format!("lock {times}"))?)?]])
 }
 
-fn idle(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let (settle, watch) = if brief { (5, 5) } else { (15, 20) };
-    let mut nodes = Nodes::idle(workshop)?;
+fn idle(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let (settle, watch) = if quick { (5, 5) } else { (15, 20) };
+    let mut nodes = Nodes::idle(harness)?;
     for node in &mut nodes.all {
         node.ask("groups 1000")?;
     }
@@ -356,44 +358,44 @@ fn idle(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
     Ok(vec![memory, shares.collect()])
 }
 
-fn snapshot(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::start(workshop, "write", 8)?;
+fn snapshot(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::start(harness, "write", 8)?;
     let leader = 2;
     // Write more entries than the log retains behind a snapshot, so that a new member needs the
     // snapshot.
-    nodes.all[leader].question(&format!("fill {}", KEPT + 5_000))?;
+    nodes.all[leader].request(&format!("fill {}", KEPT + 5_000))?;
     let slowest = |node: &mut Process, operations: u64| -> Result<f64, Failure> {
-        node.tell(&format!("round {operations}"))?;
-        node.expect("done", WITHIN)?;
-        let quantiles = node.question("quantiles")?;
+        node.send_line(&format!("round {operations}"))?;
+        node.expect("done", TIMEOUT)?;
+        let quantiles = node.request("quantiles")?;
         number(quantiles.split(' ').next_back().unwrap_or_default())
     };
-    let (mut calm, mut disturbed) = (Vec::new(), Vec::new());
-    for round in 0..if brief { 3 } else { 9 } {
-        let mut late = nodes.enter(workshop, &format!("late{round}"), "write", 1)?;
-        calm.push(slowest(&mut nodes.all[leader], 2_000)?);
+    let (mut baseline, mut disturbed) = (Vec::new(), Vec::new());
+    for round in 0..if quick { 3 } else { 9 } {
+        let mut late = nodes.start_node(harness, &format!("late{round}"), "write", 1)?;
+        baseline.push(slowest(&mut nodes.all[leader], 2_000)?);
         nodes.all[0].ask(&format!("add late{round}"))?;
         disturbed.push(slowest(&mut nodes.all[leader], 2_000)?);
         nodes.all[0].answer()?;
-        if late.question("installed")? == "0" {
+        if late.request("installed")? == "0" {
             return Err(Failure::Role("a new member was sent no snapshot".to_owned()));
         }
-        nodes.all[0].question("add")?;
+        nodes.all[0].request("add")?;
     }
-    Ok(vec![vec![Median::of(&disturbed).value / Median::of(&calm).value]])
+    Ok(vec![vec![Median::of(&disturbed).value / Median::of(&baseline).value]])
 }
 
-fn one_way_cut(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let mut nodes = Nodes::idle(workshop)?;
-    let length = if brief { Duration::from_secs(5) } else { workshop.cut };
-    let before = number(&nodes.all[0].question("term")?)?;
-    nodes.all[1].question("deaf")?;
+fn one_way_cut(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let mut nodes = Nodes::idle(harness)?;
+    let length = if quick { Duration::from_secs(5) } else { harness.cut };
+    let before = number(&nodes.all[0].request("term")?)?;
+    nodes.all[1].request("deaf")?;
     let started = Instant::now();
     while started.elapsed() < length {
-        nodes.all[0].question("write")?;
+        nodes.all[0].request("write")?;
         std::thread::sleep(Duration::from_millis(20));
     }
-    Ok(vec![vec![number(&nodes.all[0].question("term")?)? - before]])
+    Ok(vec![vec![number(&nodes.all[0].request("term")?)? - before]])
 }
 
 /// A Purlin node and its handle to the benchmark group.
@@ -403,9 +405,9 @@ struct Member {
     group: Group<Ledger>,
 }
 
-fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let _inside = runtime.enter();
+    let _runtime_guard = runtime.enter();
     let (cluster, data, name) = (arguments.text(0)?, arguments.text(1)?, arguments.text(2)?);
     let (work, clients) = (arguments.text(3)?.to_owned(), arguments.number(4)?);
     let authority =
@@ -421,29 +423,30 @@ fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
                 .start(),
         )
         .map_err(Failure::role("starting a node"))?;
-    let raft = node.raft().ok_or_else(|| Failure::Role("no groups here".to_owned()))?;
+    let raft =
+        node.raft().ok_or_else(|| Failure::Role("Raft is not enabled on this node".to_owned()))?;
     let voters = names(&VOTERS)?;
     let group = match VOTERS.contains(&name) {
         true => runtime.block_on(raft.group::<Ledger>(GROUP, &voters)),
         false => runtime.block_on(raft.join::<Ledger>(GROUP, &voters)),
     }
-    .map_err(Failure::role("taking part in a group"))?;
-    puppet.ready(&node.cluster_addr().to_string());
+    .map_err(Failure::role("joining a group"))?;
+    worker.ready(&node.cluster_addr().to_string());
     let member = Member { runtime, node, group };
     let mut last = Timings::default();
-    while let Some(line) = puppet.next_line() {
+    while let Some(line) = worker.next_line() {
         if let Some(operations) = line.strip_prefix("round ") {
             let operations = operations.parse().map_err(Failure::role("reading a number"))?;
             let round = operate(member.group.clone(), work.clone(), clients, operations);
-            last = perform_timed(&member.runtime, round)?;
-            puppet.done(last.0.len() as u64);
+            last = run_timed_round(&member.runtime, round)?;
+            worker.done(last.0.len() as u64);
         } else if line == "ask quantiles" {
-            let [middle, slow] = last.quantiles();
-            puppet.answer(&format!("{} {}", middle.as_nanos(), slow.as_nanos()));
-        } else if let Some(question) = line.strip_prefix("ask ") {
-            puppet.answer(&member.does(question)?);
+            let [p50, p99] = last.quantiles();
+            worker.answer(&format!("{} {}", p50.as_nanos(), p99.as_nanos()));
+        } else if let Some(request) = line.strip_prefix("ask ") {
+            worker.answer(&member.handle_request(request)?);
         } else {
-            return Err(Failure::Role(format!("nobody knows how to `{line}`")));
+            return Err(Failure::Role(format!("unknown command `{line}`")));
         }
     }
     Ok(())
@@ -464,7 +467,7 @@ async fn operate(
     if work == "pipeline" || work == "fill" {
         let byte = if work == "fill" { KEEP } else { 7 };
         let writes =
-            stream::iter(0..operations).map(|_| put(&group, byte)).buffer_unordered(UNDER_WAY);
+            stream::iter(0..operations).map(|_| put(&group, byte)).buffer_unordered(IN_FLIGHT);
         return writes.collect::<Vec<_>>().await.into_iter().collect::<Result<_, _>>().map(Timings);
     }
     let mut tasks = JoinSet::new();
@@ -493,35 +496,38 @@ async fn write(group: &Group<Ledger>) -> Result<Duration, Failure> {
 async fn put(group: &Group<Ledger>, byte: u8) -> Result<Duration, Failure> {
     let value = ByteVec::from(vec![byte; VALUE_BYTES]);
     let began = Instant::now();
-    group.command(&value, WITHIN).await.map_err(Failure::role("writing"))?;
+    group.command(&value, TIMEOUT).await.map_err(Failure::role("writing"))?;
     Ok(began.elapsed())
 }
 
 async fn read(group: &Group<Ledger>) -> Result<Duration, Failure> {
     let began = Instant::now();
-    group.linearizable(WITHIN, |ledger| ledger.written).await.map_err(Failure::role("reading"))?;
+    group.linearizable(TIMEOUT, |ledger| ledger.written).await.map_err(Failure::role("reading"))?;
     Ok(began.elapsed())
 }
 
 impl Member {
     /// Executes an `ask` request and returns the reply.
-    fn does(&self, question: &str) -> Result<String, Failure> {
-        let (what, rest) = question.split_once(' ').unwrap_or((question, ""));
+    fn handle_request(&self, request: &str) -> Result<String, Failure> {
+        let (what, rest) = request.split_once(' ').unwrap_or((request, ""));
         let count = || rest.parse::<u32>().map_err(Failure::role("reading a number"));
-        let status =
-            || self.group.status().ok_or_else(|| Failure::Role("no member here".to_owned()));
+        let status = || {
+            self.group
+                .status()
+                .ok_or_else(|| Failure::Role("this node is not a member of the group".to_owned()))
+        };
         Ok(match what {
             "lead" => self.lead()?,
             "write" => self.runtime.block_on(write(&self.group))?.as_nanos().to_string(),
             "fill" => {
                 let fill = operate(self.group.clone(), "fill".to_owned(), 1, u64::from(count()?));
-                perform_timed(&self.runtime, fill)?;
+                run_timed_round(&self.runtime, fill)?;
                 self.take_snapshot()?
             }
             "leased" => self.leased(count()?)?,
             "lock" => {
                 let (node, group, count) = (self.node.clone(), self.group.clone(), count()?);
-                let locked = self.runtime.spawn(lock_beside_write(node, group, count));
+                let locked = self.runtime.spawn(lock_to_write_ratio(node, group, count));
                 self.runtime.block_on(locked).map_err(Failure::role("locking"))??.to_string()
             }
             "groups" => self.many_groups(count()?)?,
@@ -530,8 +536,8 @@ impl Member {
             "add" => {
                 let learners = names(&rest.split_whitespace().collect::<Vec<_>>())?;
                 let voters = names(&VOTERS)?;
-                let raft = self.node.raft().expect("looked at when it started");
-                let change = raft.set_members(GROUP, &voters, &learners, WITHIN);
+                let raft = self.node.raft().expect("checked at startup");
+                let change = raft.set_members(GROUP, &voters, &learners, TIMEOUT);
                 self.runtime.block_on(change).map_err(Failure::role("changing members"))?;
                 String::new()
             }
@@ -543,30 +549,30 @@ impl Member {
                 }
                 String::new()
             }
-            _ => return Err(Failure::Role(format!("nobody knows how to `{question}`"))),
+            _ => return Err(Failure::Role(format!("unknown command `{request}`"))),
         })
     }
 
     /// Transfers leadership to this node and opens a session with a first write.
     fn lead(&self) -> Result<String, Failure> {
-        let raft = self.node.raft().expect("looked at when it started");
+        let raft = self.node.raft().expect("checked at startup");
         self.runtime.block_on(async {
             for group in [GROUP, "main"] {
-                raft.transfer(group, &self.node.id().name, WITHIN)
+                raft.transfer(group, &self.node.id().name, TIMEOUT)
                     .await
-                    .map_err(Failure::role("taking the lead"))?;
+                    .map_err(Failure::role("transferring leadership"))?;
             }
             write(&self.group).await.map(|_| String::new())
         })
     }
 
     fn take_snapshot(&self) -> Result<String, Failure> {
-        let raft = self.node.raft().expect("looked at when it started");
-        let until = Instant::now() + WITHIN;
+        let raft = self.node.raft().expect("checked at startup");
+        let until = Instant::now() + TIMEOUT;
         self.runtime.block_on(raft.snapshot(GROUP)).map_err(Failure::role("taking a snapshot"))?;
         while self.group.status().is_none_or(|status| status.purged.is_none()) {
             if Instant::now() > until {
-                return Err(Failure::Role("the log was not shortened".to_owned()));
+                return Err(Failure::Role("the log was not compacted".to_owned()));
             }
             self.runtime.block_on(tokio::time::sleep(Duration::from_millis(5)));
         }
@@ -586,17 +592,17 @@ impl Member {
     }
 
     fn many_groups(&self, count: u32) -> Result<String, Failure> {
-        let raft = self.node.raft().expect("looked at when it started").clone();
+        let raft = self.node.raft().expect("checked at startup").clone();
         let voters = names(&VOTERS)?;
         self.runtime.block_on(async {
             let mut groups = Vec::new();
             for n in 0..count {
                 let group = raft.group::<Ledger>(&format!("idle-{n}"), &voters).await;
-                groups.push(group.map_err(Failure::role("beginning a group"))?);
+                groups.push(group.map_err(Failure::role("creating a group"))?);
             }
-            let until = Instant::now() + WITHIN;
+            let until = Instant::now() + TIMEOUT;
             for group in &groups {
-                let leads = |role| matches!(role, Standing::Leader | Standing::Follower);
+                let leads = |role| matches!(role, RaftRole::Leader | RaftRole::Follower);
                 while group.leader().is_none()
                     || group.status().is_none_or(|status| !leads(status.role))
                 {
@@ -613,8 +619,10 @@ impl Member {
 
 /// Alternates writes and uncontended lock acquisitions. Returns the median lock latency divided by
 /// the median write latency.
-async fn lock_beside_write(node: Node, group: Group<Ledger>, times: u32) -> Result<f64, Failure> {
-    let locks = node.locks().ok_or_else(|| Failure::Role("no locks here".to_owned()))?;
+async fn lock_to_write_ratio(node: Node, group: Group<Ledger>, times: u32) -> Result<f64, Failure> {
+    let locks = node
+        .locks()
+        .ok_or_else(|| Failure::Role("locks are not enabled on this node".to_owned()))?;
     let (mut locked, mut written) = (Timings::default(), Timings::default());
     for n in 0..times {
         written.0.push(write(&group).await?);
@@ -624,7 +632,7 @@ async fn lock_beside_write(node: Node, group: Group<Ledger>, times: u32) -> Resu
             .await
             .map_err(Failure::role("taking a lock"))?;
         locked.0.push(began.elapsed());
-        guard.release(WITHIN).await;
+        guard.release(TIMEOUT).await;
     }
     Ok(locked.quantiles()[0].as_secs_f64() / written.quantiles()[0].as_secs_f64())
 }

@@ -14,22 +14,24 @@ use purlin_process::{AnyProcess, Metadata, SpawnOptions};
 use tokio::runtime::Runtime;
 
 use crate::adder::Adder;
-use crate::case::{Bar, Case, Contender, Contest, Gauge, GaugeRow, Readings, RowSpec, Unit};
+use crate::case::{
+    Bar, Case, Comparison, Contender, LimitRow, Measurement, Readings, RowSpec, Unit,
+};
+use crate::deployment::{Deployment, Process};
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::machine::{ERL, ERLC};
 use crate::nodes;
 use crate::peers::erlang;
-use crate::puppet::{Arguments, Puppet, Role, runtime};
-use crate::rig::{Process, Rig};
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker, runtime};
 
 /// The subprocess roles of the registry benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
     &[("names-caller", caller), ("names-other", other), ("names-node", node)];
 
 /// The timeout for a registration to become visible on other nodes.
-const SEEN_WITHIN: Duration = Duration::from_secs(60);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of names in the lookup benchmark, spread over three nodes.
 const LOOKED_UP: u64 = 9_999;
 
@@ -38,9 +40,9 @@ const STAMPED: &str = "stamped:";
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "names",
-            about: "unique names given by one caller one after the other, until all three nodes have them",
+            about: "unique names registered sequentially by one caller, until all three nodes have them",
             contenders: &[
                 Contender { name: "ours", needs: &[], start: ours },
                 Contender {
@@ -56,37 +58,37 @@ pub(crate) fn cases() -> Vec<Case> {
                 bar: Bar::AtLeast(50.0),
             }],
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "registry",
-            about: "three nodes, each an OS process: one registration by one caller; one lookup among 10,000 names of all three; and at idle, from the call of one registration until a watcher on another node is told, the 99th of 100",
+            about: "three nodes, each an OS process: one registration by one caller; one lookup among 10,000 names of all three; and at idle, p99 of the time from a registration until a watcher on another node is notified",
             rows: &[
                 // 50 times Horde's 1,300 registrations per second, and 10 million lookups per
                 // second.
-                GaugeRow { name: "registry-register", unit: "ns", limit: 15_385.0 },
-                GaugeRow { name: "registry-lookup", unit: "ns", limit: 100.0 },
-                GaugeRow { name: "registry-visible", unit: "ms", limit: 5.0 },
+                LimitRow { name: "registry-register", unit: "ns", limit: 15_385.0 },
+                LimitRow { name: "registry-lookup", unit: "ns", limit: 100.0 },
+                LimitRow { name: "registry-visible", unit: "ms", limit: 5.0 },
             ],
             read,
         }),
     ]
 }
 
-fn ours(workshop: &Workshop) -> Result<Rig, Failure> {
-    let cluster = workshop.new_folder("names")?;
-    let second = workshop.role("names-other", &[&cluster, "n2"])?;
-    let third = workshop.role("names-other", &[&cluster, "n3", &second.ready])?;
-    let caller = workshop.role("names-caller", &[&cluster, &second.ready, &third.ready])?;
-    Ok(Rig::default().receiver(second, 1).receiver(third, 1).driver(caller, 1))
+fn ours(harness: &Harness) -> Result<Deployment, Failure> {
+    let cluster = harness.new_folder("names")?;
+    let second = harness.role("names-other", &[&cluster, "n2"])?;
+    let third = harness.role("names-other", &[&cluster, "n3", &second.ready])?;
+    let caller = harness.role("names-caller", &[&cluster, &second.ready, &third.ready])?;
+    Ok(Deployment::default().receiver(second, 1).receiver(third, 1).driver(caller, 1))
 }
 
 /// A node with one process to register names for.
-struct Named {
+struct RegistryNode {
     runtime: Runtime,
     node: Node,
     process: AnyProcess,
 }
 
-impl Named {
+impl RegistryNode {
     fn start(cluster: &str, name: &str, seeds: &[String]) -> Result<Self, Failure> {
         let runtime = runtime()?;
         let node = runtime.block_on(nodes::start(cluster, name, seeds))?;
@@ -103,7 +105,7 @@ impl Named {
             .block_on(self.node.cluster().wait_for_members(nodes, within))
             .map_err(Failure::role("joining"))
             .map(drop)?;
-        self.until("all are in touch", || {
+        self.until("all replicas are connected", || {
             let lag = self.node.dist().rows().status().lag;
             lag.len() + 1 == nodes && lag.iter().all(|peer| peer.caught_up.is_some())
         })
@@ -132,18 +134,20 @@ impl Named {
     }
 
     /// Waits until this node sees exactly `names` names across the cluster.
-    fn see(&self, names: u64) -> Result<(), Failure> {
-        self.until("the names are there", || {
+    fn wait_for_names(&self, names: u64) -> Result<(), Failure> {
+        self.until("the names are replicated", || {
             let counts = self.node.registry().counts();
             counts.iter().map(|(_, count)| *count as u64).sum::<u64>() == names
         })
     }
 
     fn until(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), Failure> {
-        let deadline = Instant::now() + SEEN_WITHIN;
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
         while !holds() {
             if Instant::now() > deadline {
-                return Err(Failure::Role(format!("waited {SEEN_WITHIN:?} in vain until {what}")));
+                return Err(Failure::Role(format!(
+                    "timed out after {REPLICATION_TIMEOUT:?} waiting until {what}"
+                )));
             }
             self.runtime.block_on(async { tokio::time::sleep(Duration::from_micros(500)).await });
         }
@@ -156,48 +160,48 @@ fn name(node: &str, n: u64) -> String {
 }
 
 /// Runs the node that registers the names.
-fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
-    let named = Named::start(arguments.text(0)?, "n1", arguments.rest(1))?;
-    named.join(1 + arguments.rest(1).len())?;
-    puppet.ready("");
-    while let Some(names) = puppet.next_round() {
-        named.register(names)?;
-        puppet.done(names);
+fn caller(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
+    let member = RegistryNode::start(arguments.text(0)?, "n1", arguments.rest(1))?;
+    member.join(1 + arguments.rest(1).len())?;
+    worker.ready("");
+    while let Some(names) = worker.next_round() {
+        member.register(names)?;
+        worker.done(names);
         // Give the other nodes time to count the names. They start the next round only after the
         // names are removed.
-        named.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(200)).await });
-        named.unregister(names)?;
+        member.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(200)).await });
+        member.unregister(names)?;
     }
     Ok(())
 }
 
 /// A node that waits for the caller's names.
-fn other(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
-    let named = Named::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
-    puppet.ready(&named.node.cluster_addr().to_string());
-    while let Some(names) = puppet.next_round() {
-        named.see(0)?;
-        puppet.armed();
-        named.see(names)?;
-        puppet.done(names);
+fn other(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
+    let member = RegistryNode::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
+    worker.ready(&member.node.cluster_addr().to_string());
+    while let Some(names) = worker.next_round() {
+        member.wait_for_names(0)?;
+        worker.armed();
+        member.wait_for_names(names)?;
+        worker.done(names);
     }
     Ok(())
 }
 
 /// Runs a node that handles the harness's `ask` requests one at a time.
-fn node(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
-    let named = Named::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
-    puppet.ready(&named.node.cluster_addr().to_string());
+fn node(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
+    let member = RegistryNode::start(arguments.text(0)?, arguments.text(1)?, arguments.rest(2))?;
+    worker.ready(&member.node.cluster_addr().to_string());
     let mut watch = None;
-    while let Some(asked) = puppet.next_question() {
-        let (what, number) = asked.split_once(' ').unwrap_or((&asked, "0"));
+    while let Some(request) = worker.next_request() {
+        let (what, number) = request.split_once(' ').unwrap_or((&request, "0"));
         let number: u64 = number.parse().map_err(Failure::role("reading a number"))?;
-        puppet.answer(&named.answer(what, number, &mut watch)?);
+        worker.answer(&member.answer(what, number, &mut watch)?);
     }
     Ok(())
 }
 
-impl Named {
+impl RegistryNode {
     fn answer(
         &self,
         what: &str,
@@ -214,22 +218,23 @@ impl Named {
                 return Ok(nanos(started, number).to_string());
             }
             "unregister" => self.unregister(number)?,
-            "see" => self.see(number)?,
-            "rest" => self.until("nothing is left of the names", || {
-                self.node.dist().rows().status().keys == 0
-            })?,
+            "see" => self.wait_for_names(number)?,
+            "rest" => {
+                self.until("all names are removed", || self.node.dist().rows().status().keys == 0)?
+            }
             "lookup" => return self.look_up(number).map(|nanos| nanos.to_string()),
-            "tell" => self.tell(number)?,
+            "tell" => self.register_timestamped(number)?,
             "watch" => {
                 let registry = self.node.registry();
                 *watch = Some(registry.watch(STAMPED, registry.revision()));
             }
             "hear" => {
                 let watch = watch.as_mut();
-                let watch = watch.ok_or_else(|| Failure::Role("heard unwatched".to_owned()))?;
-                return self.runtime.block_on(hear(watch, number));
+                let watch =
+                    watch.ok_or_else(|| Failure::Role("no watch was started".to_owned()))?;
+                return self.runtime.block_on(measure_delays(watch, number));
             }
-            _ => return Err(Failure::Role(format!("asked for {what}"))),
+            _ => return Err(Failure::Role(format!("unknown request {what}"))),
         }
         Ok(String::new())
     }
@@ -255,7 +260,7 @@ impl Named {
     }
 
     /// Registers one name every 5 ms, with the current time in its metadata.
-    fn tell(&self, names: u64) -> Result<(), Failure> {
+    fn register_timestamped(&self, names: u64) -> Result<(), Failure> {
         for n in 0..names {
             self.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(5)).await });
             let stamp = Metadata::from_iter([("at", now()?.as_nanos().to_string())]);
@@ -269,17 +274,17 @@ impl Named {
 
 /// Waits for `names` watch events. Returns the delay of each since its registration, in
 /// milliseconds.
-async fn hear(watch: &mut Watch, names: u64) -> Result<String, Failure> {
-    let mut late = String::new();
+async fn measure_delays(watch: &mut Watch, names: u64) -> Result<String, Failure> {
+    let mut delays = String::new();
     for _ in 0..names {
         let event = watch.next().await.map_err(Failure::role("watching"))?;
         let now = now()?;
         let stamp = event.change.entry().metadata.get("at").map(str::parse::<u64>);
         let stamp = stamp.and_then(Result::ok).map(Duration::from_nanos);
-        let stamp = stamp.ok_or_else(|| Failure::Role("a name without a time".to_owned()))?;
-        late.push_str(&format!(" {}", now.saturating_sub(stamp).as_secs_f64() * 1e3));
+        let stamp = stamp.ok_or_else(|| Failure::Role("a name has no timestamp".to_owned()))?;
+        delays.push_str(&format!(" {}", now.saturating_sub(stamp).as_secs_f64() * 1e3));
     }
-    Ok(late)
+    Ok(delays)
 }
 
 /// Reads the wall clock, which all processes on a machine share.
@@ -292,49 +297,49 @@ fn nanos(started: Instant, count: u64) -> f64 {
     started.elapsed().as_secs_f64() * 1e9 / count as f64
 }
 
-fn read(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let (rounds, registrations, lookups, told) =
-        if brief { (3, 5_000, 300_000, 200) } else { (7, 20_000, 2_000_000, 1_000) };
-    let cluster = workshop.new_folder("registry")?;
-    let mut first = workshop.role("names-node", &[&cluster, "n1"])?;
-    let mut second = workshop.role("names-node", &[&cluster, "n2", &first.ready])?;
-    let mut third = workshop.role("names-node", &[&cluster, "n3", &first.ready, &second.ready])?;
+fn read(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let (rounds, registrations, lookups, samples) =
+        if quick { (3, 5_000, 300_000, 200) } else { (7, 20_000, 2_000_000, 1_000) };
+    let cluster = harness.new_folder("registry")?;
+    let mut first = harness.role("names-node", &[&cluster, "n1"])?;
+    let mut second = harness.role("names-node", &[&cluster, "n2", &first.ready])?;
+    let mut third = harness.role("names-node", &[&cluster, "n3", &first.ready, &second.ready])?;
     let mut all = [&mut first, &mut second, &mut third];
-    of_all(&mut all, "join 3")?;
+    request_all(&mut all, "join 3")?;
 
-    of_all(&mut all, &format!("register {}", LOOKED_UP / 3))?;
-    of_all(&mut all, &format!("see {LOOKED_UP}"))?;
+    request_all(&mut all, &format!("register {}", LOOKED_UP / 3))?;
+    request_all(&mut all, &format!("see {LOOKED_UP}"))?;
     let looked_up: Result<Vec<f64>, Failure> =
-        (0..rounds).map(|_| number(&all[0].question(&format!("lookup {lookups}"))?)).collect();
-    of_all(&mut all, &format!("unregister {}", LOOKED_UP / 3))?;
-    of_all(&mut all, "see 0")?;
+        (0..rounds).map(|_| number(&all[0].request(&format!("lookup {lookups}"))?)).collect();
+    request_all(&mut all, &format!("unregister {}", LOOKED_UP / 3))?;
+    request_all(&mut all, "see 0")?;
 
     let mut registered = Vec::new();
     for _ in 0..rounds {
-        registered.push(number(&all[0].question(&format!("register {registrations}"))?)?);
-        of_all(&mut all, &format!("see {registrations}"))?;
-        all[0].question(&format!("unregister {registrations}"))?;
-        of_all(&mut all, "see 0")?;
+        registered.push(number(&all[0].request(&format!("register {registrations}"))?)?);
+        request_all(&mut all, &format!("see {registrations}"))?;
+        all[0].request(&format!("unregister {registrations}"))?;
+        request_all(&mut all, "see 0")?;
     }
 
-    of_all(&mut all, "rest")?;
-    of_all(&mut all[1..], "watch")?;
+    request_all(&mut all, "rest")?;
+    request_all(&mut all[1..], "watch")?;
     for watcher in &mut all[1..] {
-        watcher.ask(&format!("hear {told}"))?;
+        watcher.ask(&format!("hear {samples}"))?;
     }
-    all[0].question(&format!("tell {told}"))?;
+    all[0].request(&format!("tell {samples}"))?;
     let mut visible = Vec::new();
     for watcher in &mut all[1..] {
-        let late: Result<Vec<f64>, Failure> =
+        let delays: Result<Vec<f64>, Failure> =
             watcher.answer()?.split_whitespace().map(number).collect();
-        visible.push(percentile_99(late?));
+        visible.push(percentile_99(delays?));
     }
     let median = |readings: &[f64]| vec![Median::of(readings).value];
     Ok(vec![median(&registered), median(&looked_up?), visible])
 }
 
-fn of_all(nodes: &mut [&mut Process], what: &str) -> Result<(), Failure> {
-    nodes.iter_mut().try_for_each(|node| node.question(what).map(drop))
+fn request_all(nodes: &mut [&mut Process], what: &str) -> Result<(), Failure> {
+    nodes.iter_mut().try_for_each(|node| node.request(what).map(drop))
 }
 
 fn number(text: &str) -> Result<f64, Failure> {
@@ -352,7 +357,7 @@ mod tests {
     use super::percentile_99;
 
     #[test]
-    fn the_99th_of_100_is_above_99_of_them() {
+    fn p99_exceeds_99_percent_of_readings() {
         assert_eq!(percentile_99((0..100).rev().map(f64::from).collect()), 99.0);
         assert_eq!(percentile_99((0..1_000).map(f64::from).collect()), 990.0);
         assert_eq!(percentile_99(vec![7.0]), 7.0);

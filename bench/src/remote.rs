@@ -7,14 +7,14 @@ use purlin_core::NodeName;
 use purlin_process::{Address, CallError, SpawnOptions};
 
 use crate::adder::{Add, Adder, Count, Echo, Payload};
-use crate::case::{Bar, Case, Contender, Contest, RowSpec, Unit};
+use crate::case::{Bar, Case, Comparison, Contender, RowSpec, Unit};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::machine::{ERL, ERLC, NATS_SERVER};
 use crate::nodes;
 use crate::peers::{erlang, nats, ractor_cluster, tcp_echo};
-use crate::puppet::{Arguments, Puppet, Role, perform, runtime};
-use crate::rig::Rig;
-use crate::workshop::Workshop;
+use crate::worker::{Arguments, Role, Worker, run_round, runtime};
 
 /// The subprocess roles of the remote messaging benchmarks.
 pub(crate) const ROLES: &[(&str, Role)] =
@@ -27,11 +27,11 @@ const PAYLOAD: usize = 16;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "remote-call",
             about: "one task calls a process on another node, 16 bytes each way",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| calls(workshop, 1) },
+                Contender { name: "ours", needs: &[], start: |harness| calls(harness, 1) },
                 Contender { name: "tokio TCP echo", needs: &[], start: tcp_echo::start },
                 Contender {
                     name: "Erlang gen_server",
@@ -54,11 +54,11 @@ pub(crate) fn cases() -> Vec<Case> {
                 },
             ],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "remote-call-64",
             about: "64 tasks call one process on another node, 16 bytes each way",
             contenders: &[
-                Contender { name: "ours", needs: &[], start: |workshop| calls(workshop, 64) },
+                Contender { name: "ours", needs: &[], start: |harness| calls(harness, 64) },
                 Contender {
                     name: "Erlang gen_server",
                     needs: &[ERL, ERLC],
@@ -72,7 +72,7 @@ pub(crate) fn cases() -> Vec<Case> {
                 bar: Bar::AtLeast(5.0),
             }],
         }),
-        Case::Contest(Contest {
+        Case::Comparison(Comparison {
             name: "remote-cast",
             about: "one task casts 16 bytes to a process on another node; all are handled at the end",
             contenders: &[
@@ -86,10 +86,10 @@ pub(crate) fn cases() -> Vec<Case> {
                 Contender {
                     name: "NATS",
                     needs: &[NATS_SERVER],
-                    start: |workshop| {
-                        let audience =
-                            nats::Audience { processes: 1, connections: 1, subscriptions: 1 };
-                        nats::start(workshop, audience, PAYLOAD)
+                    start: |harness| {
+                        let receivers =
+                            nats::Subscribers { processes: 1, connections: 1, subscriptions: 1 };
+                        nats::start(harness, receivers, PAYLOAD)
                     },
                 },
             ],
@@ -123,30 +123,30 @@ const NAME: &str = "adder";
 const SERVER: &str = "server";
 
 /// Starts a server node, and a client node with `callers` calling tasks.
-fn calls(workshop: &Workshop, callers: u64) -> Result<Rig, Failure> {
-    let cluster = workshop.new_folder("calls")?;
-    let server = workshop.role("node-server", &[&cluster])?;
-    let caller = workshop.role("node-caller", &[&cluster, &callers.to_string(), &server.ready])?;
-    Ok(Rig::alone(caller).passive(server))
+fn calls(harness: &Harness, callers: u64) -> Result<Deployment, Failure> {
+    let cluster = harness.new_folder("calls")?;
+    let server = harness.role("node-server", &[&cluster])?;
+    let caller = harness.role("node-caller", &[&cluster, &callers.to_string(), &server.ready])?;
+    Ok(Deployment::with_driver(caller).passive(server))
 }
 
 /// Starts a server node, and a client node with one casting task.
-fn casts(workshop: &Workshop) -> Result<Rig, Failure> {
-    let cluster = workshop.new_folder("casts")?;
-    let server = workshop.role("node-server", &[&cluster])?;
-    let caster = workshop.role("node-caster", &[&cluster, &server.ready])?;
-    Ok(Rig::alone(caster).passive(server))
+fn casts(harness: &Harness) -> Result<Deployment, Failure> {
+    let cluster = harness.new_folder("casts")?;
+    let server = harness.role("node-server", &[&cluster])?;
+    let caster = harness.role("node-caster", &[&cluster, &server.ready])?;
+    Ok(Deployment::with_driver(caster).passive(server))
 }
 
 /// Runs the node that hosts the server process.
-fn server(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn server(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, SERVER, &[]))?;
     runtime
         .block_on(node.processes().spawn_remote::<Adder>((), SpawnOptions::named(NAME)))
         .map_err(Failure::role("spawning a process"))?;
-    puppet.ready(&node.cluster_addr().to_string());
-    while puppet.next_round().is_some() {}
+    worker.ready(&node.cluster_addr().to_string());
+    while worker.next_round().is_some() {}
     Ok(())
 }
 
@@ -163,13 +163,13 @@ async fn find(node: &Node) -> Result<Address<Adder>, Failure> {
 }
 
 /// Runs the client node of the call benchmarks.
-fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn caller(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "caller", arguments.rest(2)))?;
     let callers = arguments.number(1)?;
     let adder = runtime.block_on(find(&node))?;
-    puppet.ready("");
-    while let Some(calls) = puppet.next_round() {
+    worker.ready("");
+    while let Some(calls) = worker.next_round() {
         let adder = adder.clone();
         let round = async move {
             let before = adder.call(Add(0)).await?;
@@ -185,7 +185,7 @@ fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
             }
             Ok::<_, CallError>(adder.call(Add(0)).await? - before)
         };
-        puppet.done(perform(&runtime, round)?);
+        worker.done(run_round(&runtime, round)?);
     }
     Ok(())
 }
@@ -194,18 +194,18 @@ fn caller(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
 async fn echo(adder: Address<Adder>, calls: u64) -> Result<(), CallError> {
     for _ in 0..calls {
         let payload = Payload([7; PAYLOAD]);
-        assert_eq!(adder.call(Echo(payload)).await?, payload, "an echo is what was said");
+        assert_eq!(adder.call(Echo(payload)).await?, payload, "the echo must equal the request");
     }
     Ok(())
 }
 
 /// Runs the client node of the cast benchmark. It waits when the flow-control window is full.
-fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+fn caster(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let node = runtime.block_on(nodes::start(arguments.text(0)?, "caster", arguments.rest(1)))?;
     let adder = runtime.block_on(find(&node))?;
-    puppet.ready("");
-    while let Some(casts) = puppet.next_round() {
+    worker.ready("");
+    while let Some(casts) = worker.next_round() {
         let adder = adder.clone();
         let round = async move {
             let before = adder.call(Add(0)).await?;
@@ -214,7 +214,7 @@ fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
             }
             Ok::<_, CallError>(adder.call(Add(0)).await? - before)
         };
-        puppet.done(perform(&runtime, round)?);
+        worker.done(run_round(&runtime, round)?);
     }
     Ok(())
 }

@@ -20,13 +20,13 @@ use purlin_replica::wire::Message;
 use purlin_replica::{Interest, Written};
 use tokio::runtime::Runtime;
 
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::idle::resident_megabytes;
 use crate::nodes;
-use crate::puppet::runtime;
 use crate::stats::Median;
-use crate::workshop::Workshop;
+use crate::worker::runtime;
 
 /// The number of keys that the workload cycles through.
 const KEYS: usize = 10_000;
@@ -36,49 +36,49 @@ const ENTRY_BYTES: usize = 12 + VALUE.len();
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "crdt-map",
-            about: "one put over a value, and one get, among 10,000 keys of a node that stands alone",
+            about: "one overwriting put, and one get, among 10,000 keys of a single node",
             rows: &[
                 // 20 times and 100 times `delta_crdt`'s 70,000 operations per second.
-                GaugeRow { name: "crdt-map-put", unit: "ns", limit: 714.0 },
-                GaugeRow { name: "crdt-map-get", unit: "ns", limit: 143.0 },
+                LimitRow { name: "crdt-map-put", unit: "ns", limit: 714.0 },
+                LimitRow { name: "crdt-map-get", unit: "ns", limit: 143.0 },
             ],
             read: local,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "crdt-converge",
-            about: "10,000 puts of new keys on one of three connected nodes, until the other two have them all; and the payload sent between all of them, by the bytes of keys and values times two",
+            about: "10,000 puts of new keys on one of three connected nodes, until the other two have them all; and the payload sent between all of them, divided by twice the bytes of keys and values",
             rows: &[
-                GaugeRow { name: "crdt-converge-time", unit: "ms", limit: 300.0 },
-                GaugeRow { name: "crdt-converge-bytes", unit: "x", limit: 2.0 },
+                LimitRow { name: "crdt-converge-time", unit: "ms", limit: 300.0 },
+                LimitRow { name: "crdt-converge-bytes", unit: "x", limit: 2.0 },
             ],
             read: converge,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "crdt-growth",
-            about: "one change of a text of 10 kB and of a nested map of 1,000 keys, made here and taken in elsewhere or at the next start; and how much more it costs when they are ten times as large",
+            about: "one change of a text of 10 kB and of a nested map of 1,000 keys, applied locally and merged into another replica; and how much more it costs when they are ten times as large",
             // At ten times the size, a search takes one or two more steps and has more cache
             // misses. Linear growth would give a ratio of 10.
             rows: &[
-                GaugeRow { name: "crdt-text-edit-1x", unit: "ns", limit: f64::INFINITY },
-                GaugeRow { name: "crdt-text-edit-10x", unit: "times 1x", limit: 2.0 },
-                GaugeRow { name: "crdt-text-join-1x", unit: "ns", limit: f64::INFINITY },
-                GaugeRow { name: "crdt-text-join-10x", unit: "times 1x", limit: 2.0 },
-                GaugeRow { name: "crdt-nested-put-1x", unit: "ns", limit: f64::INFINITY },
-                GaugeRow { name: "crdt-nested-put-10x", unit: "times 1x", limit: 3.0 },
-                GaugeRow { name: "crdt-nested-join-1x", unit: "ns", limit: f64::INFINITY },
-                GaugeRow { name: "crdt-nested-join-10x", unit: "times 1x", limit: 3.0 },
+                LimitRow { name: "crdt-text-edit-1x", unit: "ns", limit: f64::INFINITY },
+                LimitRow { name: "crdt-text-edit-10x", unit: "times 1x", limit: 2.0 },
+                LimitRow { name: "crdt-text-join-1x", unit: "ns", limit: f64::INFINITY },
+                LimitRow { name: "crdt-text-join-10x", unit: "times 1x", limit: 2.0 },
+                LimitRow { name: "crdt-nested-put-1x", unit: "ns", limit: f64::INFINITY },
+                LimitRow { name: "crdt-nested-put-10x", unit: "times 1x", limit: 3.0 },
+                LimitRow { name: "crdt-nested-join-1x", unit: "ns", limit: f64::INFINITY },
+                LimitRow { name: "crdt-nested-join-10x", unit: "times 1x", limit: 3.0 },
             ],
-            read: |_, brief| growth(if brief { 3 } else { 7 }),
+            read: |_, quick| growth(if quick { 3 } else { 7 }),
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "crdt-million",
-            about: "a million keys: memory of one above its key and value; and one change while two nodes were apart: bytes and round trips until both are equal, greetings included",
+            about: "a million keys: memory overhead per key; bytes and round trips to sync one change after a partition, handshake included",
             rows: &[
-                GaugeRow { name: "crdt-memory", unit: "B a key", limit: 300.0 },
-                GaugeRow { name: "crdt-change-bytes", unit: "B", limit: 50_000.0 },
-                GaugeRow { name: "crdt-change-rounds", unit: "round trips", limit: 3.0 },
+                LimitRow { name: "crdt-memory", unit: "B a key", limit: 300.0 },
+                LimitRow { name: "crdt-change-bytes", unit: "B", limit: 50_000.0 },
+                LimitRow { name: "crdt-change-rounds", unit: "round trips", limit: 3.0 },
             ],
             read: million,
         }),
@@ -89,12 +89,12 @@ fn key(n: usize) -> Bytes {
     format!("key:{n:08}").into()
 }
 
-fn local(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
+fn local(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let runtime = runtime()?;
-    let node = runtime.block_on(nodes::start(&workshop.new_folder("crdt")?, "alone", &[]))?;
+    let node = runtime.block_on(nodes::start(&harness.new_folder("crdt")?, "alone", &[]))?;
     let keys: Vec<Bytes> = (0..KEYS).map(key).collect();
-    let count = if brief { 100_000 } else { 1_000_000 };
-    let rounds = if brief { 3 } else { 7 };
+    let count = if quick { 100_000 } else { 1_000_000 };
+    let rounds = if quick { 3 } else { 7 };
     let (mut puts, mut gets) = (Vec::new(), Vec::new());
     for _ in 0..=rounds {
         let started = Instant::now();
@@ -108,7 +108,7 @@ fn local(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
         let found =
             (0..count).filter(|n| black_box(node.crdt().get(&keys[n * 7_919 % KEYS])).is_some());
         if found.count() != count {
-            return Err(Failure::Role("a key that was put is not there".to_owned()));
+            return Err(Failure::Role("a key that was put is missing".to_owned()));
         }
         gets.push(nanos(started, count));
     }
@@ -121,23 +121,23 @@ fn nanos(started: Instant, count: usize) -> f64 {
     started.elapsed().as_secs_f64() * 1e9 / count as f64
 }
 
-fn converge(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
+fn converge(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
     let runtime = runtime()?;
-    let _inside = runtime.enter();
-    let folder = workshop.new_folder("crdt-three")?;
+    let _runtime_guard = runtime.enter();
+    let folder = harness.new_folder("crdt-three")?;
     let mut three: Vec<Node> = Vec::new();
     for name in ["a", "b", "c"] {
         let seeds: Vec<String> = three.iter().map(|node| node.cluster_addr().to_string()).collect();
         three.push(runtime.block_on(nodes::start(&folder, name, &seeds))?);
     }
-    let in_touch = |node: &Node| {
+    let connected = |node: &Node| {
         let lag = node.crdt().status().lag;
         lag.len() == 2 && lag.iter().all(|peer| peer.caught_up.is_some() && peer.writes == 0)
     };
-    until(&runtime, "all three are in touch", || three.iter().all(in_touch))?;
-    let life = NodeTag::of(three[0].id());
+    until(&runtime, "all replicas are connected", || three.iter().all(connected))?;
+    let writer = NodeTag::of(three[0].id());
     let (mut times, mut ratios) = (Vec::new(), Vec::new());
-    for round in 0..if brief { 3 } else { 7 } {
+    for round in 0..if quick { 3 } else { 7 } {
         let before = sent(&three);
         let started = Instant::now();
         for n in 0..KEYS {
@@ -145,10 +145,10 @@ fn converge(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
             put.map_err(Failure::role("putting"))?;
         }
         let written = three[0].crdt().written();
-        let has_all = |node: &Node| node.crdt().seen(life) >= written;
-        until(&runtime, "the others have it", || three[1..].iter().all(has_all))?;
+        let has_all = |node: &Node| node.crdt().seen(writer) >= written;
+        until(&runtime, "the other nodes have all writes", || three[1..].iter().all(has_all))?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
-        until(&runtime, "all is confirmed", || three.iter().all(in_touch))?;
+        until(&runtime, "all writes are acknowledged", || three.iter().all(connected))?;
         ratios.push(ratio(sent(&three) - before, 2 * KEYS * ENTRY_BYTES));
     }
     Ok(vec![vec![Median::of(&times).value], ratios])
@@ -173,7 +173,7 @@ fn until(runtime: &Runtime, what: &str, mut holds: impl FnMut() -> bool) -> Resu
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds() {
         if Instant::now() > deadline {
-            return Err(Failure::Role(format!("waited 30 s in vain until {what}")));
+            return Err(Failure::Role(format!("timed out after 30 s waiting until {what}")));
         }
         runtime.block_on(tokio::time::sleep(Duration::from_micros(500)));
     }
@@ -234,7 +234,7 @@ fn cost_of_changes(change: MakeChange, scale: usize) -> Result<[f64; 2], Failure
     }
     let joined = thread_time()?;
     if shown != here.get(&slot).cloned() {
-        return Err(Failure::Role("the two are not equal".to_owned()));
+        return Err(Failure::Role("the replicas differ".to_owned()));
     }
     Ok([made - started, joined - made].map(|time| time.as_secs_f64() * 1e9 / CHANGES as f64))
 }
@@ -277,9 +277,9 @@ fn put_nested(
     if n == 0 { (0..keys).map(put).collect() } else { put(keys + n).map(|update| vec![update]) }
 }
 
-fn million(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let keys = if brief { 100_000 } else { 1_000_000 };
-    let memory = memory_per_key(workshop, keys)?;
+fn million(harness: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let keys = if quick { 100_000 } else { 1_000_000 };
+    let memory = memory_per_key(harness, keys)?;
     let mut pair = Pair::new()?;
     for n in 0..keys {
         pair.put(n)?;
@@ -293,10 +293,10 @@ fn million(workshop: &Workshop, brief: bool) -> Result<Readings, Failure> {
 
 /// Measures the resident memory per key, excluding the bytes of the key and its value.
 #[expect(clippy::cast_precision_loss, reason = "keys here are far below 2^52")]
-fn memory_per_key(workshop: &Workshop, keys: usize) -> Result<f64, Failure> {
+fn memory_per_key(harness: &Harness, keys: usize) -> Result<f64, Failure> {
     let runtime = runtime()?;
-    let _inside = runtime.enter();
-    let node = runtime.block_on(nodes::start(&workshop.new_folder("crdt-big")?, "big", &[]))?;
+    let _runtime_guard = runtime.enter();
+    let node = runtime.block_on(nodes::start(&harness.new_folder("crdt-big")?, "big", &[]))?;
     let before = resident_megabytes(std::process::id())?;
     for n in 0..keys {
         let put = node.crdt().put(key(n), VALUE.to_vec(), None);
@@ -356,7 +356,7 @@ impl Pair {
             self.step(to, Input::Heard(from, message), hop + 1, &mut wire);
         }
         if self.cores[0].store().len() != self.cores[1].store().len() {
-            return Err(Failure::Role("the two are not equal".to_owned()));
+            return Err(Failure::Role("the replicas differ".to_owned()));
         }
         Ok((bytes as f64, hops as f64 / 2.0))
     }
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn two_cores_become_equal_and_say_what_it_took() {
+    fn syncing_two_cores_reports_its_cost() {
         let mut pair = Pair::new().unwrap();
         (0..1_000).for_each(|n| pair.put(n).unwrap());
         let (bytes, rounds) = pair.connect().unwrap();

@@ -99,8 +99,8 @@ fn figure(value: f64) -> String {
     }
     let digits = format!("{value:.0}");
     let mut grouped = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place) % 3 == 0 {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index) % 3 == 0 {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -145,7 +145,7 @@ mod tests {
     fn columns_line_up() {
         let text = table(&[row()]);
         let lines: Vec<&str> = text.lines().collect();
-        let place = |line: &str, word: &str| line.find(word).map(|at| line[..at].chars().count());
-        assert_eq!(place(lines[0], "holds"), place(lines[1], "yes"));
+        let index = |line: &str, word: &str| line.find(word).map(|at| line[..at].chars().count());
+        assert_eq!(index(lines[0], "holds"), index(lines[1], "yes"));
     }
 }

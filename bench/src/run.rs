@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::case::{Bar, Case, Contender, Contest, Gauge, RowSpec, Unit};
+use crate::case::{Bar, Case, Comparison, Contender, Measurement, RowSpec, Unit};
+use crate::deployment::Deployment;
 use crate::failure::Failure;
+use crate::harness::Harness;
 use crate::progress::Progress;
 use crate::report::Row;
-use crate::rig::Rig;
 use crate::stats::Median;
-use crate::workshop::Workshop;
 
 /// The number and length of rounds.
 #[derive(Debug, Clone, Copy)]
@@ -18,33 +18,37 @@ pub(crate) struct Effort {
     /// How long one round should take.
     pub(crate) round: Duration,
     /// Whether to take short measurements, which are too rough to publish.
-    pub(crate) brief: bool,
+    pub(crate) quick: bool,
 }
 
 /// Measures the `wanted` rows of one case. Starts only the baselines that those rows need.
 pub(crate) fn run(
     case: &Case,
     wanted: &[&str],
-    workshop: &Workshop,
+    harness: &Harness,
     effort: Effort,
     progress: &Progress,
 ) -> Result<Vec<Row>, Failure> {
     match case {
-        Case::Contest(contest) => run_contest(contest, wanted, workshop, effort, progress),
-        Case::Gauge(gauge) => run_gauge(gauge, wanted, workshop, effort, progress),
+        Case::Comparison(comparison) => {
+            run_comparison(comparison, wanted, harness, effort, progress)
+        }
+        Case::Measurement(measurement) => {
+            run_measurement(measurement, wanted, harness, effort, progress)
+        }
     }
 }
 
-fn run_contest(
-    contest: &Contest,
+fn run_comparison(
+    comparison: &Comparison,
     wanted: &[&str],
-    workshop: &Workshop,
+    harness: &Harness,
     effort: Effort,
     progress: &Progress,
 ) -> Result<Vec<Row>, Failure> {
     let specs: Vec<&RowSpec> =
-        contest.rows.iter().filter(|spec| wanted.contains(&spec.name)).collect();
-    let (ours, peers) = contest.contenders.split_first().expect("a contest has ours first");
+        comparison.rows.iter().filter(|spec| wanted.contains(&spec.name)).collect();
+    let (ours, peers) = comparison.contenders.split_first().expect("a comparison has ours first");
     let peers =
         peers.iter().filter(|peer| specs.iter().any(|spec| spec.peers.contains(&peer.name)));
     let contenders: Vec<&Contender> = std::iter::once(ours).chain(peers).collect();
@@ -53,34 +57,37 @@ fn run_contest(
     }
     let mut entries = Vec::new();
     for contender in contenders {
-        progress.say(&format!("{}: starting {}", contest.name, contender.name));
-        let mut rig = (contender.start)(workshop)?;
-        let operations = calibrate(|operations| rig.round(operations), effort.round)?;
-        progress.say(&format!("{}: {} does {operations} in a round", contest.name, contender.name));
-        let warmed_up = rig.processor_seconds()?;
+        progress.status(&format!("{}: starting {}", comparison.name, contender.name));
+        let mut deployment = (contender.start)(harness)?;
+        let operations = calibrate(|operations| deployment.round(operations), effort.round)?;
+        progress.status(&format!(
+            "{}: {} runs {operations} operations per round",
+            comparison.name, contender.name
+        ));
+        let warmed_up = deployment.processor_seconds()?;
         let (times, quantiles) = (Vec::new(), Vec::new());
-        entries.push(Entry { contender, rig, operations, warmed_up, times, quantiles });
+        entries.push(Entry { contender, deployment, operations, warmed_up, times, quantiles });
     }
     let times_each =
-        specs.iter().any(|spec| matches!(spec.unit, Unit::MiddleMicros | Unit::SlowMicros));
+        specs.iter().any(|spec| matches!(spec.unit, Unit::P50Micros | Unit::P99Micros));
     // Purlin is first in the list. Rotate, so that the baselines run before it in each round.
     entries.rotate_left(1);
     for round in 1..=effort.rounds {
         for entry in &mut entries {
-            progress.say(&format!(
+            progress.status(&format!(
                 "{}: round {round} of {}, {}",
-                contest.name, effort.rounds, entry.contender.name
+                comparison.name, effort.rounds, entry.contender.name
             ));
-            let elapsed = entry.rig.round(entry.operations)?;
+            let elapsed = entry.deployment.round(entry.operations)?;
             entry.times.push(elapsed);
             if times_each {
-                entry.quantiles.push(entry.rig.quantiles()?);
+                entry.quantiles.push(entry.deployment.quantiles()?);
             }
         }
     }
     entries.rotate_right(1);
     for entry in &entries {
-        progress.note(&format!("{}: {}", contest.name, entry.account()?));
+        progress.note(&format!("{}: {}", comparison.name, entry.summary()?));
     }
     Ok(rows_of(&specs, &entries))
 }
@@ -88,7 +95,7 @@ fn run_contest(
 /// A running contender and its measurements so far.
 struct Entry<'a> {
     contender: &'a Contender,
-    rig: Rig,
+    deployment: Deployment,
     operations: u64,
     /// The CPU time of the contender's processes before the first measured round, in seconds.
     warmed_up: f64,
@@ -99,12 +106,12 @@ struct Entry<'a> {
 
 impl Entry<'_> {
     fn readings(&self, unit: Unit) -> Vec<f64> {
-        let one = |place: usize| {
-            self.quantiles.iter().map(|times| unit.express(1, times[place])).collect()
+        let one = |index: usize| {
+            self.quantiles.iter().map(|times| unit.express(1, times[index])).collect()
         };
         match unit {
-            Unit::MiddleMicros => one(0),
-            Unit::SlowMicros => one(1),
+            Unit::P50Micros => one(0),
+            Unit::P99Micros => one(1),
             Unit::Nanos | Unit::Micros | Unit::PerSecond(..) => {
                 self.times.iter().map(|&time| unit.express(self.operations, time)).collect()
             }
@@ -113,12 +120,12 @@ impl Entry<'_> {
 
     /// Describes wall time and CPU time per operation, to show whether the contender waits or
     /// computes.
-    fn account(&self) -> Result<String, Failure> {
+    fn summary(&self) -> Result<String, Failure> {
         let operations = (self.operations * self.times.len() as u64) as f64;
         let wall: Duration = self.times.iter().sum();
-        let worked = self.rig.processor_seconds()? - self.warmed_up;
+        let worked = self.deployment.processor_seconds()? - self.warmed_up;
         Ok(format!(
-            "{}: {:.3} us an operation, {:.3} us of processor time in all its processes",
+            "{}: {:.3} us per operation, {:.3} us of processor time in all its processes",
             self.contender.name,
             wall.as_secs_f64() / operations * 1e6,
             worked / operations * 1e6,
@@ -128,20 +135,21 @@ impl Entry<'_> {
 
 fn rows_of(specs: &[&RowSpec], entries: &[Entry<'_>]) -> Vec<Row> {
     let read = |entry: &Entry<'_>, unit: Unit| Median::of(&entry.readings(unit));
-    let (ours, peers) = entries.split_first().expect("a contest has ours first");
+    let (ours, peers) = entries.split_first().expect("a comparison has ours first");
     specs
         .iter()
         .map(|spec| {
             let ours_median = read(ours, spec.unit);
-            let (peer, peer_median) =
-                peers
-                    .iter()
-                    .filter(|entry| spec.peers.contains(&entry.contender.name))
-                    .map(|entry| (entry.contender.name.to_owned(), read(entry, spec.unit)))
-                    .reduce(|best, next| {
+            let (peer, peer_median) = peers
+                .iter()
+                .filter(|entry| spec.peers.contains(&entry.contender.name))
+                .map(|entry| (entry.contender.name.to_owned(), read(entry, spec.unit)))
+                .reduce(
+                    |best, next| {
                         if spec.unit.is_better(next.1.value, best.1.value) { next } else { best }
-                    })
-                    .expect("a row names a peer of its contest: checked by a test over all cases");
+                    },
+                )
+                .expect("a row names a peer of its comparison: checked by a test over all cases");
             let row = Row::new(spec.name, spec.unit.to_string(), ours_median, (peer, peer_median));
             Row {
                 bar: spec.bar.to_string(),
@@ -176,16 +184,16 @@ fn scale(operations: u64, factor: f64) -> u64 {
     (operations as f64 * factor) as u64
 }
 
-fn run_gauge(
-    gauge: &Gauge,
+fn run_measurement(
+    measurement: &Measurement,
     wanted: &[&str],
-    workshop: &Workshop,
+    harness: &Harness,
     effort: Effort,
     progress: &Progress,
 ) -> Result<Vec<Row>, Failure> {
-    progress.say(&format!("{}: {}", gauge.name, gauge.about));
-    let readings = (gauge.read)(workshop, effort.brief)?;
-    Ok(gauge
+    progress.status(&format!("{}: {}", measurement.name, measurement.about));
+    let readings = (measurement.read)(harness, effort.quick)?;
+    Ok(measurement
         .rows
         .iter()
         .zip(readings)

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use purlin_sim::{World, condition::members, ms, secs};
 
-use crate::case::{Case, Gauge, GaugeRow, Readings};
+use crate::case::{Case, LimitRow, Measurement, Readings};
 use crate::failure::Failure;
-use crate::workshop::Workshop;
+use crate::harness::Harness;
 
 const NODES: usize = 5;
 const MANY: usize = 64;
@@ -15,32 +15,32 @@ const PER_SECOND: u32 = 20;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "simulator-traffic",
-            about: "real time for a virtual second of 5 whole nodes that each write 20 replicated values and publish 20 messages to all a second",
+            about: "real time for a virtual second of 5 full nodes that each write 20 replicated values and publish 20 messages to all a second",
             // 100 virtual seconds per real second.
-            rows: &[GaugeRow { name: "simulator-5", unit: "ms a virtual s", limit: 10.0 }],
+            rows: &[LimitRow { name: "simulator-5", unit: "ms a virtual s", limit: 10.0 }],
             read: traffic,
         }),
-        Case::Gauge(Gauge {
+        Case::Measurement(Measurement {
             name: "simulator-join",
-            about: "real time for 64 whole nodes from their start until everybody sees everybody",
-            rows: &[GaugeRow { name: "simulator-join-64", unit: "s", limit: f64::INFINITY }],
+            about: "real time for 64 full nodes from their start until membership converges",
+            rows: &[LimitRow { name: "simulator-join-64", unit: "s", limit: f64::INFINITY }],
             read: join,
         }),
     ]
 }
 
-fn traffic(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
-    let seconds = if brief { 5 } else { 60 };
+fn traffic(_: &Harness, quick: bool) -> Result<Readings, Failure> {
+    let seconds = if quick { 5 } else { 60 };
     let mut world = World::new(1);
     let names: Vec<String> = start(&mut world, NODES)?;
     for name in &names {
-        let heard = world.at(name, |node| node.pubsub().subscribe("news/*"));
-        let mut heard = heard
-            .ok_or_else(|| Failure::Role(format!("{name} is not there")))?
+        let subscription = world.at(name, |node| node.pubsub().subscribe("news/*"));
+        let mut subscription = subscription
+            .ok_or_else(|| Failure::Role(format!("{name} is missing")))?
             .map_err(Failure::role("subscribing"))?;
-        world.spawn(name, async move |_| while heard.recv().await.is_some() {});
+        world.spawn(name, async move |_| while subscription.recv().await.is_some() {});
     }
     world.run_for(secs(2)).map_err(Failure::role("warming up"))?;
     let started = Instant::now();
@@ -52,15 +52,17 @@ fn traffic(_: &Workshop, brief: bool) -> Result<Readings, Failure> {
                     && node.pubsub().publish("news/all", turn.to_string()).is_ok()
             });
             if done != Some(true) {
-                return Err(Failure::Role(format!("{name} refused its work in turn {turn}")));
+                return Err(Failure::Role(format!(
+                    "{name} failed to write or publish in step {turn}"
+                )));
             }
         }
-        world.run_for(secs(1) / PER_SECOND).map_err(Failure::role("going on"))?;
+        world.run_for(secs(1) / PER_SECOND).map_err(Failure::role("advancing the simulation"))?;
     }
     Ok(vec![vec![started.elapsed().as_secs_f64() * 1e3 / f64::from(seconds)]])
 }
 
-fn join(_: &Workshop, _: bool) -> Result<Readings, Failure> {
+fn join(_: &Harness, _: bool) -> Result<Readings, Failure> {
     let started = Instant::now();
     start(&mut World::new(2), MANY)?;
     Ok(vec![vec![started.elapsed().as_secs_f64()]])
@@ -76,6 +78,6 @@ fn start(world: &mut World, count: usize) -> Result<Vec<String>, Failure> {
     world
         .until(members(names.clone()), within)
         .map_err(Failure::role("waiting for the simulated nodes"))?;
-    world.run_for(ms(100)).map_err(Failure::role("going on"))?;
+    world.run_for(ms(100)).map_err(Failure::role("advancing the simulation"))?;
     Ok(names)
 }

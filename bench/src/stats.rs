@@ -35,7 +35,7 @@ mod tests {
     use super::Median;
 
     #[test]
-    fn the_median_does_not_follow_one_wild_reading() {
+    fn the_median_ignores_an_outlier() {
         let median = Median::of(&[3.0, 1.0, 2.0, 1_000.0, 2.0]);
         assert_eq!((median.value, median.least, median.most), (2.0, 1.0, 1_000.0));
     }

@@ -7,7 +7,7 @@ fn bench(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn one_row_is_measured_shown_and_written() {
+fn a_selected_row_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("rows.json");
     let json = file.to_str().unwrap();
@@ -37,9 +37,9 @@ fn the_list_names_every_bar_of_a_case() {
 }
 
 #[test]
-fn a_name_that_fits_nothing_is_refused_with_a_sentence() {
+fn an_unknown_row_name_is_refused() {
     let output = bench(&["--only", "no-such-row"]);
     assert_eq!(output.status.code(), Some(2));
-    let sentence = String::from_utf8(output.stderr).unwrap();
-    assert!(sentence.contains("no-such-row"), "{sentence}");
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("no-such-row"), "{message}");
 }

@@ -25,7 +25,7 @@ const ROOM: &str = "chat/room";
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut args = env::args().skip(1);
-    let usage = "usage: chat NAME ADDRESS [ADDRESS-OF-ANOTHER ...]";
+    let usage = "usage: chat NAME ADDRESS [SEED-ADDRESS ...]";
     let (name, address) = (args.next().ok_or(usage)?, args.next().ok_or(usage)?);
 
     // Participants on one machine share certificates through a directory.
@@ -43,7 +43,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Read from the first event: other nodes may have joined while this node was starting.
     let mut events = node.cluster().events_after(0);
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    say(&format!("you are {}, listening on {}", node.id().name, node.cluster_addr()))?;
+    print_line(&format!("you are {}, listening on {}", node.id().name, node.cluster_addr()))?;
     loop {
         tokio::select! {
             line = lines.next_line() => match line? {
@@ -51,12 +51,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 Some(line) => drop(node.pubsub().publish_from(&room, ROOM, line)?),
                 None => break,
             },
-            heard = hear(&mut room) => match heard {
-                Some(line) => say(&line)?,
+            message = next_message(&mut room) => match message {
+                Some(line) => print_line(&line)?,
                 None => break,
             },
-            happened = watch(&mut events, &node) => if let Some(line) = happened {
-                say(&line)?;
+            notice = next_membership_notice(&mut events, &node) => if let Some(line) = notice {
+                print_line(&line)?;
             },
         }
     }
@@ -64,23 +64,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-async fn hear(room: &mut Subscription) -> Option<String> {
+async fn next_message(room: &mut Subscription) -> Option<String> {
     let delivery = room.recv().await?;
     let text = String::from_utf8_lossy(delivery.payload());
     Some(format!("{}: {text}", delivery.publisher().name))
 }
 
-async fn watch(events: &mut Events, me: &Node) -> Option<String> {
+async fn next_membership_notice(events: &mut Events, me: &Node) -> Option<String> {
     match &events.next().await.ok()?.what {
         Event::Joined { node, .. } if node == me.id() => None,
-        Event::Joined { node, .. } => Some(format!("* {} is here", node.name)),
-        Event::Left { node, .. } => Some(format!("* {} has gone", node.name)),
-        Event::Down { node, .. } => Some(format!("* {} is lost", node.name)),
+        Event::Joined { node, .. } => Some(format!("* {} joined", node.name)),
+        Event::Left { node, .. } => Some(format!("* {} left", node.name)),
+        Event::Down { node, .. } => Some(format!("* {} is down", node.name)),
         _ => None,
     }
 }
 
-fn say(line: &str) -> std::io::Result<()> {
+fn print_line(line: &str) -> std::io::Result<()> {
     let mut out = stdout().lock();
     writeln!(out, "{line}")?;
     // Flush, because the output may be read through a pipe.

@@ -37,7 +37,7 @@ const LINE_BYTES_MAX: usize = 2_000;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut args = env::args().skip(1);
-    let usage = "usage: chat_web NAME PAGE-ADDRESS NODE-ADDRESS [NODE-ADDRESS-OF-ANOTHER ...]";
+    let usage = "usage: chat_web NAME PAGE-ADDRESS NODE-ADDRESS [SEED-ADDRESS ...]";
     let [name, page, address] = [(); 3].map(|()| args.next().ok_or(usage));
     // Nodes on one machine share certificates through a directory.
     let keys = env::var_os("CHAT_KEYS")
@@ -52,14 +52,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .await?;
     let routes = Router::new()
         .route("/", get(|| async { Html(include_str!("chat_web.html")) }))
-        .route("/room", get(enter))
-        .route("/say", post(say))
+        .route("/room", get(join_room))
+        .route("/say", post(send_message))
         .with_state(node.clone());
     print(&format!("{} listens on {}", node.id().name, node.cluster_addr()))?;
-    print(&format!("its page is http://{}", listener.local_addr()?))?;
+    print(&format!("chat page at http://{}", listener.local_addr()?))?;
     tokio::select! {
         served = axum::serve(listener, routes).into_future() => served?,
-        asked = tokio::signal::ctrl_c() => asked?,
+        signal = tokio::signal::ctrl_c() => signal?,
     }
     // A drain gives this node's users a moment to reconnect to another node.
     node.drain(Some(std::time::Duration::from_secs(5))).await;
@@ -67,25 +67,35 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 #[derive(serde::Deserialize)]
-struct Who {
+struct UserQuery {
     who: String,
 }
 
 /// Serves the event stream of a page. The user is present while the stream is open.
-async fn enter(State(node): State<Node>, Query(Who { who }): Query<Who>) -> Response {
+async fn join_room(
+    State(node): State<Node>,
+    Query(UserQuery { who }): Query<UserQuery>,
+) -> Response {
     if who.is_empty() || who.len() > NAME_BYTES_MAX {
-        return refuse(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {}", who.len()));
+        return refuse(format!("a name must have 1 to {NAME_BYTES_MAX} bytes, not {}", who.len()));
     }
-    match Visit::begin(&node, &who) {
-        Ok(visit) => Sse::new(visit.events()).keep_alive(KeepAlive::default()).into_response(),
+    match Session::open(&node, &who) {
+        Ok(session) => Sse::new(session.events()).keep_alive(KeepAlive::default()).into_response(),
         Err(error) => refuse(error.to_string()),
     }
 }
 
 /// Publishes a chat message to the room on all nodes.
-async fn say(State(node): State<Node>, Query(Who { who }): Query<Who>, line: String) -> Response {
+async fn send_message(
+    State(node): State<Node>,
+    Query(UserQuery { who }): Query<UserQuery>,
+    line: String,
+) -> Response {
     if who.is_empty() || who.len() > NAME_BYTES_MAX || line.len() > LINE_BYTES_MAX {
-        return refuse(format!("a line has at most {LINE_BYTES_MAX} bytes, not {}", line.len()));
+        return refuse(format!(
+            "a line must have at most {LINE_BYTES_MAX} bytes, not {}",
+            line.len()
+        ));
     }
     match node.pubsub().publish(ROOM, json!({"who": who, "line": line}).to_string()) {
         Ok(_) => StatusCode::NO_CONTENT.into_response(),
@@ -99,7 +109,7 @@ fn refuse(why: String) -> Response {
 }
 
 /// The server-side state of an open page.
-struct Visit {
+struct Session {
     /// Dropped with the event stream, which ends the user's presence.
     _present: Tracked,
     room: Subscription,
@@ -107,8 +117,8 @@ struct Visit {
     ready: VecDeque<Event>,
 }
 
-impl Visit {
-    fn begin(node: &Node, who: &str) -> Result<Self, Box<dyn Error>> {
+impl Session {
+    fn open(node: &Node, who: &str) -> Result<Self, Box<dyn Error>> {
         // Subscribe before announcing the presence, so that the user does not miss messages sent in
         // response.
         let room = node.pubsub().subscribe(ROOM)?;
@@ -121,14 +131,14 @@ impl Visit {
     }
 
     fn events(self) -> impl Stream<Item = Result<Event, Infallible>> {
-        stream::unfold(self, |mut visit| async move {
+        stream::unfold(self, |mut session| async move {
             loop {
-                if let Some(event) = visit.ready.pop_front() {
-                    return Some((Ok(event), visit));
+                if let Some(event) = session.ready.pop_front() {
+                    return Some((Ok(event), session));
                 }
                 tokio::select! {
-                    fed = visit.people.next() => visit.ready.push_back(told(&fed)),
-                    said = visit.room.recv() => visit.ready.push_back(heard(&said?)),
+                    update = session.people.next() => session.ready.push_back(presence_event(&update)),
+                    delivery = session.room.recv() => session.ready.push_back(chat_event(&delivery?)),
                 }
             }
         })
@@ -136,40 +146,40 @@ impl Visit {
 }
 
 /// Converts a presence listing or diff to a server-sent event.
-fn told(fed: &Fed) -> Event {
-    let (name, data) = match fed {
+fn presence_event(update: &Fed) -> Event {
+    let (name, data) = match update {
         Fed::Page(page) => {
             let people: Vec<Value> = page.entries.iter().map(person).collect();
             ("people", json!({"first": page.first, "people": people}))
         }
         Fed::Diff(Diff { joins, updates, leaves, .. }) => {
-            let moved = updates.iter().map(|it| json!([place(&it.before), person(&it.now)]));
-            let went = leaves.iter().map(
-                |(left, why)| json!({"id": place(left), "who": left.key, "why": why.as_str()}),
+            let moved = updates.iter().map(|it| json!([presence_id(&it.before), person(&it.now)]));
+            let left = leaves.iter().map(
+                |(entry, why)| json!({"id": presence_id(entry), "who": entry.key, "why": why.as_str()}),
             );
-            let came: Vec<Value> = joins.iter().map(person).collect();
-            let (moved, went) = (moved.collect::<Vec<_>>(), went.collect::<Vec<_>>());
-            ("change", json!({"came": came, "moved": moved, "went": went}))
+            let joined: Vec<Value> = joins.iter().map(person).collect();
+            let (moved, left) = (moved.collect::<Vec<_>>(), left.collect::<Vec<_>>());
+            ("change", json!({"joined": joined, "moved": moved, "left": left}))
         }
     };
     Event::default().event(name).data(data.to_string())
 }
 
 fn person(entry: &Arc<Entry>) -> Value {
-    json!({"id": place(entry), "who": entry.key, "node": entry.at.owner.name.to_string()})
+    json!({"id": presence_id(entry), "who": entry.key, "node": entry.at.owner.name.to_string()})
 }
 
 /// Returns a unique id for a presence. One user may have several pages open.
-fn place(entry: &Entry) -> String {
+fn presence_id(entry: &Entry) -> String {
     format!("{}/{}", entry.at.owner, entry.at.number)
 }
 
 /// Converts a chat message to a server-sent event that includes the publishing node.
-fn heard(said: &Delivery) -> Event {
-    let words = serde_json::from_slice(said.payload()).unwrap_or(Value::Null);
-    let node = said.publisher().name.to_string();
-    let data = json!({"who": words["who"], "line": words["line"], "node": node});
-    Event::default().event("said").data(data.to_string())
+fn chat_event(delivery: &Delivery) -> Event {
+    let message = serde_json::from_slice(delivery.payload()).unwrap_or(Value::Null);
+    let node = delivery.publisher().name.to_string();
+    let data = json!({"who": message["who"], "line": message["line"], "node": node});
+    Event::default().event("chat").data(data.to_string())
 }
 
 fn print(line: &str) -> std::io::Result<()> {

@@ -15,7 +15,7 @@ use std::{
 
 use purlin::prelude::*;
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A counter shared by many callers.
 struct Counter {
@@ -57,20 +57,21 @@ impl Counter {
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<_> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => show(),
-        ["own", keys] => own(keys).await,
+        [] => run_demo(),
+        ["own", keys] => run_owner(keys).await,
         ["call", keys, seed] => call(keys, seed).await,
         _ => Err("usage: counter_service [own KEYS | call KEYS ADDRESS]".into()),
     }
 }
 
 /// Starts the owner and caller processes, and prints the caller's output.
-fn show() -> Result<(), Box<dyn Error>> {
+fn run_demo() -> Result<(), Box<dyn Error>> {
     let keys = env::temp_dir().join(format!("purlin-counter-{}", std::process::id()));
     let keys_text = keys.to_string_lossy().into_owned();
     let mut owner = start(&["own", &keys_text])?;
-    let mut owner_says = BufReader::new(owner.stdout.take().ok_or("stdout is piped")?).lines();
-    let address = owner_says.next().ok_or("the owner says where it is")??;
+    let mut owner_output =
+        BufReader::new(owner.stdout.take().ok_or("stdout is not piped")?).lines();
+    let address = owner_output.next().ok_or("the owner did not print its address")??;
 
     let caller = start(&["call", &keys_text, &address])?.wait_with_output()?;
     stdout().write_all(&caller.stdout)?;
@@ -90,7 +91,7 @@ fn start(args: &[&str]) -> std::io::Result<Child> {
 }
 
 /// The process that owns the counter.
-async fn own(keys: &str) -> Result<(), Box<dyn Error>> {
+async fn run_owner(keys: &str) -> Result<(), Box<dyn Error>> {
     let node = Node::builder().name("owner").dev(&DevAuthority::in_dir(keys)?).start().await?;
     let options = SpawnOptions::named("counter");
     let counter = CounterHandle::spawn_with(node.processes(), options, 40).await?;
@@ -112,11 +113,11 @@ async fn call(keys: &str, seed: &str) -> Result<(), Box<dyn Error>> {
         .join([seed])
         .start()
         .await?;
-    node.cluster().wait_for_members(2, WITHIN).await?;
+    node.cluster().wait_for_members(2, TIMEOUT).await?;
 
     let owner = "owner".parse()?;
-    let counter = node.remote().whereis::<Counter>(&owner, "counter", WITHIN).await?;
-    let counter = CounterHandle::from(counter.ok_or("the owner has a counter")?);
+    let counter = node.remote().whereis::<Counter>(&owner, "counter", TIMEOUT).await?;
+    let counter = CounterHandle::from(counter.ok_or("the owner has no counter")?);
     writeln!(out, "the counter is {counter:?}")?;
     writeln!(out, "40 + 2 = {}", counter.add(2).await?)?;
 

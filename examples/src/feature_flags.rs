@@ -32,24 +32,24 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let staff =
         Rule { groups: BTreeSet::from(["staff".to_owned()]), then: Rollout::On, ..Rule::default() };
     let mut flag = Flag { rules: vec![staff], ..Flag::default() };
-    n1.flags().define(CART, flag.clone(), &because("ada", "staff first"))?;
-    until("n2 knows", || is_on(&n2, &member("staff"))).await?;
-    writeln!(out, "on n2, staff: on; customers: {}", word(is_on(&n2, &user(7))))?;
+    n1.flags().define(CART, flag.clone(), &reason("ada", "staff first"))?;
+    wait_until("n2 has the change", || is_on(&n2, &member("staff"))).await?;
+    writeln!(out, "on n2, staff: on; customers: {}", on_or_off(is_on(&n2, &user(7))))?;
 
     // A percentage rollout is sticky: every node selects the same users, and they keep the feature
     // when the percentage grows.
     flag.otherwise = Rollout::BasisPoints(2_500);
-    n2.flags().define(CART, flag, &because("ada", "a quarter"))?;
-    until("n1 knows", || quarter(&n1) > 0).await?;
+    n2.flags().define(CART, flag, &reason("ada", "a quarter"))?;
+    wait_until("n1 has the change", || enabled_users(&n1) > 0).await?;
     let same = (0..1_000).all(|n| is_on(&n1, &user(n)) == is_on(&n2, &user(n)));
-    writeln!(out, "{} of 1000 customers have it, on both nodes the same: {same}", quarter(&n1))?;
+    writeln!(out, "{} of 1000 customers have it, both nodes agree: {same}", enabled_users(&n1))?;
 
     // The kill switch overrides all rules.
-    n1.flags().kill(CART, true, &because("bob", "it loses carts"))?;
-    until("n2 knows", || !is_on(&n2, &member("staff"))).await?;
-    writeln!(out, "killed: staff {}, on n2 too", word(is_on(&n2, &member("staff"))))?;
+    n1.flags().kill(CART, true, &reason("bob", "it loses carts"))?;
+    wait_until("n2 has the change", || !is_on(&n2, &member("staff"))).await?;
+    writeln!(out, "killed: staff {}, on n2 too", on_or_off(is_on(&n2, &member("staff"))))?;
 
-    until("n2 has the history", || n2.flags().audit(CART).len() == 3).await?;
+    wait_until("n2 has the history", || n2.flags().audit(CART).len() == 3).await?;
     for change in n2.flags().audit(CART) {
         writeln!(out, "{} on {}: {}", change.who, change.node, change.why)?;
     }
@@ -58,7 +58,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn because(who: &str, why: &str) -> Reason {
+fn reason(who: &str, why: &str) -> Reason {
     Reason { who: who.to_owned(), why: why.to_owned() }
 }
 
@@ -70,25 +70,27 @@ fn member(group: &str) -> Asker {
     Asker { groups: BTreeSet::from([group.to_owned()]), ..Asker::default() }
 }
 
-fn is_on(node: &Node, asker: &Asker) -> bool {
-    node.flags().evaluate(CART, asker).on
+fn is_on(node: &Node, subject: &Asker) -> bool {
+    node.flags().evaluate(CART, subject).on
 }
 
-fn quarter(node: &Node) -> usize {
+fn enabled_users(node: &Node) -> usize {
     (0..1_000).filter(|&n| is_on(node, &user(n))).count()
 }
 
-fn word(is_on: bool) -> &'static str {
+fn on_or_off(is_on: bool) -> &'static str {
     if is_on { "on" } else { "off" }
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
-    let look = async {
-        while !is_so() {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
+    let poll = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     let within = Duration::from_secs(60);
-    tokio::time::timeout(within, look).await.map_err(|_elapsed| format!("never seen: {what}"))?;
+    tokio::time::timeout(within, poll)
+        .await
+        .map_err(|_elapsed| format!("timed out waiting until {what}"))?;
     Ok(())
 }

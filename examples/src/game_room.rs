@@ -22,7 +22,7 @@ use purlin::{
     prelude::*,
 };
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ROOMS: usize = 12;
 
 type Scores = BTreeMap<String, u64>;
@@ -89,8 +89,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         nodes.push(node);
     }
     let rooms = nodes[0].supervisor("rooms")?;
-    until(|| rooms.hosts("room").len() == 3).await?;
-    nodes[0].cluster().wait_for_members(3, WITHIN).await?;
+    wait_until(|| rooms.hosts("room").len() == 3).await?;
+    nodes[0].cluster().wait_for_members(3, TIMEOUT).await?;
 
     for n in 0..ROOMS {
         let name = format!("room {n}");
@@ -102,10 +102,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // The node that started a room can call it immediately. Other nodes receive its record slightly
     // later.
     let rooms_on_n3 = nodes[2].supervisor("rooms")?;
-    until(|| rooms_on_n3.count() == ROOMS).await?;
-    let over = Arc::new(AtomicBool::new(false));
-    let ada = tokio::spawn(play("ada", rooms.clone(), Arc::clone(&over)));
-    let bob = tokio::spawn(play("bob", rooms_on_n3, Arc::clone(&over)));
+    wait_until(|| rooms_on_n3.count() == ROOMS).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let ada = tokio::spawn(play("ada", rooms.clone(), Arc::clone(&stop)));
+    let bob = tokio::spawn(play("bob", rooms_on_n3, Arc::clone(&stop)));
     let score = RoomHandle::from(rooms.child::<Room>("room 0").address());
     while score.scores().await?.values().sum::<u64>() < 20 {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -116,14 +116,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     writeln!(
         out,
         "n2 is drained: {}",
-        if before > 0 { "its rooms moved on" } else { "it had none" }
+        if before > 0 { "its rooms moved to other nodes" } else { "it had none" }
     )?;
     if !progress.problems.is_empty() {
         return Err(progress.problems.join("; ").into());
     }
-    over.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     let (ada, bob) = (ada.await??, bob.await??);
-    writeln!(out, "ada and bob played on, and not one call failed")?;
+    writeln!(out, "ada and bob kept playing, and no call failed")?;
 
     let mut kept = 0;
     for n in 0..ROOMS {
@@ -135,17 +135,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Scores in every room until `over` is set. Returns the total number of points.
+/// Scores in every room until `stop` is set. Returns the total number of points.
 async fn play(
     player: &'static str,
     rooms: Supervisor,
-    over: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
 ) -> Result<u64, CallError> {
     let all: Vec<RoomHandle> = (0..ROOMS)
         .map(|n| RoomHandle::from(rooms.child::<Room>(&format!("room {n}")).address()))
         .collect();
     let mut points = 0;
-    while !over.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         for room in &all {
             room.score(player.to_owned()).await?;
             points += 1;
@@ -154,10 +154,12 @@ async fn play(
     Ok(points)
 }
 
-/// Polls until `holds` returns true, to wait for state from other nodes.
-async fn until(mut holds: impl FnMut() -> bool) -> Result<(), tokio::time::error::Elapsed> {
-    tokio::time::timeout(WITHIN, async {
-        while !holds() {
+/// Polls until `condition` returns true, to wait for state from other nodes.
+async fn wait_until(
+    mut condition: impl FnMut() -> bool,
+) -> Result<(), tokio::time::error::Elapsed> {
+    tokio::time::timeout(TIMEOUT, async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })

@@ -37,34 +37,34 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // RPC: n3 serves a method, and n1 calls it.
     n3.rpc().serve(GREET, |call, name: String| async move {
-        Ok(format!("hello {name}, says n3 to {}", call.from.name))
+        Ok(format!("hello {name}, from n3 to {}", call.from.name))
     })?;
     writeln!(out, "{}", n1.rpc().call(&n3.id().name, GREET, &"world".to_owned(), within).await?)?;
 
     // Pub/sub: n2 subscribes to a topic pattern, and n1 publishes.
     let mut news = n2.pubsub().subscribe("news/**")?;
     if !news.propagated(within).await {
-        return Err("not everybody has heard of the subscription".into());
+        return Err("the subscription did not reach every node".into());
     }
     n1.pubsub().publish("news/today", "three nodes make a cluster")?;
-    let delivery = news.recv().await.ok_or("the subscription is open")?;
+    let delivery = news.recv().await.ok_or("the subscription was closed")?;
     let text = String::from_utf8_lossy(delivery.payload());
-    writeln!(out, "n2 heard on {}: {text}", delivery.topic())?;
+    writeln!(out, "n2 received on {}: {text}", delivery.topic())?;
 
     // Other members see a drained node as left, not as down.
     n3.drain(None).await;
     let mut views = n1.cluster().watch();
-    let gone = async {
+    let stopped = async {
         let mut view = views.view();
-        let is_over = |n3: &Member| matches!(n3.state, State::Left | State::Down);
-        while !view.get(&n3.id().name).is_none_or(is_over) {
+        let has_stopped = |n3: &Member| matches!(n3.state, State::Left | State::Down);
+        while !view.get(&n3.id().name).is_none_or(has_stopped) {
             view = views.changed().await;
         }
         view
     };
-    let view = tokio::time::timeout(within, gone).await?;
-    let left = view.get(&n3.id().name).ok_or("n3 is remembered")?;
-    writeln!(out, "n3 is {}", left.state)?;
+    let view = tokio::time::timeout(within, stopped).await?;
+    let left = view.get(&n3.id().name).ok_or("n3 is missing from the member list")?;
+    writeln!(out, "state of n3: {}", left.state)?;
     n2.shutdown().await;
     n1.shutdown().await;
     Ok(())

@@ -22,38 +22,41 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let phone = Node::builder().name("phone").dev(&authority).join([seed]).start().await?;
     kitchen.cluster().wait_for_members(2, Duration::from_secs(60)).await?;
 
-    let (at_home, on_the_way) = (kitchen.crdt().map("cart")?, phone.crdt().map("cart")?);
-    at_home.put("milk", "1 l")?;
-    at_home.put("flour", "500 g")?;
-    until("the phone has both", || on_the_way.entries(None, 10).len() == 2).await?;
-    writeln!(out, "the phone sees {}", shown(&on_the_way))?;
+    let (kitchen_cart, phone_cart) = (kitchen.crdt().map("cart")?, phone.crdt().map("cart")?);
+    kitchen_cart.put("milk", "1 l")?;
+    kitchen_cart.put("flour", "500 g")?;
+    wait_until("the phone has both", || phone_cart.entries(None, 10).len() == 2).await?;
+    writeln!(out, "the phone sees {}", contents(&phone_cart))?;
 
     // The phone goes offline: block traffic between the two nodes in both directions.
     for (one, other) in [(&kitchen, &phone), (&phone, &kitchen)] {
         let cut = FaultRule::cut(other.id().name.clone());
-        one.transport().faults().add(cut).ok_or("a transport takes some rules")?;
+        one.transport().faults().add(cut).ok_or("too many fault rules")?;
     }
-    at_home.put("eggs", "6")?;
-    at_home.remove("milk")?;
-    on_the_way.put("apples", "1 kg")?;
-    on_the_way.put("milk", "2 l")?;
-    writeln!(out, "cut off, the kitchen has {}", shown(&at_home))?;
-    writeln!(out, "cut off, the phone has {}", shown(&on_the_way))?;
+    kitchen_cart.put("eggs", "6")?;
+    kitchen_cart.remove("milk")?;
+    phone_cart.put("apples", "1 kg")?;
+    phone_cart.put("milk", "2 l")?;
+    writeln!(out, "during the partition, the kitchen has {}", contents(&kitchen_cart))?;
+    writeln!(out, "during the partition, the phone has {}", contents(&phone_cart))?;
 
     // Heal the partition. The kitchen removed only the milk entry it had observed, so the phone's
     // concurrent write of 2 l survives.
     kitchen.transport().faults().clear();
     phone.transport().faults().clear();
     let all = "apples 1 kg, eggs 6, flour 500 g, milk 2 l";
-    until("both have everything", || shown(&at_home) == all && shown(&on_the_way) == all).await?;
-    writeln!(out, "together again, both have {all}")?;
+    wait_until("the carts converge", || {
+        contents(&kitchen_cart) == all && contents(&phone_cart) == all
+    })
+    .await?;
+    writeln!(out, "after healing, both have {all}")?;
 
     phone.shutdown().await;
     kitchen.shutdown().await;
     Ok(())
 }
 
-fn shown(cart: &purlin::replica::Map) -> String {
+fn contents(cart: &purlin::replica::Map) -> String {
     let line = |(item, written): &(_, purlin::replica::Written)| {
         format!("{} {}", text(item), text(&written.value))
     };
@@ -64,13 +67,15 @@ fn text(bytes: &impl AsRef<[u8]>) -> String {
     String::from_utf8_lossy(bytes.as_ref()).into_owned()
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
-    let look = async {
-        while !is_so() {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) -> Result<(), Box<dyn Error>> {
+    let poll = async {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     let within = Duration::from_secs(60);
-    tokio::time::timeout(within, look).await.map_err(|_elapsed| format!("never seen: {what}"))?;
+    tokio::time::timeout(within, poll)
+        .await
+        .map_err(|_elapsed| format!("timed out waiting until {what}"))?;
     Ok(())
 }

@@ -33,10 +33,10 @@ const NODES: usize = 5;
 const METERS: usize = 1_000;
 const CALLS_PER_S: u64 = 500;
 /// Deadline of one call, including any handoffs of its meter.
-const WITHIN: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of retries for a call whose outcome is not done.
 const RETRIES: u32 = 1;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An actor that sums the amounts it receives.
 struct Meter(u64);
@@ -78,7 +78,7 @@ impl Kind for Meters {
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        [] => show(),
+        [] => run_demo(),
         ["host", keys, name, seeds @ ..] => host(Path::new(keys), name, seeds).await,
         ["read", keys, seeds @ ..] => read(Path::new(keys), seeds).await,
         _ => Err("usage: virtual_actors [host KEYS NAME [SEED ...] | read KEYS SEED ...]".into()),
@@ -99,18 +99,18 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let stdin = child.stdin.take().ok_or("stdin is piped")?;
-        let out = BufReader::new(child.stdout.take().ok_or("stdout is piped")?);
-        let (tell, lines) = mpsc::channel();
+        let stdin = child.stdin.take().ok_or("stdin is not piped")?;
+        let out = BufReader::new(child.stdout.take().ok_or("stdout is not piped")?);
+        let (sender, lines) = mpsc::channel();
         thread::spawn(move || {
-            out.lines().map_while(Result::ok).try_for_each(|line| tell.send(line))
+            out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         Ok(Self { child, stdin, lines })
     }
 
     /// Returns the next output line, or an error on timeout.
-    fn hear(&self) -> Result<String, Box<dyn Error>> {
-        Ok(self.lines.recv_timeout(PATIENCE * 2)?)
+    fn next_line(&self) -> Result<String, Box<dyn Error>> {
+        Ok(self.lines.recv_timeout(TIMEOUT * 2)?)
     }
 
     /// Closes the standard input of the process, which makes it drain, and waits for it to exit.
@@ -122,10 +122,10 @@ impl Process {
 }
 
 /// Starts the nodes and the reader, restarts the nodes one by one, and prints the reader's report.
-fn show() -> Result<(), Box<dyn Error>> {
+fn run_demo() -> Result<(), Box<dyn Error>> {
     let mut out = stdout();
     let keys = env::temp_dir().join(format!("purlin-meters-{}", std::process::id()));
-    let words = |role: &str, rest: &[String]| {
+    let arguments = |role: &str, rest: &[String]| {
         let head = [role.to_owned(), keys.to_string_lossy().into_owned()];
         head.into_iter().chain(rest.iter().cloned()).collect::<Vec<_>>()
     };
@@ -134,8 +134,8 @@ fn show() -> Result<(), Box<dyn Error>> {
     let host = |name: &str, nodes: &BTreeMap<String, (Process, String)>| {
         let seeds = nodes.values().map(|(_, address)| address.clone());
         let rest: Vec<String> = [name.to_owned()].into_iter().chain(seeds).collect();
-        let process = Process::start(&words("host", &rest))?;
-        let address = process.hear()?;
+        let process = Process::start(&arguments("host", &rest))?;
+        let address = process.next_line()?;
         Ok::<_, Box<dyn Error>>((process, address))
     };
     for n in 1..=NODES {
@@ -144,11 +144,11 @@ fn show() -> Result<(), Box<dyn Error>> {
         nodes.insert(name, node);
     }
     let seeds: Vec<String> = nodes.values().map(|(_, address)| address.clone()).collect();
-    let reader = Process::start(&words("read", &seeds))?;
-    writeln!(out, "{}", reader.hear()?)?;
+    let reader = Process::start(&arguments("read", &seeds))?;
+    writeln!(out, "{}", reader.next_line()?)?;
     for n in 1..=NODES {
         let name = format!("n{n}");
-        let (process, _) = nodes.remove(&name).ok_or("every node is there")?;
+        let (process, _) = nodes.remove(&name).ok_or("unknown node")?;
         process.finish()?;
         let node = host(&name, &nodes)?;
         nodes.insert(name.clone(), node);
@@ -160,7 +160,7 @@ fn show() -> Result<(), Box<dyn Error>> {
     let read = child.wait()?;
     nodes.into_values().try_for_each(|(process, _)| process.finish())?;
     std::fs::remove_dir_all(&keys)?;
-    if read.success() { Ok(()) } else { Err("the reader was not content".into()) }
+    if read.success() { Ok(()) } else { Err("the reader failed".into()) }
 }
 
 async fn start(keys: &Path, name: &str, seeds: &[&str]) -> Result<Node, Box<dyn Error>> {
@@ -173,13 +173,13 @@ async fn host(keys: &Path, name: &str, seeds: &[&str]) -> Result<(), Box<dyn Err
     let node = start(keys, name, seeds).await?;
     let supervisor = node.supervisor("meters")?;
     // Allow a long handoff: a delayed call is better than a lost count.
-    supervisor.configure(SupervisorConfig { hand_off_within: PATIENCE, ..Default::default() })?;
+    supervisor.configure(SupervisorConfig { hand_off_within: TIMEOUT, ..Default::default() })?;
     supervisor.register_kind(Meters)?;
     let others = NODES.min(seeds.len() + 1);
-    node.cluster().wait_for_members(others, PATIENCE).await?;
+    node.cluster().wait_for_members(others, TIMEOUT).await?;
     writeln!(stdout(), "{}", node.cluster_addr())?;
     wait_for_the_end_of_input().await?;
-    node.drain(Some(PATIENCE)).await;
+    node.drain(Some(TIMEOUT)).await;
     Ok(())
 }
 
@@ -189,7 +189,7 @@ async fn wait_for_the_end_of_input() -> Result<(), Box<dyn Error>> {
 
 /// Statistics of call outcomes.
 #[derive(Default)]
-struct Tally {
+struct CallStats {
     done: AtomicU64,
     retried: AtomicU64,
     failed: AtomicU64,
@@ -200,19 +200,19 @@ struct Tally {
 /// Calls meters until standard input closes, then checks each meter's count.
 async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
     let node = start(keys, "reader", seeds).await?;
-    node.cluster().wait_for_members(NODES + 1, PATIENCE).await?;
+    node.cluster().wait_for_members(NODES + 1, TIMEOUT).await?;
     let supervisor = node.supervisor("meters")?;
     let meters: Vec<MeterHandle> = (0..METERS)
         .map(|n| supervisor.actor::<Meters>(&format!("meter/{n}")))
-        .map(|meter| MeterHandle::from(meter.address()).within(WITHIN))
+        .map(|meter| MeterHandle::from(meter.address()).within(CALL_TIMEOUT))
         .collect();
-    let told: Arc<Vec<AtomicU64>> = Arc::new((0..METERS).map(|_| AtomicU64::new(0)).collect());
-    let tally = Arc::new(Tally::default());
+    let expected: Arc<Vec<AtomicU64>> = Arc::new((0..METERS).map(|_| AtomicU64::new(0)).collect());
+    let stats = Arc::new(CallStats::default());
     // Call every meter once to activate it.
     for (n, meter) in meters.iter().enumerate() {
-        call(meter, &told[n], &tally).await;
+        call(meter, &expected[n], &stats).await;
     }
-    writeln!(stdout(), "{} meters are awake", tally.done.load(Ordering::Relaxed))?;
+    writeln!(stdout(), "{} meters are active", stats.done.load(Ordering::Relaxed))?;
 
     let mut pace = interval(Duration::from_secs(1) / u32::try_from(CALLS_PER_S)?);
     // On a slow machine, send fewer calls instead of a burst.
@@ -228,8 +228,9 @@ async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
             }
             _ = pace.tick() => {}
         }
-        let (meter, told, tally) = (meters[n].clone(), Arc::clone(&told), Arc::clone(&tally));
-        calls.spawn(async move { call(&meter, &told[n], &tally).await });
+        let (meter, expected, stats) =
+            (meters[n].clone(), Arc::clone(&expected), Arc::clone(&stats));
+        calls.spawn(async move { call(&meter, &expected[n], &stats).await });
         while calls.try_join_next().is_some() {}
     }
     calls.join_all().await;
@@ -237,21 +238,21 @@ async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
     let mut wrong = 0;
     for (n, meter) in meters.iter().enumerate() {
         let counted = meter.add(0).await?;
-        if counted != told[n].load(Ordering::Relaxed) {
+        if counted != expected[n].load(Ordering::Relaxed) {
             wrong += 1;
-            writeln!(stdout(), "meter/{n} counted {counted}, was told {:?}", told[n])?;
+            writeln!(stdout(), "meter/{n} counted {counted}, expected {:?}", expected[n])?;
         }
     }
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     writeln!(
         stdout(),
         "{} calls, {} retried once, {} failed, slowest {} ms, {wrong} meters with a wrong count",
-        count(&tally.done),
-        count(&tally.retried),
-        count(&tally.failed),
-        count(&tally.slowest_ms),
+        count(&stats.done),
+        count(&stats.retried),
+        count(&stats.failed),
+        count(&stats.slowest_ms),
     )?;
-    if let Some(error) = tally.first_error.lock().ok().and_then(|mut first| first.take()) {
+    if let Some(error) = stats.first_error.lock().ok().and_then(|mut first| first.take()) {
         return Err(error.into());
     }
     node.shutdown().await;
@@ -259,23 +260,23 @@ async fn read(keys: &Path, seeds: &[&str]) -> Result<(), Box<dyn Error>> {
 }
 
 /// Adds 1 to a meter. Retries only if the outcome is not done.
-async fn call(meter: &MeterHandle, told: &AtomicU64, tally: &Tally) {
+async fn call(meter: &MeterHandle, expected: &AtomicU64, stats: &CallStats) {
     let began = Instant::now();
     for attempt in 0..=RETRIES {
         match meter.add(1).await {
             Ok(_sum) => {
-                told.fetch_add(1, Ordering::Relaxed);
-                tally.done.fetch_add(1, Ordering::Relaxed);
+                expected.fetch_add(1, Ordering::Relaxed);
+                stats.done.fetch_add(1, Ordering::Relaxed);
                 let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                tally.slowest_ms.fetch_max(took, Ordering::Relaxed);
+                stats.slowest_ms.fetch_max(took, Ordering::Relaxed);
                 return;
             }
             Err(error) if error.outcome() == Outcome::NotDone && attempt < RETRIES => {
-                tally.retried.fetch_add(1, Ordering::Relaxed);
+                stats.retried.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => {
-                tally.failed.fetch_add(1, Ordering::Relaxed);
-                if let Ok(mut first) = tally.first_error.lock() {
+                stats.failed.fetch_add(1, Ordering::Relaxed);
+                if let Ok(mut first) = stats.first_error.lock() {
                     first.get_or_insert_with(|| format!("{error} ({:?})", error.outcome()));
                 }
                 return;

@@ -18,9 +18,9 @@ pub(crate) struct Options {
 
 /// Builds `purlin` and the bench program in release mode, and runs the benchmarks.
 pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure> {
-    let only_looks =
+    let is_read_only =
         options.arguments.iter().any(|word| word == "--help" || word == "-h" || word == "--list");
-    if !only_looks {
+    if !is_read_only {
         // Results are ratios to other systems, so a missing system is a failure, not a skip.
         packages::ensure(packages::FOR_BENCHES)?;
         execute(checkout.cargo().args(["build", "--release", "--package", "purlin-cli"]))?;

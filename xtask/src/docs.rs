@@ -355,7 +355,7 @@ mod tests {
             assert!(is_path(&root, path), "{path} is a path");
         }
         for other in ["/v1/members", "a/*/c", "Peer::send", "not/ours", "NodeId"] {
-            assert!(!is_path(&root, other), "{other} is no path");
+            assert!(!is_path(&root, other), "{other} is not a path");
         }
     }
 

@@ -64,7 +64,7 @@ pub(crate) fn ensure(wanted: &[Package]) -> Result<(), Failure> {
     match self::missing(wanted).first() {
         None => Ok(()),
         Some(still) => Err(Failure(format!(
-            "{} was installed and still brings no `{}`",
+            "{} was installed but does not provide `{}`",
             still.package, still.program
         ))),
     }

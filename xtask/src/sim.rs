@@ -72,7 +72,7 @@ impl Options {
     }
 }
 
-fn play(checkout: &Checkout, release: bool, arguments: &[String]) -> Result<(), Failure> {
+fn run_seeds(checkout: &Checkout, release: bool, arguments: &[String]) -> Result<(), Failure> {
     let mut command = checkout.cargo();
     command.args(["run", "--quiet", "--locked", "--package", PROGRAM, "--bin", PROGRAM]);
     if release {
@@ -89,7 +89,7 @@ pub(crate) fn run(checkout: &Checkout, options: &Options) -> Result<(), Failure>
     if options.seeds.is_some() && options.scenario.is_none() {
         arguments.extend(["--offenders".to_owned(), OFFENDERS.to_owned()]);
     }
-    play(checkout, release, &arguments)
+    run_seeds(checkout, release, &arguments)
 }
 
 /// Runs the simulations of `cargo xtask test`: the previously failing seeds, the fixed seeds, and
@@ -105,13 +105,13 @@ pub(crate) fn budget(checkout: &Checkout) -> Result<(), Failure> {
     let fresh = commit.map_or_else(|_| "no commit".to_owned(), |hash| hash.trim().to_owned());
     let seeds = SEEDS_IN_TESTS.to_string();
     let program = std::env::current_exe().map_err(Failure::new)?;
-    let mut play = std::process::Command::new(program.with_file_name(PROGRAM));
-    play.current_dir(&checkout.root).args([
+    let mut command = std::process::Command::new(program.with_file_name(PROGRAM));
+    command.current_dir(&checkout.root).args([
         "--offenders",
         OFFENDERS,
         "--seeds",
         &seeds,
         "--every-step",
     ]);
-    execute(play.args(["--fresh", &fresh]))
+    execute(command.args(["--fresh", &fresh]))
 }

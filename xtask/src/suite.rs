@@ -24,7 +24,7 @@ struct Step {
 }
 
 const STEPS: &[Step] = &[
-    Step { name: "packages", does: "what the tests need from Debian", run: needed_packages },
+    Step { name: "packages", does: "Debian packages for the tests", run: needed_packages },
     Step { name: "fmt", does: "formatting", run: fmt },
     Step {
         name: "layers",
@@ -250,8 +250,11 @@ fn tests(checkout: &Checkout, log: &mut Log) -> Result<(), Failure> {
         (check_browser(log), BROWSER_REQUIRED),
         (check_etcd(log), ETCD_REQUIRED),
     ];
-    let environment: Vec<_> =
-        required.iter().filter(|(is_there, _)| *is_there).map(|(_, name)| (*name, "1")).collect();
+    let environment: Vec<_> = required
+        .iter()
+        .filter(|(is_present, _)| *is_present)
+        .map(|(_, name)| (*name, "1"))
+        .collect();
     test_binaries::build_and_run(checkout, &mut build, &environment, &mut log.test_times)
 }
 

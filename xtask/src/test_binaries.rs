@@ -116,7 +116,7 @@ fn built(checkout: &Checkout, build: &mut Command) -> Result<Vec<Program>, Failu
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| Failure(format!("cannot start cargo: {error}")))?;
-    let messages = cargo.stdout.take().expect("it was piped");
+    let messages = cargo.stdout.take().expect("stdout was piped");
     let mut programs = Vec::new();
     for message in Message::parse_stream(BufReader::new(messages)) {
         if let Message::CompilerArtifact(artifact) = message.map_err(Failure::new)? {

@@ -16,14 +16,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use crate::deployment::{Daemon, Deployment, Process};
 use crate::failure::Failure;
+use crate::harness::{Harness, free_port, wait_for_listener};
 use crate::machine::{ERL, ERLC, RABBITMQ};
-use crate::rig::{Daemon, Process, Rig};
-use crate::workshop::{Workshop, free_port, wait_for_listener};
 
 /// The names and source code of the Erlang benchmark modules.
 const MODULES: &[(&str, &str)] = &[
-    ("bench_puppet", include_str!("erlang/bench_puppet.erl")),
+    ("bench_worker", include_str!("erlang/bench_worker.erl")),
     ("bench_adder", include_str!("erlang/bench_adder.erl")),
     ("bench_calls", include_str!("erlang/bench_calls.erl")),
     ("bench_broadcast", include_str!("erlang/bench_broadcast.erl")),
@@ -55,7 +55,7 @@ impl Erlang {
         let output = compiler.output().map_err(Failure::os("running erlc"))?;
         if !output.status.success() {
             return Err(Failure::Process {
-                who: "erlc".to_owned(),
+                label: "erlc".to_owned(),
                 what: String::from_utf8_lossy(&output.stdout).into_owned(),
             });
         }
@@ -117,67 +117,78 @@ impl Erlang {
 }
 
 /// Calls within one node.
-pub(crate) fn local_call(workshop: &Workshop) -> Result<Rig, Failure> {
-    Ok(Rig::alone(workshop.erlang()?.node("local_call", "bench_calls", "local_call", &[])?))
+pub(crate) fn local_call(harness: &Harness) -> Result<Deployment, Failure> {
+    Ok(Deployment::with_driver(harness.erlang()?.node(
+        "local_call",
+        "bench_calls",
+        "local_call",
+        &[],
+    )?))
 }
 
 /// Casts within one node.
-pub(crate) fn local_cast(workshop: &Workshop) -> Result<Rig, Failure> {
-    Ok(Rig::alone(workshop.erlang()?.node("local_cast", "bench_calls", "local_cast", &[])?))
+pub(crate) fn local_cast(harness: &Harness) -> Result<Deployment, Failure> {
+    Ok(Deployment::with_driver(harness.erlang()?.node(
+        "local_cast",
+        "bench_calls",
+        "local_cast",
+        &[],
+    )?))
 }
 
 /// One process calls a `gen_server` on another node.
-pub(crate) fn remote_call(workshop: &Workshop) -> Result<Rig, Failure> {
-    remote(workshop, "remote_call", &["1"])
+pub(crate) fn remote_call(harness: &Harness) -> Result<Deployment, Failure> {
+    remote(harness, "remote_call", &["1"])
 }
 
 /// 64 processes call one `gen_server` on another node.
-pub(crate) fn remote_call_64(workshop: &Workshop) -> Result<Rig, Failure> {
-    remote(workshop, "remote_call", &["64"])
+pub(crate) fn remote_call_64(harness: &Harness) -> Result<Deployment, Failure> {
+    remote(harness, "remote_call", &["64"])
 }
 
 /// One process casts to a `gen_server` on another node.
-pub(crate) fn remote_cast(workshop: &Workshop) -> Result<Rig, Failure> {
-    remote(workshop, "remote_cast", &[])
+pub(crate) fn remote_cast(harness: &Harness) -> Result<Deployment, Failure> {
+    remote(harness, "remote_cast", &[])
 }
 
-fn remote(workshop: &Workshop, function: &str, arguments: &[&str]) -> Result<Rig, Failure> {
-    let erlang = workshop.erlang()?;
+fn remote(harness: &Harness, function: &str, arguments: &[&str]) -> Result<Deployment, Failure> {
+    let erlang = harness.erlang()?;
     let tag = format!("{function}{}", arguments.concat());
     let server = erlang.node(&format!("{tag}_server"), "bench_calls", "serve", &[])?;
     let mut with_server = vec![server.ready.as_str()];
     with_server.extend(arguments);
     let client = erlang.node(&format!("{tag}_client"), "bench_calls", function, &with_server)?;
-    Ok(Rig::alone(client).passive(server))
+    Ok(Deployment::with_driver(client).passive(server))
 }
 
 /// One caller on the first of three nodes registers names in `global`.
-pub(crate) fn global_names(workshop: &Workshop) -> Result<Rig, Failure> {
-    let erlang = workshop.erlang()?;
-    let other = |number: u8| erlang.node(&format!("global_{number}"), "bench_global", "stay", &[]);
+pub(crate) fn global_names(harness: &Harness) -> Result<Deployment, Failure> {
+    let erlang = harness.erlang()?;
+    let other =
+        |number: u8| erlang.node(&format!("global_{number}"), "bench_global", "passive", &[]);
     let (second, third) = (other(2)?, other(3)?);
     let caller =
         erlang.node("global_1", "bench_global", "register", &[&second.ready, &third.ready])?;
-    Ok(Rig::alone(caller).passive(second).passive(third))
+    Ok(Deployment::with_driver(caller).passive(second).passive(third))
 }
 
 /// Starts a three-node ra cluster, with `clients` processes that run `work` on the leader's node.
 ///
 /// Uses ra as RabbitMQ ships it, with `datasync` for the write-ahead log and the other defaults.
 /// RabbitMQ itself is not started. Pipelined commands have normal priority.
-pub(crate) fn ra(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
-    let erlang = workshop.erlang()?;
+pub(crate) fn ra(harness: &Harness, work: &str, clients: u64) -> Result<Deployment, Failure> {
+    let erlang = harness.erlang()?;
     let plugins = plugins()?;
     let node = |number: u8, function: &str, arguments: &[&str]| {
-        let folder = workshop.new_folder("ra")?;
+        let folder = harness.new_folder("ra")?;
         let mut with_folder = vec![folder.as_str()];
         with_folder.extend(arguments);
         let name = format!("ra_{work}_{clients}_{number}");
         erlang.node_with(Some(&plugins), &name, "bench_ra", function, &with_folder)
     };
-    let (second, third) = (node(2, "stay", &[])?, node(3, "stay", &[])?);
+    let (second, third) = (node(2, "passive", &[])?, node(3, "passive", &[])?);
     let arguments = [work, &clients.to_string(), &second.ready, &third.ready];
-    Ok(Rig::alone(node(1, "drive", &arguments)?).passive(second).passive(third))
+    Ok(Deployment::with_driver(node(1, "drive", &arguments)?).passive(second).passive(third))
 }
 
 /// Finds RabbitMQ's plugin directory, which contains ra.
@@ -201,12 +212,12 @@ pub(crate) enum Broadcast {
 
 /// A `pg` group with `members` on each of three nodes, and one sender on the first.
 pub(crate) fn broadcast(
-    workshop: &Workshop,
+    harness: &Harness,
     how: Broadcast,
     members: u64,
     payload: usize,
-) -> Result<Rig, Failure> {
-    let erlang = workshop.erlang()?;
+) -> Result<Deployment, Failure> {
+    let erlang = harness.erlang()?;
     let how = match how {
         Broadcast::Members => "members",
         Broadcast::Relays => "relays",
@@ -218,5 +229,8 @@ pub(crate) fn broadcast(
     let (second, third) = (listener(2)?, listener(3)?);
     let arguments = [how, &per_node, &payload, &second.ready, &third.ready];
     let sender = erlang.node(&format!("{how}_1"), "bench_broadcast", "send", &arguments)?;
-    Ok(Rig::default().receiver(second, members).receiver(third, members).driver(sender, members))
+    Ok(Deployment::default()
+        .receiver(second, members)
+        .receiver(third, members)
+        .driver(sender, members))
 }

@@ -15,11 +15,11 @@ use h2::client::SendRequest;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::deployment::{Daemon, Deployment};
 use crate::failure::Failure;
+use crate::harness::{Harness, free_port, wait_for_listener};
 use crate::machine::ETCD;
-use crate::puppet::{Arguments, Puppet, Timings, perform_timed, runtime};
-use crate::rig::{Daemon, Rig};
-use crate::workshop::{Workshop, free_port, wait_for_listener};
+use crate::worker::{Arguments, Timings, Worker, run_timed_round, runtime};
 
 /// The number of clients that share a connection.
 const PER_CONNECTION: u64 = 32;
@@ -28,7 +28,7 @@ const KEYS: u64 = 1_000;
 const VALUE: [u8; 256] = [7; 256];
 
 /// Starts three servers, and `clients` clients that run `work`: `write` or `read`.
-pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig, Failure> {
+pub(crate) fn start(harness: &Harness, work: &str, clients: u64) -> Result<Deployment, Failure> {
     let mut members = Vec::new();
     for number in 1..=3 {
         let address = || free_port().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
@@ -36,12 +36,12 @@ pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig
     }
     let cluster: Vec<String> =
         members.iter().map(|(name, _, peers)| format!("{name}=http://{peers}")).collect();
-    let mut rig = Rig::default();
+    let mut deployment = Deployment::default();
     for (name, clients, peers) in &members {
         let (clients, peers) = (format!("http://{clients}"), format!("http://{peers}"));
         let mut command = Command::new(ETCD.find()?);
         command
-            .args(["--name", name, "--data-dir", &workshop.new_folder("etcd")?])
+            .args(["--name", name, "--data-dir", &harness.new_folder("etcd")?])
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
             .args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers])
             .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"]);
@@ -51,7 +51,7 @@ pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig
                 command.env_remove(key);
             }
         }
-        rig = rig.daemon(Daemon::start("etcd", command)?);
+        deployment = deployment.daemon(Daemon::start("etcd", command)?);
     }
     let mut arguments = vec![work.to_owned(), clients.to_string()];
     for (_, clients, _) in &members {
@@ -59,11 +59,11 @@ pub(crate) fn start(workshop: &Workshop, work: &str, clients: u64) -> Result<Rig
         arguments.push(clients.to_string());
     }
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    Ok(rig.driver(workshop.role("etcd-client", &arguments)?, 1))
+    Ok(deployment.driver(harness.role("etcd-client", &arguments)?, 1))
 }
 
 /// Runs rounds of writes or reads against the leader.
-pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn client(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let (work, clients) = (arguments.text(0)?.to_owned(), arguments.number(1)?);
     let members =
         arguments.rest(2).iter().map(|text| text.parse()).collect::<Result<Vec<SocketAddr>, _>>();
@@ -74,10 +74,10 @@ pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), F
     for _ in 0..clients.div_ceil(PER_CONNECTION) {
         connections.push(runtime.block_on(Connection::open(leader))?);
     }
-    puppet.ready("");
-    puppet.timed_rounds(|operations| {
+    worker.ready("");
+    worker.timed_rounds(|operations| {
         let (work, connections) = (work.clone(), connections.clone());
-        perform_timed(&runtime, async move {
+        run_timed_round(&runtime, async move {
             let mut tasks = JoinSet::new();
             for client in 0..clients {
                 let share = operations / clients + u64::from(client < operations % clients);
@@ -132,7 +132,7 @@ async fn leader(members: &[SocketAddr]) -> Result<SocketAddr, Failure> {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    Err(Failure::Role("no member of etcd leads".to_owned()))
+    Err(Failure::Role("etcd has no leader".to_owned()))
 }
 
 /// An HTTP/2 connection that supports concurrent calls.
@@ -143,8 +143,9 @@ impl Connection {
     async fn open(to: SocketAddr) -> Result<Self, Failure> {
         let stream = TcpStream::connect(to).await.map_err(Failure::os("connecting to etcd"))?;
         stream.set_nodelay(true).map_err(Failure::os("setting TCP_NODELAY"))?;
-        let (send, connection) =
-            h2::client::handshake(stream).await.map_err(Failure::role("greeting etcd"))?;
+        let (send, connection) = h2::client::handshake(stream)
+            .await
+            .map_err(Failure::role("HTTP/2 handshake with etcd"))?;
         tokio::spawn(connection);
         Ok(Self(send))
     }
@@ -161,16 +162,16 @@ impl Connection {
         let (response, mut body) =
             send.send_request(request, false).map_err(failed("calling etcd"))?;
         body.send_data(framed(message), true).map_err(failed("calling etcd"))?;
-        let mut body = response.await.map_err(failed("hearing from etcd"))?.into_body();
+        let mut body = response.await.map_err(failed("reading etcd's response"))?.into_body();
         let mut answer = BytesMut::new();
         while let Some(piece) = body.data().await {
-            let piece = piece.map_err(failed("hearing from etcd"))?;
+            let piece = piece.map_err(failed("reading etcd's response"))?;
             body.flow_control()
                 .release_capacity(piece.len())
-                .map_err(failed("hearing from etcd"))?;
+                .map_err(failed("reading etcd's response"))?;
             answer.extend_from_slice(&piece);
         }
-        let trailers = body.trailers().await.map_err(failed("hearing from etcd"))?;
+        let trailers = body.trailers().await.map_err(failed("reading etcd's response"))?;
         let status = trailers.as_ref().and_then(|trailers| trailers.get("grpc-status"));
         match status {
             Some(status) if status == "0" && answer.len() >= 5 => Ok(answer.freeze().slice(5..)),
@@ -247,7 +248,7 @@ mod tests {
     use super::{framed, number};
 
     #[test]
-    fn a_message_is_written_as_it_is_read() {
+    fn messages_use_the_protobuf_wire_format() {
         let frame = framed(&[(1, b"key"), (2, &[7; 300])]);
         assert_eq!(frame[..10], [0, 0, 0, 1, 52, 0x0a, 3, b'k', b'e', b'y']);
         assert_eq!(frame[10..13], [0x12, 0xac, 2], "300 takes two bytes");

@@ -8,7 +8,7 @@ use kameo::actor::{ActorRef, Spawn as _};
 use kameo::message::{Context, Message};
 
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, runtime};
+use crate::worker::{Arguments, Worker, runtime};
 
 struct Adder(u64);
 
@@ -38,11 +38,11 @@ async fn ask(adder: &ActorRef<Adder>, amount: u64) -> u64 {
 }
 
 /// Makes sequential calls from one task.
-pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+pub(crate) fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let adder = runtime.block_on(async { Adder::spawn(Adder(0)) });
-    puppet.ready("");
-    while let Some(calls) = puppet.next_round() {
+    worker.ready("");
+    while let Some(calls) = worker.next_round() {
         let adder = adder.clone();
         let round = runtime.spawn(async move {
             let before = ask(&adder, 0).await;
@@ -51,7 +51,7 @@ pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             ask(&adder, 0).await - before
         });
-        puppet.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
+        worker.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
     }
     Ok(())
 }

@@ -8,7 +8,7 @@
 use tokio::sync::{mpsc, oneshot};
 
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, runtime};
+use crate::worker::{Arguments, Worker, runtime};
 
 /// The capacity of Purlin's default mailbox.
 const CAPACITY: usize = 16_384;
@@ -48,11 +48,11 @@ async fn ask(mailbox: &mpsc::Sender<Message>, amount: u64) -> u64 {
 }
 
 /// Makes sequential calls from one task.
-pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+pub(crate) fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let mailbox = runtime.block_on(async { spawn_adder() });
-    puppet.ready("");
-    while let Some(calls) = puppet.next_round() {
+    worker.ready("");
+    while let Some(calls) = worker.next_round() {
         let mailbox = mailbox.clone();
         let round = runtime.spawn(async move {
             let before = ask(&mailbox, 0).await;
@@ -61,17 +61,17 @@ pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             ask(&mailbox, 0).await - before
         });
-        puppet.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
+        worker.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
     }
     Ok(())
 }
 
 /// Sends casts from one task. A final call for the sum ensures that all casts were handled.
-pub(crate) fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+pub(crate) fn cast(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let mailbox = runtime.block_on(async { spawn_adder() });
-    puppet.ready("");
-    while let Some(casts) = puppet.next_round() {
+    worker.ready("");
+    while let Some(casts) = worker.next_round() {
         let mailbox = mailbox.clone();
         let round = runtime.spawn(async move {
             let before = ask(&mailbox, 0).await;
@@ -83,7 +83,7 @@ pub(crate) fn cast(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             ask(&mailbox, 0).await - before
         });
-        puppet.done(runtime.block_on(round).map_err(Failure::role("casting"))?);
+        worker.done(runtime.block_on(round).map_err(Failure::role("casting"))?);
     }
     Ok(())
 }

@@ -14,18 +14,18 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::mpsc;
 
+use crate::deployment::{Daemon, Deployment};
 use crate::failure::Failure;
+use crate::harness::{Harness, free_port, wait_for_listener};
 use crate::machine::NATS_SERVER;
-use crate::puppet::{Arguments, Puppet};
-use crate::rig::{Daemon, Rig};
-use crate::workshop::{Workshop, free_port, wait_for_listener};
+use crate::worker::{Arguments, Worker};
 
 const WRITE_BYTES: usize = 64 * 1024;
 const READ_BYTES: usize = 256 * 1024;
 
-/// How the subscribers of a contest are spread.
+/// How the subscribers of a comparison are spread.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Audience {
+pub(crate) struct Subscribers {
     /// The number of subscriber processes.
     pub(crate) processes: u64,
     /// Connections per process.
@@ -34,30 +34,31 @@ pub(crate) struct Audience {
     pub(crate) subscriptions: u64,
 }
 
-/// Starts a server, the subscribers in `audience`, and one publisher of `payload`-byte messages.
+/// Starts a server, the subscribers in `receivers`, and one publisher of `payload`-byte messages.
 pub(crate) fn start(
-    workshop: &Workshop,
-    audience: Audience,
+    harness: &Harness,
+    receivers: Subscribers,
     payload: usize,
-) -> Result<Rig, Failure> {
+) -> Result<Deployment, Failure> {
     let port = free_port()?;
     let address = SocketAddr::from(([127, 0, 0, 1], port));
-    let config = workshop.scratch().join(format!("nats-{port}.conf"));
+    let config = harness.scratch().join(format!("nats-{port}.conf"));
     fs::write(&config, format!("listen: \"{address}\"\nwrite_deadline: \"60s\"\n"))
         .map_err(Failure::os("writing the configuration of nats-server"))?;
     let mut command = Command::new(NATS_SERVER.find()?);
     command.arg("-c").arg(&config);
-    let mut rig = Rig::default().daemon(Daemon::start("nats-server", command)?);
+    let mut deployment = Deployment::default().daemon(Daemon::start("nats-server", command)?);
     wait_for_listener("nats-server", address)?;
     let address = address.to_string();
-    for _ in 0..audience.processes {
+    for _ in 0..receivers.processes {
         let arguments =
-            [&address, &audience.connections.to_string(), &audience.subscriptions.to_string()];
-        let subscriber = workshop.role("nats-subscriber", &arguments.map(String::as_str))?;
-        rig = rig.receiver(subscriber, audience.connections * audience.subscriptions);
+            [&address, &receivers.connections.to_string(), &receivers.subscriptions.to_string()];
+        let subscriber = harness.role("nats-subscriber", &arguments.map(String::as_str))?;
+        deployment =
+            deployment.receiver(subscriber, receivers.connections * receivers.subscriptions);
     }
-    let publisher = workshop.role("nats-publisher", &[&address, &payload.to_string()])?;
-    Ok(rig.driver(publisher, 1))
+    let publisher = harness.role("nats-publisher", &[&address, &payload.to_string()])?;
+    Ok(deployment.driver(publisher, 1))
 }
 
 /// Opens a connection and waits until the server has processed the commands in `first`.
@@ -74,17 +75,17 @@ fn connect(address: SocketAddr, first: &str) -> Result<TcpStream, Failure> {
     if line == "PONG\r\n" {
         Ok(stream)
     } else {
-        Err(Failure::Role(format!("nats-server said {}", line.trim())))
+        Err(Failure::Role(format!("unexpected reply from nats-server: {}", line.trim())))
     }
 }
 
 /// Publishes each round's messages as fast as the server accepts them.
-pub(crate) fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn publisher(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let mut stream = connect(arguments.address(0)?, "")?;
     let payload = vec![b'x'; arguments.text(1)?.parse().map_err(Failure::role("reading a size"))?];
     let mut buffer = Vec::with_capacity(WRITE_BYTES * 2);
-    puppet.ready("");
-    while let Some(messages) = puppet.next_round() {
+    worker.ready("");
+    while let Some(messages) = worker.next_round() {
         for _ in 0..messages {
             write!(buffer, "PUB feed {}\r\n", payload.len()).expect("writing to a Vec succeeds");
             buffer.extend_from_slice(&payload);
@@ -96,42 +97,42 @@ pub(crate) fn publisher(puppet: &mut Puppet, arguments: &Arguments) -> Result<()
         }
         stream.write_all(&buffer).map_err(Failure::os("publishing"))?;
         buffer.clear();
-        puppet.done(messages);
+        worker.done(messages);
     }
     Ok(())
 }
 
 /// Counts received messages, with one thread per connection.
-pub(crate) fn subscriber(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn subscriber(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let address = arguments.address(0)?;
     let (connections, subscriptions) = (arguments.number(1)?, arguments.number(2)?);
-    let (tell, finished) = mpsc::channel();
+    let (sender, finished) = mpsc::channel();
     let mut rounds = Vec::new();
     for _ in 0..connections {
-        let wishes: String = (1..=subscriptions).map(|id| format!("SUB feed {id}\r\n")).collect();
-        let stream = connect(address, &wishes)?;
+        let commands: String = (1..=subscriptions).map(|id| format!("SUB feed {id}\r\n")).collect();
+        let stream = connect(address, &commands)?;
         let (round, next) = mpsc::channel();
         rounds.push(round);
-        let tell = tell.clone();
+        let sender = sender.clone();
         std::thread::spawn(move || {
             let mut feed = Feed::new(stream);
             for messages in next {
                 // The receiver is dropped only when the process is about to exit.
-                drop(tell.send(feed.receive(messages)));
+                drop(sender.send(feed.receive(messages)));
             }
         });
     }
-    puppet.ready("");
-    while let Some(messages) = puppet.next_round() {
+    worker.ready("");
+    while let Some(messages) = worker.next_round() {
         for round in &rounds {
-            round.send(messages * subscriptions).map_err(Failure::role("telling a reader"))?;
+            round.send(messages * subscriptions).map_err(Failure::role("notifying a reader"))?;
         }
-        puppet.armed();
+        worker.armed();
         let mut count = 0;
         for _ in &rounds {
             count += finished.recv().map_err(Failure::role("waiting for a reader"))??;
         }
-        puppet.done(count);
+        worker.done(count);
     }
     Ok(())
 }
@@ -209,7 +210,10 @@ fn next_message(bytes: &[u8]) -> Result<Parsed, Failure> {
     if line == b"PING" {
         return Ok(Parsed::Ping(line_end + 1));
     }
-    Err(Failure::Role(format!("nats-server said {}", String::from_utf8_lossy(line))))
+    Err(Failure::Role(format!(
+        "unexpected reply from nats-server: {}",
+        String::from_utf8_lossy(line)
+    )))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, runtime};
+use crate::worker::{Arguments, Worker, runtime};
 
 struct Adder;
 
@@ -51,13 +51,13 @@ async fn ask(adder: &ActorRef<Message>, amount: u64) -> u64 {
 }
 
 /// Makes sequential calls from one task.
-pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+pub(crate) fn call(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let (adder, _task) = runtime
         .block_on(Actor::spawn(None, Adder, ()))
         .map_err(Failure::role("spawning a ractor actor"))?;
-    puppet.ready("");
-    while let Some(calls) = puppet.next_round() {
+    worker.ready("");
+    while let Some(calls) = worker.next_round() {
         let adder = adder.clone();
         let round = runtime.spawn(async move {
             let before = ask(&adder, 0).await;
@@ -66,7 +66,7 @@ pub(crate) fn call(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
             }
             ask(&adder, 0).await - before
         });
-        puppet.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
+        worker.done(runtime.block_on(round).map_err(Failure::role("calling"))?);
     }
     Ok(())
 }

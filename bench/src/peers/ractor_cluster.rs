@@ -11,21 +11,21 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use ractor_cluster::{NodeServer, NodeServerMessage, RactorClusterMessage, client_connect};
 
+use crate::deployment::Deployment;
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, runtime};
-use crate::rig::Rig;
-use crate::workshop::{Workshop, free_port};
+use crate::harness::{Harness, free_port};
+use crate::worker::{Arguments, Worker, runtime};
 
 const COOKIE: &str = "purlin-bench";
 const GROUP: &str = "counters";
 const PAYLOAD: [u8; 16] = [7; 16];
 
 /// A counter in one process and a sender in another.
-pub(crate) fn start(workshop: &Workshop) -> Result<Rig, Failure> {
+pub(crate) fn start(harness: &Harness) -> Result<Deployment, Failure> {
     let port = free_port()?.to_string();
-    let counter = workshop.role("ractor-cluster-counter", &[&port])?;
-    let caster = workshop.role("ractor-cluster-caster", &[&port])?;
-    Ok(Rig::alone(caster).passive(counter))
+    let counter = harness.role("ractor-cluster-counter", &[&port])?;
+    let caster = harness.role("ractor-cluster-caster", &[&port])?;
+    Ok(Deployment::with_driver(caster).passive(counter))
 }
 
 #[derive(RactorClusterMessage)]
@@ -84,7 +84,7 @@ async fn node_server(port: u16, name: &str) -> Result<ActorRef<NodeServerMessage
 }
 
 /// The receiving node.
-pub(crate) fn counter(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn counter(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let port = port(arguments)?;
     let (_server, _counter) = runtime.block_on(async {
@@ -94,13 +94,13 @@ pub(crate) fn counter(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), 
             .map_err(Failure::role("spawning a ractor actor"))?;
         Ok::<_, Failure>((server, counter))
     })?;
-    puppet.ready("");
-    while puppet.next_round().is_some() {}
+    worker.ready("");
+    while worker.next_round().is_some() {}
     Ok(())
 }
 
 /// The sending node.
-pub(crate) fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn caster(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let port = port(arguments)?;
     let (_server, counter) = runtime.block_on(async {
@@ -110,8 +110,8 @@ pub(crate) fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), F
             .map_err(Failure::role("connecting ractor_cluster"))?;
         Ok::<_, Failure>((server, find_counter().await?))
     })?;
-    puppet.ready("");
-    while let Some(casts) = puppet.next_round() {
+    worker.ready("");
+    while let Some(casts) = worker.next_round() {
         let counter = counter.clone();
         let round = runtime.spawn(async move {
             let before = total(&counter).await?;
@@ -120,7 +120,7 @@ pub(crate) fn caster(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), F
             }
             Ok::<_, Failure>(total(&counter).await? - before)
         });
-        puppet.done(runtime.block_on(round).map_err(Failure::role("casting"))??);
+        worker.done(runtime.block_on(round).map_err(Failure::role("casting"))??);
     }
     Ok(())
 }

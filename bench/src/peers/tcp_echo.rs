@@ -6,27 +6,27 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::deployment::Deployment;
 use crate::failure::Failure;
-use crate::puppet::{Arguments, Puppet, runtime};
-use crate::rig::Rig;
-use crate::workshop::Workshop;
+use crate::harness::Harness;
+use crate::worker::{Arguments, Worker, runtime};
 
 /// The same size as the other contenders' remote call payload.
 const PAYLOAD: [u8; 16] = [7; 16];
 
 /// An echo server and one client that waits for each answer.
-pub(crate) fn start(workshop: &Workshop) -> Result<Rig, Failure> {
-    let server = workshop.role("echo-server", &[])?;
-    let client = workshop.role("echo-client", &[&server.ready])?;
-    Ok(Rig::alone(client).passive(server))
+pub(crate) fn start(harness: &Harness) -> Result<Deployment, Failure> {
+    let server = harness.role("echo-server", &[])?;
+    let client = harness.role("echo-client", &[&server.ready])?;
+    Ok(Deployment::with_driver(client).passive(server))
 }
 
 /// Echoes one connection, 16 bytes at a time.
-pub(crate) fn server(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> {
+pub(crate) fn server(worker: &mut Worker, _: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let listener =
         runtime.block_on(TcpListener::bind("127.0.0.1:0")).map_err(Failure::os("listening"))?;
-    puppet.ready(&listener.local_addr().map_err(Failure::os("reading the port"))?.to_string());
+    worker.ready(&listener.local_addr().map_err(Failure::os("reading the port"))?.to_string());
     runtime.spawn(async move {
         let (mut stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
@@ -38,19 +38,19 @@ pub(crate) fn server(puppet: &mut Puppet, _: &Arguments) -> Result<(), Failure> 
         #[expect(unreachable_code, reason = "gives the block its error type")]
         Ok::<(), std::io::Error>(())
     });
-    while puppet.next_round().is_some() {}
+    while worker.next_round().is_some() {}
     Ok(())
 }
 
 /// Sends one payload at a time and waits for its echo.
-pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn client(worker: &mut Worker, arguments: &Arguments) -> Result<(), Failure> {
     let runtime = runtime()?;
     let address = arguments.address(0)?;
     let mut stream =
         runtime.block_on(TcpStream::connect(address)).map_err(Failure::os("connecting"))?;
     stream.set_nodelay(true).map_err(Failure::os("setting TCP_NODELAY"))?;
-    puppet.ready("");
-    while let Some(trips) = puppet.next_round() {
+    worker.ready("");
+    while let Some(trips) = worker.next_round() {
         let round = runtime.spawn(async move {
             let mut buffer = PAYLOAD;
             let mut done: u64 = 0;
@@ -66,7 +66,7 @@ pub(crate) fn client(puppet: &mut Puppet, arguments: &Arguments) -> Result<(), F
             .block_on(round)
             .map_err(Failure::role("echoing"))?
             .map_err(Failure::os("echoing"))?;
-        puppet.done(done);
+        worker.done(done);
     }
     Ok(())
 }

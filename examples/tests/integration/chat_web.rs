@@ -29,10 +29,10 @@ impl Chat {
             .unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut after = |words: &str| {
-            let line = lines.next().expect("it says where it is").unwrap();
-            line.split_once(words).expect("where it is").1.to_owned()
+            let line = lines.next().expect("the program prints its addresses").unwrap();
+            line.split_once(words).expect("the line contains an address").1.to_owned()
         };
-        let (address, url) = (after(" listens on "), after("its page is "));
+        let (address, url) = (after(" listens on "), after("chat page at "));
         Self { child, address, url }
     }
 }
@@ -47,13 +47,13 @@ impl Drop for Chat {
 
 /// Sends `line` until `other` shows it. A message reaches only subscriptions that have already
 /// propagated.
-fn says(page: &Page, line: &str, other: &Page) {
+fn send_until_received(page: &Page, line: &str, other: &Page) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !other.shows("#log", line) {
-        assert!(Instant::now() < deadline, "{line:?} was never heard:\n{}", other.text());
+        assert!(Instant::now() < deadline, "{line:?} was never received:\n{}", other.text());
         page.types("#line", line);
         page.enter();
-        page.until("the line is taken", "document.querySelector('#line').value === ''");
+        page.until("the input is cleared", "document.querySelector('#line').value === ''");
         for _ in 0..20 {
             if !other.shows("#log", line) {
                 thread::sleep(Duration::from_millis(50));
@@ -67,7 +67,7 @@ fn picture(page: &Page, name: &str) {
         [(1_000, 640, false, "light"), (1_000, 640, true, "dark"), (400, 720, false, "narrow")]
     {
         page.show(width, height, dark);
-        assert!(page.fits(), "the chat sticks out at {width} px");
+        assert!(page.fits(), "the chat overflows at {width} px");
         if let Some(folder) = std::env::var_os("PURLIN_PICTURES") {
             page.picture(&PathBuf::from(folder).join(format!("{name}-{how}.png")));
         }
@@ -75,7 +75,7 @@ fn picture(page: &Page, name: &str) {
 }
 
 #[test]
-fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
+fn browsers_on_two_nodes_share_a_chat_room() {
     let browsers = Browser::start().and_then(|first| Ok((first, Browser::start()?)));
     let (first, second) = match browsers {
         Ok(browsers) => browsers,
@@ -85,7 +85,7 @@ fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
     let n1 = Chat::start(keys.path(), "n1", &[]);
     let n2 = Chat::start(keys.path(), "n2", &[&n1.address]);
     let ann = first.open(&format!("{}/?who=ann", n1.url));
-    ann.sees("#status", "here, through n1");
+    ann.sees("#status", "connected to n1");
     ann.sees("#people", "ann");
     // Bob enters his name in the form.
     let bob = second.open(&n2.url);
@@ -95,26 +95,26 @@ fn two_browsers_on_two_nodes_see_each_other_come_talk_and_go() {
         page.sees("#people", "bobon n2");
         page.sees("#people", "annon n1");
     }
-    ann.sees("#log", "bob came");
-    says(&bob, "hello ann <b>of n1</b>", &ann);
-    says(&ann, "hello bob", &bob);
+    ann.sees("#log", "bob joined");
+    send_until_received(&bob, "hello ann <b>of n1</b>", &ann);
+    send_until_received(&ann, "hello bob", &bob);
     picture(&ann, "chat");
     // Bob opens a second page, then closes both. Only closing the last page is announced.
     let again = second.open(&format!("{}/?who=bob", n2.url));
     again.sees("#people", "bob");
     again.go("about:blank");
-    says(&bob, "still here", &ann);
-    ann.sees_no("#log", "bob went");
+    send_until_received(&bob, "still here", &ann);
+    ann.sees_no("#log", "bob left");
     bob.go("about:blank");
-    ann.sees("#log", "bob wentclosed the page");
+    ann.sees("#log", "bob leftclosed the page");
     ann.sees_no("#people", "bob");
     // Bob returns, and his node is killed.
     bob.go(&format!("{}/?who=bob", n2.url));
     ann.sees("#people", "bob");
     drop(n2);
-    ann.sees("#log", "bob wentthe node is down");
+    ann.sees("#log", "bob leftthe node is down");
     ann.sees_no("#people", "bob");
-    bob.sees("#status", "the node does not answer");
-    says(&ann, "only me", &ann);
+    bob.sees("#status", "the node is unreachable");
+    send_until_received(&ann, "only me", &ann);
     assert_eq!(ann.complaints(), Vec::<String>::new());
 }

@@ -8,10 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `program` to completion and asserts that its output contains `lines`.
-fn says(program: &str, lines: &[&str]) {
+fn assert_prints(program: &str, lines: &[&str]) {
     let output = Command::new(program).output().unwrap();
     let out = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{out}{}", String::from_utf8_lossy(&output.stderr));
@@ -22,46 +22,46 @@ fn says(program: &str, lines: &[&str]) {
 
 #[test]
 fn counter_service_counts_across_processes() {
-    says(
+    assert_prints(
         env!("CARGO_BIN_EXE_counter_service"),
         &["40 + 2 = 42", "after a hundred more: 142", "after a reset: 0"],
     );
 }
 
 #[test]
-fn hello_cluster_greets_and_parts() {
-    says(
+fn hello_cluster_connects_three_nodes() {
+    assert_prints(
         env!("CARGO_BIN_EXE_hello_cluster"),
         &[
             "n1 sees n1, n2, n3",
             "n3 sees n1, n2, n3",
-            "hello world, says n3 to n1",
-            "n2 heard on news/today: three nodes make a cluster",
-            "n3 is left",
+            "hello world, from n3 to n1",
+            "n2 received on news/today: three nodes make a cluster",
+            "state of n3: left",
         ],
     );
 }
 
 #[test]
-fn the_shopping_cart_loses_nothing_that_two_cut_off_nodes_put_in() {
-    says(
+fn shopping_cart_keeps_writes_made_during_a_partition() {
+    assert_prints(
         env!("CARGO_BIN_EXE_shopping_cart"),
         &[
             "the phone sees flour 500 g, milk 1 l",
-            "cut off, the kitchen has eggs 6, flour 500 g\n",
-            "cut off, the phone has apples 1 kg, flour 500 g, milk 2 l\n",
-            "together again, both have apples 1 kg, eggs 6, flour 500 g, milk 2 l",
+            "during the partition, the kitchen has eggs 6, flour 500 g\n",
+            "during the partition, the phone has apples 1 kg, flour 500 g, milk 2 l\n",
+            "after healing, both have apples 1 kg, eggs 6, flour 500 g, milk 2 l",
         ],
     );
 }
 
 #[test]
-fn feature_flags_reach_the_same_users_on_every_node_and_can_be_killed() {
-    says(
+fn feature_flag_changes_reach_every_node() {
+    assert_prints(
         env!("CARGO_BIN_EXE_feature_flags"),
         &[
             "on n2, staff: on; customers: off",
-            "on both nodes the same: true",
+            "both nodes agree: true",
             "killed: staff off, on n2 too",
             "bob on n1: it loses carts\nada on n2: a quarter\nada on n1: staff first",
         ],
@@ -69,24 +69,24 @@ fn feature_flags_reach_the_same_users_on_every_node_and_can_be_killed() {
 }
 
 #[test]
-fn game_rooms_move_with_their_scores_and_no_player_notices() {
-    says(
+fn game_rooms_keep_their_scores_during_a_drain() {
+    assert_prints(
         env!("CARGO_BIN_EXE_game_room"),
         &[
             "12 rooms are open on n1, n2, n3",
-            "n2 is drained: its rooms moved on",
-            "ada and bob played on, and not one call failed",
+            "n2 is drained: its rooms moved to other nodes",
+            "ada and bob kept playing, and no call failed",
             "every room has kept its score",
         ],
     );
 }
 
 #[test]
-fn virtual_actors_fail_no_call_and_lose_no_count_in_a_rolling_restart() {
-    says(
+fn virtual_actors_count_every_call_in_a_rolling_restart() {
+    assert_prints(
         env!("CARGO_BIN_EXE_virtual_actors"),
         &[
-            "1000 meters are awake",
+            "1000 meters are active",
             "n1 was drained and started again",
             "n5 was drained and started again",
             " 0 failed, ",
@@ -97,7 +97,7 @@ fn virtual_actors_fail_no_call_and_lose_no_count_in_a_rolling_restart() {
 
 #[test]
 fn supervised_worker_restarts_after_a_panic() {
-    says(
+    assert_prints(
         env!("CARGO_BIN_EXE_supervised_worker"),
         &["7 items left", "outcome Unknown", "restarted with 10 items"],
     );
@@ -105,7 +105,7 @@ fn supervised_worker_restarts_after_a_panic() {
 
 #[test]
 fn ticket_sales_sells_a_seat_once() {
-    says(
+    assert_prints(
         env!("CARGO_BIN_EXE_ticket_sales"),
         &["ada bought seat 14c", "bob is too late", "wrote the report"],
     );
@@ -136,7 +136,7 @@ struct Participant {
 }
 
 impl Participant {
-    fn enter(keys: &std::path::Path, args: &[&str]) -> Self {
+    fn start(keys: &std::path::Path, args: &[&str]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_chat"))
             .args(args)
             .env("CHAT_KEYS", keys)
@@ -149,15 +149,15 @@ impl Participant {
         Self { child, seen }
     }
 
-    fn types(&mut self, line: &str) {
+    fn send_line(&mut self, line: &str) {
         writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    fn sees(&self, text: &str) {
+    fn wait_for(&self, text: &str) {
         self.until(text, |seen| seen.contains(text).then_some(()));
     }
 
-    fn hears_its_address(&self) -> String {
+    fn wait_for_address(&self) -> String {
         let ending = ", listening on ";
         self.until(ending, |seen| {
             let line = seen.lines().find(|line| line.starts_with("you are "))?;
@@ -165,11 +165,11 @@ impl Participant {
         })
     }
 
-    fn until<T>(&self, text: &str, look: impl Fn(&str) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+    fn until<T>(&self, text: &str, extract: impl Fn(&str) -> Option<T>) -> T {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let seen = self.seen.lock().unwrap().clone();
-            if let Some(found) = look(&seen) {
+            if let Some(found) = extract(&seen) {
                 return found;
             }
             assert!(Instant::now() < deadline, "{text:?} is not in:\n{seen}");
@@ -177,7 +177,7 @@ impl Participant {
         }
     }
 
-    fn goes(mut self) {
+    fn quit(mut self) {
         drop(self.child.stdin.take());
         assert!(self.child.wait().unwrap().success());
     }
@@ -192,25 +192,25 @@ fn collect(from: impl Read + Send + 'static, into: Arc<Mutex<String>>) {
 }
 
 #[test]
-fn chat_carries_lines_both_ways_and_tells_who_goes() {
+fn chat_delivers_lines_in_both_directions() {
     let keys = tempfile::tempdir().unwrap();
     // Bind to a free port. The program prints the address.
-    let mut ann = Participant::enter(keys.path(), &["ann", "127.0.0.1:0"]);
-    let address = ann.hears_its_address();
-    let mut bob = Participant::enter(keys.path(), &["bob", "127.0.0.1:0", &address]);
-    ann.sees("* bob is here");
-    bob.sees("* ann is here");
+    let mut ann = Participant::start(keys.path(), &["ann", "127.0.0.1:0"]);
+    let address = ann.wait_for_address();
+    let mut bob = Participant::start(keys.path(), &["bob", "127.0.0.1:0", &address]);
+    ann.wait_for("* bob joined");
+    bob.wait_for("* ann joined");
     // A message reaches only current subscribers, so repeat it until bob's subscription has
     // propagated.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !bob.seen.lock().unwrap().contains("ann: hello bob") {
-        assert!(Instant::now() < deadline, "bob never heard ann");
-        ann.types("hello bob");
+        assert!(Instant::now() < deadline, "bob never received ann's message");
+        ann.send_line("hello bob");
         thread::sleep(Duration::from_millis(200));
     }
-    bob.types("hello ann");
-    ann.sees("bob: hello ann");
-    bob.goes();
-    ann.sees("* bob has gone");
-    ann.goes();
+    bob.send_line("hello ann");
+    ann.wait_for("bob: hello ann");
+    bob.quit();
+    ann.wait_for("* bob left");
+    ann.quit();
 }

@@ -35,7 +35,7 @@ fn visit(world: &mut World, from: &str, at: &'static str) -> Result<Result<i64, 
 }
 
 #[test]
-fn visits_are_counted_on_both_sides_of_a_cut_and_none_is_lost() -> Result<(), Failure> {
+fn visits_on_both_sides_of_a_partition_are_counted() -> Result<(), Failure> {
     let mut world = World::new(7);
     for name in ["paris", "lyon", "nice"] {
         world.start_running(name, pages)?;
@@ -48,17 +48,17 @@ fn visits_are_counted_on_both_sides_of_a_cut_and_none_is_lost() -> Result<(), Fa
     // counted.
     assert_eq!(visit(&mut world, "lyon", "paris")?, Err(Outcome::Unknown));
     for _ in 0..3 {
-        visit(&mut world, "lyon", "nice")?.expect("they see each other");
+        visit(&mut world, "lyon", "nice")?.expect("both nodes are on the same side");
     }
     world.at("paris", |node| node.crdt().add("/home", 1).is_ok());
     world.crash("nice").run_for(ms(500))?.restart("nice")?;
 
     world.heal().until(
-        ("everybody to know all visits", |world: &World| {
+        ("every node to count all visits", |world: &World| {
             for name in world.running() {
                 let count = world.at(&name, |node| node.crdt().get(b"/home").map(|it| it.count()));
                 if count.flatten() != Some(5) {
-                    return Err(format!("{name} knows of {count:?}"));
+                    return Err(format!("{name} counts {count:?}"));
                 }
             }
             Ok(())

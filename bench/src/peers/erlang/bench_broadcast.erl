@@ -2,17 +2,17 @@
 -module(bench_broadcast).
 -export([listen/1, send/1]).
 
--define(GROUP, audience).
+-define(GROUP, subscribers).
 -define(RELAYS, relays).
 
 %% A node with members only.
 listen([Members]) ->
     Listeners = start_listeners(list_to_integer(Members)),
-    bench_puppet:ready(atom_to_list(node())),
-    bench_puppet:rounds(fun(Broadcasts) ->
+    bench_worker:ready(atom_to_list(node())),
+    bench_worker:rounds(fun(Broadcasts) ->
         expect(Listeners, Broadcasts),
-        bench_puppet:armed(),
-        heard(Listeners)
+        bench_worker:armed(),
+        received(Listeners)
     end).
 
 %% The node that sends; it has members too. How: "members" sends to each member wherever it is,
@@ -24,11 +24,11 @@ send([How, Members, Size | Nodes]) ->
     wait_for_members(?RELAYS, 1 + length(Nodes)),
     Group = case How of "members" -> ?GROUP; "relays" -> ?RELAYS end,
     Payload = binary:copy(<<"x">>, list_to_integer(Size)),
-    bench_puppet:ready(""),
-    bench_puppet:rounds(fun(Broadcasts) ->
+    bench_worker:ready(""),
+    bench_worker:rounds(fun(Broadcasts) ->
         expect(Listeners, Broadcasts),
-        broadcast(Group, {said, Payload}, Broadcasts),
-        heard(Listeners)
+        broadcast(Group, {broadcast, Payload}, Broadcasts),
+        received(Listeners)
     end).
 
 start_listeners(Members) ->
@@ -51,7 +51,7 @@ broadcast(Group, Message, N) ->
 
 relay() ->
     receive
-        {said, _} = Message ->
+        {broadcast, _} = Message ->
             [Member ! Message || Member <- pg:get_local_members(?GROUP)],
             relay()
     end.
@@ -61,19 +61,19 @@ expect(Listeners, Broadcasts) ->
     [receive {armed, Listener} -> ok end || Listener <- Listeners],
     ok.
 
-heard(Listeners) ->
-    lists:sum([receive {heard, Count} -> Count end || _ <- Listeners]).
+received(Listeners) ->
+    lists:sum([receive {received, Count} -> Count end || _ <- Listeners]).
 
 listener() ->
     receive
         {expect, Round, Broadcasts} ->
             Round ! {armed, self()},
-            Round ! {heard, count(Broadcasts, 0)},
+            Round ! {received, count(Broadcasts, 0)},
             listener()
     end.
 
 count(0, Seen) -> Seen;
 count(Missing, Seen) ->
     receive
-        {said, <<_/binary>>} -> count(Missing - 1, Seen + 1)
+        {broadcast, <<_/binary>>} -> count(Missing - 1, Seen + 1)
     end.

@@ -6,35 +6,35 @@
 
 local_call() ->
     Adder = bench_adder:start(),
-    bench_puppet:ready(""),
-    bench_puppet:rounds(counted(Adder, fun(Calls) -> add(Adder, Calls) end)).
+    bench_worker:ready(""),
+    bench_worker:rounds(counted(Adder, fun(Calls) -> add(Adder, Calls) end)).
 
 local_cast() ->
     Adder = bench_adder:start(),
-    bench_puppet:ready(""),
-    bench_puppet:rounds(counted(Adder, fun(Casts) -> cast_add(Adder, Casts) end)).
+    bench_worker:ready(""),
+    bench_worker:rounds(counted(Adder, fun(Casts) -> cast_add(Adder, Casts) end)).
 
 %% Only serves; its node name is what the client needs.
 serve() ->
     bench_adder:start(),
-    bench_puppet:ready(atom_to_list(node())),
-    bench_puppet:rounds(fun(_) -> 0 end).
+    bench_worker:ready(atom_to_list(node())),
+    bench_worker:rounds(fun(_) -> 0 end).
 
 remote_call([Node, Callers]) ->
     Adder = find(Node),
-    bench_puppet:ready(""),
-    bench_puppet:rounds(counted(Adder, fun(Calls) -> call(Adder, list_to_integer(Callers), Calls) end)).
+    bench_worker:ready(""),
+    bench_worker:rounds(counted(Adder, fun(Calls) -> call(Adder, list_to_integer(Callers), Calls) end)).
 
 remote_cast([Node]) ->
     Adder = find(Node),
-    bench_puppet:ready(""),
-    bench_puppet:rounds(counted(Adder, fun(Casts) -> cast_count(Adder, Casts) end)).
+    bench_worker:ready(""),
+    bench_worker:rounds(counted(Adder, fun(Casts) -> cast_count(Adder, Casts) end)).
 
 %% The pid itself: no name is looked up per message.
 find(Node) ->
     gen_server:call({bench_adder, list_to_atom(Node)}, pid).
 
-%% What the server saw is what counts, not what was sent.
+%% Reports the number of operations that the server handled.
 counted(Adder, Work) ->
     fun(Operations) ->
         Before = gen_server:call(Adder, total, infinity),

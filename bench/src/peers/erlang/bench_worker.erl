@@ -1,12 +1,12 @@
-%% The Erlang end of the line protocol (rig.rs): does rounds on request until stdin ends.
--module(bench_puppet).
+%% The Erlang end of the line protocol (deployment.rs): does rounds on request until stdin ends.
+-module(bench_worker).
 -export([ready/1, rounds/1, timed_rounds/1, armed/0]).
 
 ready(Info) ->
-    say("ready ~s", [Info]).
+    send_line("ready ~s", [Info]).
 
 armed() ->
-    say("armed", []).
+    send_line("armed", []).
 
 %% Round is a fun of the number of operations that returns how many were seen to be done. Each
 %% round runs in a process of its own: this one serves stdin and has a used heap.
@@ -16,8 +16,8 @@ rounds(Round) ->
             Operations = list_to_integer(string:trim(Rest)),
             {_, Monitor} = spawn_monitor(fun() -> exit({done, Round(Operations)}) end),
             receive
-                {'DOWN', Monitor, process, _, {done, Count}} -> say("done ~b", [Count]);
-                {'DOWN', Monitor, process, _, Reason} -> say("failed ~0p", [Reason])
+                {'DOWN', Monitor, process, _, {done, Count}} -> send_line("done ~b", [Count]);
+                {'DOWN', Monitor, process, _, Reason} -> send_line("failed ~0p", [Reason])
             end,
             rounds(Round);
         _ ->
@@ -25,7 +25,7 @@ rounds(Round) ->
     end.
 
 %% As rounds, for a Round that returns how many nanoseconds each operation took. The harness asks for
-%% the quantiles afterwards, so that sorting is nobody's time.
+%% the quantiles afterwards, so that sorting is not timed.
 timed_rounds(Round) ->
     timed_rounds(Round, []).
 
@@ -36,19 +36,19 @@ timed_rounds(Round, Times) ->
             {_, Monitor} = spawn_monitor(fun() -> exit({done, Round(Operations)}) end),
             receive
                 {'DOWN', Monitor, process, _, {done, Took}} ->
-                    say("done ~b", [length(Took)]),
+                    send_line("done ~b", [length(Took)]),
                     timed_rounds(Round, Took);
                 {'DOWN', Monitor, process, _, Reason} ->
-                    say("failed ~0p", [Reason])
+                    send_line("failed ~0p", [Reason])
             end;
         "ask quantiles" ++ _ ->
             Sorted = lists:sort(Times),
             Quantile = fun(Percent) -> lists:nth(length(Sorted) * Percent div 100 + 1, Sorted) end,
-            say("answer ~b ~b", [Quantile(50), Quantile(99)]),
+            send_line("answer ~b ~b", [Quantile(50), Quantile(99)]),
             timed_rounds(Round, Times);
         _ ->
             erlang:halt(0, [{flush, false}])
     end.
 
-say(Format, Arguments) ->
+send_line(Format, Arguments) ->
     io:put_chars([io_lib:format(Format, Arguments), $\n]).

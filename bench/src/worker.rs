@@ -1,4 +1,4 @@
-//! The subprocess side of the line protocol in `rig`: runs rounds at the harness's request.
+//! The subprocess side of the line protocol in `deployment`: runs rounds at the harness's request.
 
 use std::fmt;
 use std::io::{BufRead as _, Write as _};
@@ -11,15 +11,15 @@ use tokio::runtime::Runtime;
 use crate::failure::Failure;
 
 /// The entry point of a role, which this binary runs when the harness re-executes it with `--role`.
-pub(crate) type Role = fn(&mut Puppet, &Arguments) -> Result<(), Failure>;
+pub(crate) type Role = fn(&mut Worker, &Arguments) -> Result<(), Failure>;
 
 /// Runs a role until the harness closes stdin.
-pub(crate) fn play(role: Role, arguments: &Arguments) -> ExitCode {
-    let mut puppet = Puppet;
-    match role(&mut puppet, arguments) {
+pub(crate) fn run_role(role: Role, arguments: &Arguments) -> ExitCode {
+    let mut worker = Worker;
+    match role(&mut worker, arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            puppet.say(&format!("failed {failure}"));
+            worker.send_line(&format!("failed {failure}"));
             ExitCode::FAILURE
         }
     }
@@ -27,12 +27,12 @@ pub(crate) fn play(role: Role, arguments: &Arguments) -> ExitCode {
 
 /// A role's connection to the harness, over standard input and standard output.
 #[derive(Debug)]
-pub(crate) struct Puppet;
+pub(crate) struct Worker;
 
-impl Puppet {
+impl Worker {
     /// Reports that the process is ready. `info` is for the next process, for example an address.
     pub(crate) fn ready(&self, info: &str) {
-        self.say(&format!("ready {info}"));
+        self.send_line(&format!("ready {info}"));
     }
 
     /// Waits for the next round and returns its operation count, or `None` when the harness has
@@ -49,13 +49,13 @@ impl Puppet {
     }
 
     /// Waits for the next `ask` request. Returns `None` when the harness has finished.
-    pub(crate) fn next_question(&self) -> Option<String> {
+    pub(crate) fn next_request(&self) -> Option<String> {
         Some(self.next_line()?.strip_prefix("ask ")?.to_owned())
     }
 
     /// Replies to the last `ask` request.
     pub(crate) fn answer(&self, answer: &str) {
-        self.say(&format!("answer {answer}"));
+        self.send_line(&format!("answer {answer}"));
     }
 
     /// Runs rounds until the harness has finished. `round` returns the latency of each operation.
@@ -74,10 +74,10 @@ impl Puppet {
                     self.done(last.0.len() as u64);
                 }
                 Some(("ask", "quantiles")) => {
-                    let [middle, slow] = last.quantiles();
-                    self.answer(&format!("{} {}", middle.as_nanos(), slow.as_nanos()));
+                    let [p50, p99] = last.quantiles();
+                    self.answer(&format!("{} {}", p50.as_nanos(), p99.as_nanos()));
                 }
-                _ => return Err(Failure::Role(format!("nobody knows how to `{line}`"))),
+                _ => return Err(Failure::Role(format!("unknown command `{line}`"))),
             }
         }
         Ok(())
@@ -85,15 +85,15 @@ impl Puppet {
 
     /// Reports that the next message will be counted as the first of the round.
     pub(crate) fn armed(&self) {
-        self.say("armed");
+        self.send_line("armed");
     }
 
     /// Reports the number of operations or messages observed in this round.
     pub(crate) fn done(&self, count: u64) {
-        self.say(&format!("done {count}"));
+        self.send_line(&format!("done {count}"));
     }
 
-    fn say(&self, line: &str) {
+    fn send_line(&self, line: &str) {
         let mut out = std::io::stdout().lock();
         // Ignore errors: if the harness has exited, the next read sees the end of stdin.
         drop(writeln!(out, "{line}").and_then(|()| out.flush()));
@@ -120,25 +120,25 @@ impl Timings {
 pub(crate) struct Arguments(pub(crate) Vec<String>);
 
 impl Arguments {
-    /// Returns the required argument at index `place`.
-    pub(crate) fn text(&self, place: usize) -> Result<&str, Failure> {
+    /// Returns the required argument at index `index`.
+    pub(crate) fn text(&self, index: usize) -> Result<&str, Failure> {
         self.0
-            .get(place)
+            .get(index)
             .map(String::as_str)
-            .ok_or_else(|| Failure::Role(format!("argument {place} is missing")))
+            .ok_or_else(|| Failure::Role(format!("argument {index} is missing")))
     }
 
-    /// Returns all arguments from index `place` onwards.
-    pub(crate) fn rest(&self, place: usize) -> &[String] {
-        self.0.get(place..).unwrap_or_default()
+    /// Returns all arguments from index `index` onwards.
+    pub(crate) fn rest(&self, index: usize) -> &[String] {
+        self.0.get(index..).unwrap_or_default()
     }
 
-    pub(crate) fn number(&self, place: usize) -> Result<u64, Failure> {
-        self.text(place)?.parse().map_err(Failure::role("reading a number"))
+    pub(crate) fn number(&self, index: usize) -> Result<u64, Failure> {
+        self.text(index)?.parse().map_err(Failure::role("reading a number"))
     }
 
-    pub(crate) fn address(&self, place: usize) -> Result<SocketAddr, Failure> {
-        self.text(place)?.parse().map_err(Failure::role("reading an address"))
+    pub(crate) fn address(&self, index: usize) -> Result<SocketAddr, Failure> {
+        self.text(index)?.parse().map_err(Failure::role("reading an address"))
     }
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn runtime() -> Result<Runtime, Failure> {
 }
 
 /// Runs one round as a spawned task and returns the latencies of its operations.
-pub(crate) fn perform_timed(
+pub(crate) fn run_timed_round(
     runtime: &Runtime,
     round: impl Future<Output = Result<Timings, Failure>> + Send + 'static,
 ) -> Result<Timings, Failure> {
@@ -159,7 +159,7 @@ pub(crate) fn perform_timed(
 }
 
 /// Runs one round as a task of the runtime and waits for its count.
-pub(crate) fn perform<E: fmt::Display + Send + 'static>(
+pub(crate) fn run_round<E: fmt::Display + Send + 'static>(
     runtime: &Runtime,
     round: impl Future<Output = Result<u64, E>> + Send + 'static,
 ) -> Result<u64, Failure> {
@@ -176,7 +176,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn one_in_a_hundred_may_be_slower() {
+    fn quantiles_are_taken_from_sorted_timings() {
         let mut timings = Timings((0..200).rev().map(Duration::from_micros).collect());
         assert_eq!(timings.quantiles(), [100, 198].map(Duration::from_micros));
     }

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::deployment::Process;
 use crate::failure::Failure;
 use crate::peers::erlang::Erlang;
-use crate::rig::Process;
 
 /// The resources shared by all cases of one run.
 #[derive(Debug)]
-pub(crate) struct Workshop {
+pub(crate) struct Harness {
     scratch: TempDir,
     exe: PathBuf,
     erlang: OnceLock<Erlang>,
@@ -23,7 +23,7 @@ pub(crate) struct Workshop {
     pub(crate) cut: Duration,
 }
 
-impl Workshop {
+impl Harness {
     pub(crate) fn open(cut: Duration) -> Result<Self, Failure> {
         let scratch = tempfile::Builder::new()
             .prefix("purlin-bench-")
@@ -84,14 +84,14 @@ pub(crate) fn free_port() -> Result<u16, Failure> {
 }
 
 /// Waits until something listens at `address`.
-pub(crate) fn wait_for_listener(who: &str, address: SocketAddr) -> Result<(), Failure> {
+pub(crate) fn wait_for_listener(label: &str, address: SocketAddr) -> Result<(), Failure> {
     let until = Instant::now() + Duration::from_secs(10);
     loop {
         match TcpStream::connect(address) {
             Ok(_) => return Ok(()),
             Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(5)),
             Err(error) => {
-                return Err(Failure::os(format!("waiting for {who} at {address}"))(error));
+                return Err(Failure::os(format!("waiting for {label} at {address}"))(error));
             }
         }
     }

@@ -11,7 +11,7 @@
 //! process:  failed SENTENCE         instead of any of these
 //! ```
 //!
-//! Gauges that need several processes send one request at a time:
+//! Measurements that need several processes send one request at a time:
 //!
 //! ```text
 //! harness:  ask WORDS
@@ -40,13 +40,13 @@ use crate::failure::Failure;
 use crate::machine::processor_seconds;
 
 /// How long a process may take to send `ready`, including connecting and compiling.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one round may take before the contender counts as stuck.
-const ROUND_WITHIN: Duration = Duration::from_secs(60);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The processes of one contender, in the order they were started.
 #[derive(Debug, Default)]
-pub(crate) struct Rig {
+pub(crate) struct Deployment {
     /// Receivers, with how many messages each sees per operation.
     receivers: Vec<(Process, u64)>,
     driver: Option<(Process, u64)>,
@@ -55,9 +55,9 @@ pub(crate) struct Rig {
     daemons: Vec<Daemon>,
 }
 
-impl Rig {
-    /// A rig that consists of a driver alone.
-    pub(crate) fn alone(driver: Process) -> Self {
+impl Deployment {
+    /// A deployment that consists of a driver alone.
+    pub(crate) fn with_driver(driver: Process) -> Self {
         Self::default().driver(driver, 1)
     }
 
@@ -87,10 +87,10 @@ impl Rig {
         self
     }
 
-    /// Returns the total CPU time of the rig's processes, in seconds.
+    /// Returns the total CPU time of the deployment's processes, in seconds.
     pub(crate) fn processor_seconds(&self) -> Result<f64, Failure> {
-        let spoken = self.receivers.iter().chain(&self.driver).map(|(process, _)| process);
-        let children = spoken.chain(&self.passive).map(|process| &process.child);
+        let active = self.receivers.iter().chain(&self.driver).map(|(process, _)| process);
+        let children = active.chain(&self.passive).map(|process| &process.child);
         children
             .chain(self.daemons.iter().map(|daemon| &daemon.child))
             .map(|child| processor_seconds(child.id()))
@@ -99,27 +99,27 @@ impl Rig {
 
     /// Returns the median and 99th percentile latency of the last round.
     pub(crate) fn quantiles(&mut self) -> Result<[Duration; 2], Failure> {
-        let (driver, _) = self.driver.as_mut().expect("every rig is built with a driver");
-        let said = driver.question("quantiles")?;
-        let nanos: Vec<u64> = said.split(' ').filter_map(|word| word.parse().ok()).collect();
+        let (driver, _) = self.driver.as_mut().expect("every deployment is built with a driver");
+        let reply = driver.request("quantiles")?;
+        let nanos: Vec<u64> = reply.split(' ').filter_map(|word| word.parse().ok()).collect();
         match nanos[..] {
-            [middle, slow] => Ok([middle, slow].map(Duration::from_nanos)),
-            _ => Err(driver.failed(format!("`answer {said}` is not two times"))),
+            [p50, p99] => Ok([p50, p99].map(Duration::from_nanos)),
+            _ => Err(driver.failed(format!("`answer {reply}` must contain two durations"))),
         }
     }
 
     /// Runs a round of `operations` operations and returns its duration.
     pub(crate) fn round(&mut self, operations: u64) -> Result<Duration, Failure> {
         let (driver, per_operation) =
-            self.driver.as_mut().expect("every rig is built with a driver");
+            self.driver.as_mut().expect("every deployment is built with a driver");
         for (receiver, _) in &mut self.receivers {
-            receiver.tell(&format!("round {operations}"))?;
+            receiver.send_line(&format!("round {operations}"))?;
         }
         for (receiver, _) in &mut self.receivers {
-            receiver.expect("armed", READY_WITHIN)?;
+            receiver.expect("armed", READY_TIMEOUT)?;
         }
         let started = Instant::now();
-        driver.tell(&format!("round {operations}"))?;
+        driver.send_line(&format!("round {operations}"))?;
         driver.expect_count(operations * *per_operation)?;
         for (receiver, per_operation) in &mut self.receivers {
             receiver.expect_count(operations * *per_operation)?;
@@ -132,7 +132,7 @@ impl Rig {
 /// not exit.
 #[derive(Debug)]
 pub(crate) struct Process {
-    who: String,
+    label: String,
     child: Child,
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
@@ -142,29 +142,29 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts the process and waits for its `ready` line.
-    pub(crate) fn start(who: impl Into<String>, mut command: Command) -> Result<Self, Failure> {
-        let who = who.into();
+    pub(crate) fn start(label: impl Into<String>, mut command: Command) -> Result<Self, Failure> {
+        let label = label.into();
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()
             .map_err(Failure::os(format!(
-                "starting {who} ({})",
+                "starting {label} ({})",
                 command.get_program().display()
             )))?;
         let stdin = child.stdin.take();
         let stdout = child.stdout.take().expect("stdout was piped above");
-        let (tell, lines) = channel();
+        let (sender, lines) = channel();
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if tell.send(line).is_err() {
+                if sender.send(line).is_err() {
                     return;
                 }
             }
         });
-        let mut process = Self { who, child, stdin, lines, ready: String::new() };
-        process.ready = process.expect("ready", READY_WITHIN)?;
+        let mut process = Self { label, child, stdin, lines, ready: String::new() };
+        process.ready = process.expect("ready", READY_TIMEOUT)?;
         Ok(process)
     }
 
@@ -175,31 +175,32 @@ impl Process {
 
     /// Kills the process with `SIGKILL` and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<(), Failure> {
-        let failed = || format!("killing {}", self.who);
+        let failed = || format!("killing {}", self.label);
         self.child.kill().map_err(Failure::os(failed()))?;
         self.child.wait().map(drop).map_err(Failure::os(failed()))
     }
 
     /// Sends an `ask` request without waiting. [`Process::answer`] waits for the reply.
     pub(crate) fn ask(&mut self, what: &str) -> Result<(), Failure> {
-        self.tell(&format!("ask {what}"))
+        self.send_line(&format!("ask {what}"))
     }
 
     /// Waits for the reply to the last `ask` request.
     pub(crate) fn answer(&mut self) -> Result<String, Failure> {
-        self.expect("answer", ROUND_WITHIN)
+        self.expect("answer", ROUND_TIMEOUT)
     }
 
     /// Sends an `ask` request and waits for the reply.
-    pub(crate) fn question(&mut self, what: &str) -> Result<String, Failure> {
+    pub(crate) fn request(&mut self, what: &str) -> Result<String, Failure> {
         self.ask(what)?;
         self.answer()
     }
 
     /// Writes one line to the process's stdin.
-    pub(crate) fn tell(&mut self, line: &str) -> Result<(), Failure> {
+    pub(crate) fn send_line(&mut self, line: &str) -> Result<(), Failure> {
         let stdin = self.stdin.as_mut().expect("stdin is closed only by drop");
-        writeln!(stdin, "{line}").map_err(Failure::os(format!("telling {} `{line}`", self.who)))
+        writeln!(stdin, "{line}")
+            .map_err(Failure::os(format!("sending `{line}` to {}", self.label)))
     }
 
     /// Waits for a line that starts with `word`; returns the rest of it.
@@ -207,7 +208,7 @@ impl Process {
         let line = self.lines.recv_timeout(within).map_err(|error| {
             self.failed(match error {
                 RecvTimeoutError::Timeout => {
-                    format!("said nothing for {within:?} (`{word}` was expected)")
+                    format!("sent no output for {within:?} (`{word}` was expected)")
                 }
                 RecvTimeoutError::Disconnected => format!("ended ({}) before `{word}`", self.end()),
             })
@@ -223,22 +224,26 @@ impl Process {
         let mut kill = Command::new("kill");
         kill.arg(format!("-{signal}")).arg(self.child.id().to_string());
         let done = kill.status().map_err(Failure::os("running kill"))?;
-        if done.success() { Ok(()) } else { Err(self.failed(format!("took no {signal}"))) }
+        if done.success() {
+            Ok(())
+        } else {
+            Err(self.failed(format!("could not be sent SIG{signal}")))
+        }
     }
 
     fn expect_count(&mut self, expected: u64) -> Result<(), Failure> {
-        let said = self.expect("done", ROUND_WITHIN)?;
+        let reply = self.expect("done", ROUND_TIMEOUT)?;
         let got =
-            said.parse().map_err(|_error| self.failed(format!("`done {said}` has no count")))?;
+            reply.parse().map_err(|_error| self.failed(format!("`done {reply}` has no count")))?;
         if got == expected {
             Ok(())
         } else {
-            Err(Failure::Lost { who: self.who.clone(), got, expected })
+            Err(Failure::Lost { label: self.label.clone(), got, expected })
         }
     }
 
     fn failed(&self, what: String) -> Failure {
-        Failure::Process { who: self.who.clone(), what }
+        Failure::Process { label: self.label.clone(), what }
     }
 
     fn end(&self) -> String {
@@ -261,13 +266,13 @@ pub(crate) struct Daemon {
 
 impl Daemon {
     /// Starts the server with empty stdin and discards its output.
-    pub(crate) fn start(who: &str, mut command: Command) -> Result<Self, Failure> {
+    pub(crate) fn start(label: &str, mut command: Command) -> Result<Self, Failure> {
         let child = command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .map_err(Failure::os(format!("starting {who}")))?;
+            .map_err(Failure::os(format!("starting {label}")))?;
         Ok(Self { child })
     }
 }
@@ -278,9 +283,9 @@ impl Drop for Daemon {
     }
 }
 
-/// Waits up to `patience` for `child` to exit, then kills it.
-fn end_within(child: &mut Child, patience: Duration) {
-    let until = Instant::now() + patience;
+/// Waits up to `timeout` for `child` to exit, then kills it.
+fn end_within(child: &mut Child, timeout: Duration) {
+    let until = Instant::now() + timeout;
     loop {
         match child.try_wait() {
             Ok(Some(_)) => return,
@@ -297,7 +302,7 @@ fn end_within(child: &mut Child, patience: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Process, Rig};
+    use super::{Deployment, Process};
     use crate::failure::Failure;
     use std::process::Command;
     use std::time::Duration;
@@ -309,34 +314,38 @@ mod tests {
     }
 
     #[test]
-    fn a_round_ends_when_everyone_is_done() {
+    fn a_round_ends_when_all_processes_are_done() {
         let receiver =
             shell("echo ready; while read w n; do echo armed; echo done $((n * 2)); done");
         let driver = shell("echo ready here; while read w n; do echo done $n; done");
         assert_eq!(driver.ready, "here");
-        let mut rig = Rig::default().receiver(receiver, 2).driver(driver, 1);
-        rig.round(10).unwrap();
-        rig.round(20).unwrap();
+        let mut deployment = Deployment::default().receiver(receiver, 2).driver(driver, 1);
+        deployment.round(10).unwrap();
+        deployment.round(20).unwrap();
     }
 
     #[test]
-    fn a_driver_says_how_long_single_operations_took() {
-        let mut rig = Rig::alone(shell("echo ready; read line; echo answer 1500 20000"));
-        assert_eq!(rig.quantiles().unwrap(), [1_500, 20_000].map(Duration::from_nanos));
-        let mut rig = Rig::alone(shell("echo ready; read line; echo answer soon"));
-        assert!(rig.quantiles().unwrap_err().to_string().contains("soon"));
+    fn a_driver_reports_latency_quantiles() {
+        let mut deployment =
+            Deployment::with_driver(shell("echo ready; read line; echo answer 1500 20000"));
+        assert_eq!(deployment.quantiles().unwrap(), [1_500, 20_000].map(Duration::from_nanos));
+        let mut deployment =
+            Deployment::with_driver(shell("echo ready; read line; echo answer soon"));
+        assert!(deployment.quantiles().unwrap_err().to_string().contains("soon"));
     }
 
     #[test]
     fn lost_messages_fail_the_round() {
-        let mut rig =
-            Rig::alone(shell("echo ready; while read w n; do echo done $((n - 1)); done"));
-        assert!(matches!(rig.round(10), Err(Failure::Lost { got: 9, expected: 10, .. })));
+        let mut deployment = Deployment::with_driver(shell(
+            "echo ready; while read w n; do echo done $((n - 1)); done",
+        ));
+        assert!(matches!(deployment.round(10), Err(Failure::Lost { got: 9, expected: 10, .. })));
     }
 
     #[test]
-    fn a_process_that_fails_says_why() {
-        let mut rig = Rig::alone(shell("echo ready; read line; echo failed no more tea"));
-        assert_eq!(rig.round(1).unwrap_err().to_string(), "shell: failed no more tea");
+    fn a_failed_process_reports_its_error() {
+        let mut deployment =
+            Deployment::with_driver(shell("echo ready; read line; echo failed disk full"));
+        assert_eq!(deployment.round(1).unwrap_err().to_string(), "shell: failed disk full");
     }
 }
