@@ -19,7 +19,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, WallTime};
+use crate::{Fnv1a, NodeId, WallTime};
 
 const COUNTER_BITS: u32 = 16;
 const MILLIS_MAX: u64 = (1 << 48) - 1;
@@ -43,10 +43,8 @@ impl NodeTag {
     /// The tag of `node`.
     #[must_use]
     pub fn of(node: &NodeId) -> Self {
-        let mix =
-            |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        let name = node.name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, mix);
-        Self(node.incarnation.0.to_be_bytes().into_iter().fold(mix(name, b'@'), mix))
+        let name = Fnv1a::new().update(node.name.as_str().as_bytes()).update(b"@");
+        Self(name.update(&node.incarnation.0.to_be_bytes()).finish())
     }
 }
 

@@ -12,25 +12,29 @@
 //! - [`version`]: [`Dot`]s and [`VersionVector`]s
 //! - [`error`]: [`Outcome`] and [`Advice`]: done, not done, **unknown**
 //! - [`watch`]: a watch channel that wakes its waiters in FIFO order
-//! - [`story`]: a bounded in-memory log of numbered events
+//! - [`event_log`]: [`EventLog`], a bounded, resumable in-memory log of numbered events
 //! - [`fnv`]: [`Fnv1a`], a hash that is stable across releases
 //! - [`text`]: decoding of text files written by operators
 //! - [`trace`]: [`TraceContext`], the W3C `traceparent` propagated with every call, and
 //!   [`TraceState`]
 
+mod deprecated;
 pub mod error;
+pub mod event_log;
 pub mod fnv;
 pub mod hlc;
 pub mod ids;
 pub mod rng;
-pub mod story;
 pub mod text;
 pub mod time;
 pub mod trace;
 pub mod version;
 pub mod watch;
 
+#[doc(hidden)]
+pub use deprecated::story;
 pub use error::{Advice, Outcome};
+pub use event_log::EventLog;
 pub use fnv::Fnv1a;
 pub use hlc::{Hlc, HlcError, HlcTimestamp, LocalHlc};
 pub use ids::{ClusterName, Epoch, Incarnation, NameError, NodeId, NodeName};

@@ -11,8 +11,10 @@ use std::{
     ops::Deref,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
+
+use futures_core::Stream;
 
 /// The sender was dropped, so the value will not change again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -36,7 +38,7 @@ struct Queue {
 
 impl Queue {
     /// Returns the index of `ticket` in the queue, or the index at which to insert it.
-    fn place_of(&self, ticket: u64) -> Result<usize, usize> {
+    fn index_of(&self, ticket: u64) -> Result<usize, usize> {
         self.waiting.binary_search_by_key(&ticket, |(other, _)| *other)
     }
 }
@@ -49,6 +51,40 @@ impl<T> Shared<T> {
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Polls until the version differs from `seen`, and returns the new version. While pending,
+    /// the caller is queued under `ticket`.
+    fn poll_past(
+        &self,
+        seen: u64,
+        ticket: &mut Option<u64>,
+        cx: &Context<'_>,
+    ) -> Poll<Result<u64, Closed>> {
+        let mut queue = self.queue();
+        if queue.version != seen {
+            return Poll::Ready(Ok(queue.version));
+        }
+        if queue.is_closed {
+            return Poll::Ready(Err(Closed));
+        }
+        let ticket = *ticket.get_or_insert_with(|| {
+            queue.next_ticket += 1;
+            queue.next_ticket
+        });
+        match queue.index_of(ticket) {
+            Ok(index) => queue.waiting[index].1.clone_from(cx.waker()),
+            Err(index) => queue.waiting.insert(index, (ticket, cx.waker().clone())),
+        }
+        Poll::Pending
+    }
+
+    fn dequeue(&self, ticket: Option<u64>) {
+        let Some(ticket) = ticket else { return };
+        let mut queue = self.queue();
+        if let Ok(index) = queue.index_of(ticket) {
+            queue.waiting.remove(index);
+        }
     }
 
     fn wake(&self, change: impl FnOnce(&mut Queue)) {
@@ -84,9 +120,14 @@ pub struct Sender<T>(Arc<Shared<T>>);
 
 /// The receiving half, which reads the value and waits for changes. A clone inherits the last seen
 /// version.
+///
+/// As a [`Stream`], it yields the latest value after each unseen change, and ends with `None` when
+/// the sender is dropped.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
+    /// The queue entry of a pending [`Receiver::poll_changed`].
+    ticket: Option<u64>,
 }
 
 /// Creates a channel with the initial `value`, which the receiver treats as seen.
@@ -107,7 +148,7 @@ impl<T> Sender<T> {
     #[must_use]
     pub fn subscribe(&self) -> Receiver<T> {
         let seen = self.0.queue().version;
-        Receiver { shared: Arc::clone(&self.0), seen }
+        Receiver { shared: Arc::clone(&self.0), seen, ticket: None }
     }
 
     /// Borrows the current value.
@@ -181,10 +222,20 @@ impl<T> Receiver<T> {
     /// # Cancel safety
     /// Safe: an unseen change completes the next call immediately.
     pub async fn changed(&mut self) -> Result<(), Closed> {
-        let mut place = Place { shared: &self.shared, ticket: None };
+        let mut waiter = Waiter { shared: &self.shared, ticket: None };
         let seen = self.seen;
-        self.seen = poll_fn(|cx| Pin::new(&mut place).poll_past(seen, cx)).await?;
+        self.seen = poll_fn(|cx| waiter.poll_past(seen, cx)).await?;
         Ok(())
+    }
+
+    /// Polls for a change since the value was last seen, and marks it as seen.
+    ///
+    /// # Errors
+    /// As [`Receiver::changed`].
+    pub fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Closed>> {
+        let version = ready!(self.shared.poll_past(self.seen, &mut self.ticket, cx));
+        self.shared.dequeue(self.ticket.take());
+        Poll::Ready(version.map(|version| self.seen = version))
     }
 
     /// Waits until the current or a later value satisfies `is_wanted`, and marks that value as
@@ -199,7 +250,7 @@ impl<T> Receiver<T> {
         &mut self,
         mut is_wanted: impl FnMut(&T) -> bool,
     ) -> Result<Ref<'_, T>, Closed> {
-        let Self { shared, seen } = self;
+        let Self { shared, seen, .. } = self;
         loop {
             {
                 // Keep the lock, so that the sender cannot replace the value after the check.
@@ -209,60 +260,49 @@ impl<T> Receiver<T> {
                     return Ok(value);
                 }
             }
-            let mut place = Place { shared, ticket: None };
-            poll_fn(|cx| Pin::new(&mut place).poll_past(*seen, cx)).await?;
+            let mut waiter = Waiter { shared, ticket: None };
+            poll_fn(|cx| waiter.poll_past(*seen, cx)).await?;
         }
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self { shared: Arc::clone(&self.shared), seen: self.seen }
+        Self { shared: Arc::clone(&self.shared), seen: self.seen, ticket: None }
+    }
+}
+
+impl<T: Clone> Stream for Receiver<T> {
+    type Item = T;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let receiver = self.get_mut();
+        let changed = ready!(receiver.poll_changed(cx));
+        Poll::Ready(changed.ok().map(|()| T::clone(&receiver.borrow_and_update())))
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.shared.dequeue(self.ticket);
     }
 }
 
 /// A waiter's entry in the queue. Dropping it removes the entry.
-struct Place<'a, T> {
+struct Waiter<'a, T> {
     shared: &'a Shared<T>,
     ticket: Option<u64>,
 }
 
-impl<T> Place<'_, T> {
-    /// Polls until the version differs from `seen`, and returns the new version.
-    fn poll_past(
-        mut self: Pin<&mut Self>,
-        seen: u64,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<u64, Closed>> {
-        let mut queue = self.shared.queue();
-        if queue.version != seen {
-            return Poll::Ready(Ok(queue.version));
-        }
-        if queue.is_closed {
-            return Poll::Ready(Err(Closed));
-        }
-        let ticket = self.ticket.unwrap_or_else(|| {
-            queue.next_ticket += 1;
-            queue.next_ticket
-        });
-        match queue.place_of(ticket) {
-            Ok(place) => queue.waiting[place].1.clone_from(cx.waker()),
-            Err(place) => queue.waiting.insert(place, (ticket, cx.waker().clone())),
-        }
-        drop(queue);
-        self.ticket = Some(ticket);
-        Poll::Pending
+impl<T> Waiter<'_, T> {
+    fn poll_past(&mut self, seen: u64, cx: &Context<'_>) -> Poll<Result<u64, Closed>> {
+        self.shared.poll_past(seen, &mut self.ticket, cx)
     }
 }
 
-impl<T> Drop for Place<'_, T> {
+impl<T> Drop for Waiter<'_, T> {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket {
-            let mut queue = self.shared.queue();
-            if let Ok(place) = queue.place_of(ticket) {
-                queue.waiting.remove(place);
-            }
-        }
+        self.shared.dequeue(self.ticket);
     }
 }
 
@@ -330,6 +370,33 @@ mod tests {
         assert_eq!(*receiver.borrow_and_update(), 2);
         assert!(poll(pin!(receiver.changed()), Waker::noop()).is_pending());
         assert!(poll(pin!(receiver.clone().changed()), Waker::noop()).is_pending());
+    }
+
+    fn poll_stream(receiver: &mut Receiver<u8>, waker: &Waker) -> Poll<Option<u8>> {
+        Pin::new(receiver).poll_next(&mut Context::from_waker(waker))
+    }
+
+    #[test]
+    fn a_stream_yields_the_latest_value_before_it_ends() {
+        let (sender, mut receiver) = channel(0);
+        sender.send_replace(1);
+        sender.send_replace(2);
+        drop(sender);
+        assert_eq!(poll_stream(&mut receiver, Waker::noop()), Poll::Ready(Some(2)));
+        assert_eq!(poll_stream(&mut receiver, Waker::noop()), Poll::Ready(None));
+    }
+
+    #[test]
+    fn a_change_wakes_only_the_streams_that_still_exist() {
+        let (sender, woken) = (Sender::new(0), Arc::default());
+        let mut receivers: Vec<_> = (0..3).map(|_| sender.subscribe()).collect();
+        for (n, receiver) in receivers.iter_mut().enumerate() {
+            let waker = Arc::new(Named(n, Arc::clone(&woken))).into();
+            assert!(poll_stream(receiver, &waker).is_pending());
+        }
+        drop(receivers.remove(1));
+        sender.send_replace(1);
+        assert_eq!(*woken.lock().unwrap(), [0, 2]);
     }
 
     #[test]

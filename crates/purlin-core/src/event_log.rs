@@ -2,8 +2,13 @@
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, ready},
 };
+
+use futures_core::Stream;
 
 use crate::watch;
 
@@ -21,12 +26,14 @@ pub struct Missed {
 }
 
 /// A log of the latest events of one kind, numbered from 1 without gaps. Cheap to clone.
+///
+/// Dropping the last clone closes the log, as [`EventLog::close`] does.
 #[derive(Debug)]
-pub struct Story<T>(Arc<Shared<T>>);
+pub struct EventLog<T>(Arc<Shared<T>>);
 
 #[derive(Debug)]
 struct Shared<T> {
-    events: Mutex<Events<T>>,
+    events: Arc<Mutex<Events<T>>>,
     events_max: usize,
     last: watch::Sender<u64>,
 }
@@ -35,45 +42,44 @@ struct Shared<T> {
 struct Events<T> {
     /// The number of the oldest retained event, or of the next event if the log is empty.
     first: u64,
-    remembered: VecDeque<Arc<T>>,
+    retained: VecDeque<Arc<T>>,
+    is_closed: bool,
 }
 
-impl<T> Clone for Story<T> {
+impl<T> Clone for EventLog<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> Shared<T> {
-    fn events(&self) -> MutexGuard<'_, Events<T>> {
-        // Poisoning is harmless: the caller's closures run under this lock only while the log is
-        // consistent.
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(events: &Mutex<Events<T>>) -> MutexGuard<'_, Events<T>> {
+    // Poisoning is harmless: the caller's closures run under this lock only while the log is
+    // consistent.
+    events.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<T> Story<T> {
+impl<T> EventLog<T> {
     /// Creates an empty log that retains the latest `events_max` events, and at least one.
     #[must_use]
     pub fn new(events_max: usize) -> Self {
-        let events = Mutex::new(Events { first: 1, remembered: VecDeque::new() });
+        let events = Events { first: 1, retained: VecDeque::new(), is_closed: false };
         Self(Arc::new(Shared {
-            events,
+            events: Arc::new(Mutex::new(events)),
             events_max: events_max.max(1),
             last: watch::Sender::new(0),
         }))
     }
 
-    /// Appends the event that `tell` builds from the next event number.
-    pub fn push(&self, tell: impl FnOnce(u64) -> T) {
-        let mut events = self.0.events();
-        let number = events.first + events.remembered.len() as u64;
-        let event = Arc::new(tell(number));
-        events.remembered.push_back(event);
-        let is_full = events.remembered.len() > self.0.events_max;
+    /// Appends the event that `build` builds from the next event number.
+    pub fn push(&self, build: impl FnOnce(u64) -> T) {
+        let mut events = lock(&self.0.events);
+        let number = events.first + events.retained.len() as u64;
+        let event = Arc::new(build(number));
+        events.retained.push_back(event);
+        let is_full = events.retained.len() > self.0.events_max;
         let old = is_full.then(|| {
             events.first += 1;
-            events.remembered.pop_front()
+            events.retained.pop_front()
         });
         // Publish under the lock, so that numbers are published in order. A woken reader reads the
         // event after the lock is released.
@@ -91,28 +97,47 @@ impl<T> Story<T> {
     /// Returns a reader that starts after event number `after`. Pass 0 to read all retained events.
     #[must_use]
     pub fn follow(&self, after: u64) -> Reader<T> {
-        Reader { after, last: self.0.last.subscribe(), story: self.clone() }
+        Reader { after, last: self.0.last.subscribe(), events: Arc::clone(&self.0.events) }
+    }
+
+    /// Ends the stream of every reader once it has read the retained events.
+    pub fn close(&self) {
+        lock(&self.0.events).is_closed = true;
+        self.0.last.send_modify(|_| {});
     }
 }
 
-/// Reads the events of a [`Story`] in order.
+/// Reads the events of a [`EventLog`] in order.
 ///
 /// To miss no change, take the latest event number, then read the current state, then follow from
 /// that number. An event may then repeat a change that the state already showed.
+///
+/// As a [`Stream`], the reader ends with `None` after the last event of a closed log.
 #[derive(Debug)]
 pub struct Reader<T> {
     after: u64,
     last: watch::Receiver<u64>,
-    story: Story<T>,
+    events: Arc<Mutex<Events<T>>>,
 }
 
 impl<T> Clone for Reader<T> {
     fn clone(&self) -> Self {
-        Self { after: self.after, last: self.last.clone(), story: self.story.clone() }
+        Self { after: self.after, last: self.last.clone(), events: Arc::clone(&self.events) }
     }
 }
 
 impl<T> Reader<T> {
+    /// Waits for the next event. Returns `None` after the last event of a closed log.
+    ///
+    /// # Errors
+    /// As [`Reader::next`].
+    ///
+    /// # Cancel safety
+    /// Safe: no event is skipped.
+    pub async fn recv(&mut self) -> Option<Result<Arc<T>, Missed>> {
+        poll_fn(|cx| self.poll_next_where(cx, |_| true)).await
+    }
+
     /// Waits for the next event. Never completes if no further event is pushed.
     ///
     /// # Errors
@@ -160,7 +185,7 @@ impl<T> Reader<T> {
         wanted: impl Fn(&T) -> bool,
     ) -> Option<Result<Arc<T>, Missed>> {
         self.last.mark_unchanged();
-        let events = self.story.0.events();
+        let events = lock(&self.events);
         let next = self.after.saturating_add(1);
         if next < events.first {
             let missed = Missed { first: next, last: events.first - 1 };
@@ -169,10 +194,31 @@ impl<T> Reader<T> {
         }
         loop {
             let at = usize::try_from(self.after.saturating_add(1) - events.first).ok()?;
-            let event = events.remembered.get(at)?;
+            let event = events.retained.get(at)?;
             self.after += 1;
             if wanted(event) {
                 return Some(Ok(Arc::clone(event)));
+            }
+        }
+    }
+
+    /// Polls for the next event that matches `wanted`. Use it to implement a filtered [`Stream`].
+    ///
+    /// # Errors
+    /// As [`Reader::next`].
+    pub fn poll_next_where(
+        &mut self,
+        cx: &mut Context<'_>,
+        wanted: impl Fn(&T) -> bool,
+    ) -> Poll<Option<Result<Arc<T>, Missed>>> {
+        loop {
+            if let Some(next) = self.try_next_where(&wanted) {
+                return Poll::Ready(Some(next));
+            }
+            let is_closed = lock(&self.events).is_closed;
+            if is_closed || ready!(self.last.poll_changed(cx)).is_err() {
+                // An event may have been pushed between the read above and the close.
+                return Poll::Ready(self.try_next_where(&wanted));
             }
         }
     }
@@ -185,21 +231,26 @@ impl<T> Reader<T> {
     }
 }
 
+impl<T> Stream for Reader<T> {
+    type Item = Result<Arc<T>, Missed>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_next_where(cx, |_| true)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::{
-        pin::pin,
-        task::{Context, Poll, Waker},
-    };
+    use std::{pin::pin, task::Waker};
 
     use super::*;
 
-    fn told(count: u64, events_max: usize) -> Story<u64> {
-        let story = Story::new(events_max);
+    fn log_of(count: u64, events_max: usize) -> EventLog<u64> {
+        let log = EventLog::new(events_max);
         for _ in 0..count {
-            story.push(|number| number);
+            log.push(|number| number);
         }
-        story
+        log
     }
 
     fn read(reader: &mut Reader<u64>) -> Vec<Result<u64, Missed>> {
@@ -208,46 +259,73 @@ mod tests {
 
     #[test]
     fn it_is_read_in_order_from_any_remembered_number() {
-        let story = told(4, 10);
-        assert_eq!(story.last(), 4);
-        assert_eq!(read(&mut story.follow(0)), [Ok(1), Ok(2), Ok(3), Ok(4)]);
-        let mut reader = story.follow(2);
+        let log = log_of(4, 10);
+        assert_eq!(log.last(), 4);
+        assert_eq!(read(&mut log.follow(0)), [Ok(1), Ok(2), Ok(3), Ok(4)]);
+        let mut reader = log.follow(2);
         assert_eq!(read(&mut reader), [Ok(3), Ok(4)]);
         assert_eq!(reader.revision(), 4);
-        story.push(|number| number);
+        log.push(|number| number);
         assert_eq!(read(&mut reader), [Ok(5)]);
         // A number beyond the latest event, for example from another incarnation, yields nothing.
-        assert_eq!(read(&mut story.follow(99)), []);
-        assert_eq!(read(&mut story.follow(u64::MAX)), []);
+        assert_eq!(read(&mut log.follow(99)), []);
+        assert_eq!(read(&mut log.follow(u64::MAX)), []);
     }
 
     #[test]
     fn who_is_slow_is_told_what_is_gone_and_goes_on() {
-        let story = told(13, 10);
-        let mut reader = story.follow(0);
+        let log = log_of(13, 10);
+        let mut reader = log.follow(0);
         assert_eq!(reader.try_next(), Some(Err(Missed { first: 1, last: 3 })));
         assert_eq!(read(&mut reader), (4..=13).map(Ok).collect::<Vec<_>>());
-        assert_eq!(read(&mut told(3, 0).follow(0)), [Err(Missed { first: 1, last: 2 }), Ok(3)]);
+        assert_eq!(read(&mut log_of(3, 0).follow(0)), [Err(Missed { first: 1, last: 2 }), Ok(3)]);
     }
 
     #[test]
     fn what_is_not_wanted_is_passed_over() {
-        let story = told(7, 10);
-        let mut reader = story.follow(1);
+        let log = log_of(7, 10);
+        let mut reader = log.follow(1);
         let even = |number: &u64| number.is_multiple_of(2);
         assert_eq!(reader.try_next_where(even), Some(Ok(Arc::new(2))));
         assert_eq!(reader.try_next_where(|number| *number > 9), None);
         assert_eq!(reader.revision(), 7);
     }
 
+    fn poll(reader: &mut Reader<u64>) -> Poll<Option<Result<Arc<u64>, Missed>>> {
+        Pin::new(reader).poll_next(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn a_stream_ends_after_the_last_event_of_a_closed_log() {
+        let log = EventLog::new(10);
+        let mut reader = log.follow(0);
+        assert_eq!(poll(&mut reader), Poll::Pending);
+        log.push(|number| number);
+        log.close();
+        assert_eq!(poll(&mut reader), Poll::Ready(Some(Ok(Arc::new(1)))));
+        assert_eq!(poll(&mut reader), Poll::Ready(None));
+    }
+
+    #[test]
+    fn a_stream_ends_when_the_last_clone_of_the_log_is_dropped() {
+        let log = EventLog::new(10);
+        let (mut reader, clone) = (log.follow(0), log.clone());
+        drop(log);
+        assert_eq!(poll(&mut reader), Poll::Pending);
+        clone.push(|number| number);
+        drop(clone);
+        assert_eq!(poll(&mut reader), Poll::Ready(Some(Ok(Arc::new(1)))));
+        assert_eq!(poll(&mut reader), Poll::Ready(None));
+    }
+
     #[test]
     fn a_reader_waits_for_what_comes() {
-        let story = Story::new(10);
-        let mut reader = story.follow(0);
+        let log = EventLog::new(10);
+        let mut reader = log.follow(0);
         let mut next = pin!(reader.next());
         let mut context = Context::from_waker(Waker::noop());
         assert_eq!(next.as_mut().poll(&mut context), Poll::Pending);
-        story.push(|number| number * 10);
+        log.push(|number| number * 10);
         assert_eq!(next.as_mut().poll(&mut context), Poll::Ready(Ok(Arc::new(10))));
     }
 }
