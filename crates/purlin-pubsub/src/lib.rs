@@ -14,6 +14,13 @@
 //! and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow control
 //! between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport` and
 //! `driver` (the I/O shells), [`typed`].
+//!
+//! Delivery between nodes needs the default cargo feature `cluster`.
+
+#![cfg_attr(
+    not(feature = "cluster"),
+    allow(dead_code, reason = "only the transport calls the code that handles peers")
+)]
 
 mod driver;
 mod error;
@@ -32,6 +39,7 @@ mod roster;
 mod stats;
 mod subscription;
 pub mod topic;
+#[cfg(feature = "cluster")]
 mod transport;
 pub mod typed;
 mod window;
@@ -49,5 +57,6 @@ pub use subscription::{
     Delivery, METADATA_BYTES_MAX, SubscribeOptions, Subscription, SubscriptionId,
 };
 pub use topic::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, Topic, TopicError};
+#[cfg(feature = "cluster")]
 pub use transport::StartError;
 pub use typed::{TypedSubscription, TypedTopic};

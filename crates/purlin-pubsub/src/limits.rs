@@ -8,7 +8,7 @@ use std::num::NonZeroUsize;
 /// channel is refused by the sender's transport.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum payload size. [`crate::PubSub::start`] checks that it fits the `stream`
+    /// The maximum payload size. `PubSub::start` checks that it fits the `stream`
     /// channel's message limit together with the topic and headers, for which 2 KiB is enough.
     /// Large messages delay the messages behind them. Default 1 MiB (an estimate).
     pub message_bytes_max: NonZeroUsize,
