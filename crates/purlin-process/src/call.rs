@@ -17,14 +17,62 @@ use parking_lot::Mutex;
 use tokio::{task::coop, time::Sleep};
 
 use crate::{
-    CallError, Callee, Context, Handle, Message, Overload, ProcessRef, Server,
+    CallError, Callee, Context, Envelope, Handle, Message, Overload, ProcessRef, Server,
+    current_trace,
     deadline::PRECISE_BELOW,
-    mailbox::{Asked, Body, Envelope, Handling, Refused, far},
-    remote::current_trace,
+    mailbox::{
+        Refused,
+        envelope::{Asked, Body, Handling, far},
+    },
 };
 
 /// The default timeout of a call.
 pub const CALL_WITHIN: Duration = Duration::from_secs(5);
+
+impl<S: Server> ProcessRef<S> {
+    /// Sends `message` and waits up to 5 s for the reply.
+    ///
+    /// See [`ProcessRef::call_within`].
+    pub fn call<M: Message>(&self, message: M) -> Call<'_, S, M>
+    where
+        S: Handle<M>,
+    {
+        Call::new(self, message, CALL_WITHIN)
+    }
+
+    /// Sends `message` and waits up to `within` for the reply.
+    ///
+    /// # Units and limits
+    /// `within` counts from the first poll and includes waiting for mailbox capacity. The timeout
+    /// fires even if the process is stuck, up to 10 ms late. A timeout below 100 ms uses a precise
+    /// timer, unless the call was queued after waiting for capacity.
+    ///
+    /// # Errors
+    /// Every [`CallError`] indicates whether the process may have acted. A request that is still
+    /// queued at its deadline is withdrawn ([`CallError::Expired`], not done). A request that is
+    /// being handled keeps running ([`CallError::NoReply`], unknown). A process that calls itself
+    /// gets [`CallError::CallsItself`] instead of deadlocking. Two processes that call each other
+    /// at the same time block until the deadline.
+    ///
+    /// # Guarantees
+    /// One task's messages to one process are handled in the order they were sent. A call is
+    /// handled at most once. After the callee restarts, this reference still points to the old
+    /// process and calls fail with [`CallError::NoProcess`]. Look up the new process by name.
+    ///
+    /// # Cancel safety
+    /// Dropping the future withdraws a queued request. If the request is already being handled,
+    /// only the reply is abandoned.
+    ///
+    /// # Source
+    /// Erlang/OTP `gen_server:call/3`. Unlike OTP, we withdraw requests that have not started, and
+    /// callers never need to flush late replies.
+    pub fn call_within<M: Message>(&self, message: M, within: Duration) -> Call<'_, S, M>
+    where
+        S: Handle<M>,
+    {
+        Call::new(self, message, within)
+    }
+}
 
 enum State<M: Message> {
     Waiting(M),
@@ -155,7 +203,7 @@ impl<S: Handle<M>, M: Message> fmt::Debug for Call<'_, S, M> {
 }
 
 impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
-    pub(crate) fn new(to: &'a ProcessRef<S>, message: M, within: Duration) -> Self {
+    fn new(to: &'a ProcessRef<S>, message: M, within: Duration) -> Self {
         Self { to, within, stage: Stage::Start(message) }
     }
 

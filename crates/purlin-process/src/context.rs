@@ -1,22 +1,22 @@
 //! The context through which a callback controls its process.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, task::Poll, time::Duration};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, task::Poll, time::Duration};
 
 use purlin_core::{Deadline, Instant, TraceContext};
 
 use crate::{
-    AnyProcess, ExitReason, MonitorId, Monitored, Pid, ProcessId, ProcessRef, Processes, Server,
-    SpawnError, SpawnOptions, Unwatch,
-    link::{self, DownToProcess},
-    process::{Process, Ready},
+    AnyProcess, ExitReason, MonitorId, Monitored, Pid, ProcessId, Processes, Unwatch,
+    link::propagation::{self, DownToProcess},
+    process::startup::Ready,
     timer::Timers,
 };
 
 /// Gives a callback access to its process: identity, timers, links, monitors and stopping.
 ///
 /// Each callback borrows the context and cannot keep it.
-pub struct Context<S: Server> {
-    process: Arc<Process<S>>,
+pub struct Context<S> {
+    process: AnyProcess,
+    processes: Processes,
     timers: Timers,
     watching: BTreeMap<MonitorId, Unwatch>,
     pub(crate) stopping: Option<ExitReason>,
@@ -26,9 +26,10 @@ pub struct Context<S: Server> {
     holds_ready: bool,
     pub(crate) deadline: Option<Deadline>,
     pub(crate) trace: Option<TraceContext>,
+    server: PhantomData<fn() -> S>,
 }
 
-impl<S: Server> fmt::Debug for Context<S> {
+impl<S> fmt::Debug for Context<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Context")
             .field("pid", self.pid())
@@ -39,10 +40,11 @@ impl<S: Server> fmt::Debug for Context<S> {
     }
 }
 
-impl<S: Server> Context<S> {
-    pub(crate) fn new(process: Arc<Process<S>>, ready: Ready) -> Self {
+impl<S> Context<S> {
+    pub(crate) fn new(process: AnyProcess, processes: Processes, ready: Ready) -> Self {
         Self {
             process,
+            processes,
             ready: Some(ready),
             holds_ready: false,
             timers: Timers::default(),
@@ -50,13 +52,8 @@ impl<S: Server> Context<S> {
             stopping: None,
             deadline: None,
             trace: None,
+            server: PhantomData,
         }
-    }
-
-    /// A reference to this process, to hand out.
-    #[must_use]
-    pub fn me(&self) -> ProcessRef<S> {
-        ProcessRef(Arc::clone(&self.process))
     }
 
     /// Returns the node-local id of this process.
@@ -68,19 +65,19 @@ impl<S: Server> Context<S> {
     /// This process's identity in the cluster.
     #[must_use]
     pub fn pid(&self) -> &Pid {
-        &self.process.core.pid
+        &self.process.control().core().pid
     }
 
     /// Returns how many times a supervisor has restarted this child.
     #[must_use]
     pub fn restarts(&self) -> u32 {
-        self.process.core.restarts
+        self.process.control().core().restarts
     }
 
     /// The process system this process belongs to.
     #[must_use]
     pub fn processes(&self) -> Processes {
-        Processes::of(&self.process.core.system)
+        self.processes.clone()
     }
 
     /// Returns the trace of the current message, taken from the local or remote sender's task
@@ -110,8 +107,8 @@ impl<S: Server> Context<S> {
     /// The exit of a linked parent, such as a supervisor, cannot be trapped. A process that traps
     /// exits runs `terminate` and exits when its parent exits for any reason.
     pub fn trap_exit(&mut self, trap: bool) -> bool {
-        let before = self.process.core.traps_exit();
-        self.process.core.set_traps_exit(trap);
+        let before = self.process.control().core().traps_exit();
+        self.process.control().core().set_traps_exit(trap);
         before
     }
 
@@ -120,14 +117,14 @@ impl<S: Server> Context<S> {
     /// The timer never fires early, but message handling can delay it. It replaces any timer with
     /// the same `key`. Timers are cancelled when the process exits.
     pub fn timer_once(&mut self, key: &'static str, after: Duration) {
-        let due = self.process.core.system.clock.now() + after;
+        let due = self.processes.system().clock.now() + after;
         self.timers.once(key, due);
     }
 
     /// Fires [`Info::Timer`](crate::Info::Timer) with `key` at the interval `every` (at least 1
     /// ms), counted from now. Ticks missed while the process was busy are merged into one.
     pub fn timer_every(&mut self, key: &'static str, every: Duration) {
-        let now = self.process.core.system.clock.now();
+        let now = self.processes.system().clock.now();
         self.timers.every(key, now, every);
     }
 
@@ -140,19 +137,19 @@ impl<S: Server> Context<S> {
     ///
     /// A link to a process that has ended fires at once with [`ExitReason::NoProcess`].
     pub fn link(&self, other: impl Into<AnyProcess>) {
-        link::link(&self.me().untyped(), &other.into());
+        propagation::link(&self.process, &other.into());
     }
 
     /// Removes the link with `other`, if any. An exit signal that was already sent still arrives.
     pub fn unlink(&self, other: impl Into<AnyProcess>) {
-        link::unlink(&self.me().untyped(), &other.into());
+        propagation::unlink(&self.process, &other.into());
     }
 
     /// Monitors `target`. One [`Info::Down`](crate::Info::Down) with the returned id arrives when
     /// the target exits, or immediately if it has already exited.
     pub fn monitor(&mut self, target: &impl Monitored) -> MonitorId {
-        let monitor = self.process.core.system.next_monitor();
-        let sink = Arc::new(DownToProcess(self.me().untyped()));
+        let monitor = self.processes.next_monitor();
+        let sink = Arc::new(DownToProcess(self.process.clone()));
         let unwatch = target.watch(monitor, sink);
         self.watching.insert(monitor, unwatch);
         monitor
@@ -164,25 +161,12 @@ impl<S: Server> Context<S> {
         self.end_watching(monitor)
     }
 
-    /// Starts a process linked to this one and waits for its `init`.
-    ///
-    /// # Errors
-    /// [`SpawnError`]. No process is left running. If `init` fails, its exit also propagates
-    /// through the link.
-    ///
-    /// # Cancel safety
-    /// Dropping the future kills a process whose `init` has not ended.
-    pub async fn spawn_linked<T: Server>(
-        &self,
-        args: T::Args,
-        options: SpawnOptions,
-    ) -> Result<ProcessRef<T>, SpawnError> {
-        let me = self.me().untyped();
-        self.processes().spawn_from(me, args, options).await
+    pub(crate) fn process(&self) -> &AnyProcess {
+        &self.process
     }
 
     pub(crate) fn now(&self) -> Instant {
-        self.process.core.system.clock.now()
+        self.processes.system().clock.now()
     }
 
     /// Defers the start notification until [`Context::tell_ready`] is called.
@@ -226,14 +210,14 @@ impl<S: Server> Context<S> {
         if self.timers.is_empty() {
             return None;
         }
-        self.timers.take_due(self.process.core.system.clock.now())
+        self.timers.take_due(self.processes.system().clock.now())
     }
 
     pub(crate) fn poll_timers(&mut self, cx: &mut std::task::Context<'_>) -> Poll<()> {
         if self.timers.is_empty() {
             return Poll::Pending;
         }
-        let clock = &self.process.core.system.clock;
+        let clock = &self.processes.system().clock;
         self.timers.poll_due(|| clock.now(), cx)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::{AnyProcess, Phase, Pid, ProcessId, Processes, mailbox::Signal};
+use crate::{AnyProcess, Phase, Pid, ProcessId, Processes, mailbox::signal::Signal};
 
 /// A snapshot of a process, taken without interrupting it. Counts may be slightly out of date.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl AnyProcess {
             handled: control.handled(),
             dropped: control.dropped(),
             restarts: core.restarts,
-            age: core.system.clock.now() - core.started_at,
+            age: control.age(),
             links,
             monitors,
             remote: control.is_remote(),

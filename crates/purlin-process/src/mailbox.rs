@@ -10,9 +10,6 @@
 
 use std::{
     collections::VecDeque,
-    fmt,
-    future::Future,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
@@ -22,144 +19,25 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Instant, TraceContext};
-use tokio::sync::{Notify, oneshot};
+use purlin_core::Instant;
+use tokio::sync::Notify;
 
-use crate::{CallError, Context, ExitReason, Info, Server, deadline::Deadlines};
+use crate::{
+    CallError, ExitReason, Info, Server,
+    deadline::Deadlines,
+    mailbox::{
+        envelope::{Asked, Body, far},
+        limits::Fill,
+        signal::Signal,
+    },
+};
 
-/// What a full mailbox does with one more message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overload {
-    /// The sender waits for capacity until this timeout or its own deadline, whichever is first,
-    /// and then the message is refused. `try_cast` and messages from other nodes cannot wait and
-    /// are refused immediately.
-    Wait(Duration),
-    /// The message is refused at once.
-    Reject,
-    /// The oldest queued message is evicted. If it is a call, its caller gets an error.
-    DropOldest,
-}
+pub(crate) mod envelope;
+pub(crate) mod limits;
+pub(crate) mod signal;
 
-/// The bounds of one mailbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MailboxLimits {
-    /// The limit on queued messages. A higher limit absorbs longer bursts but adds latency under
-    /// overload. Recommended: 16 to 100,000. Default 16,384 (guess), which holds the full send
-    /// windows of casts from four nodes.
-    pub messages_max: usize,
-    /// The limit on queued bytes. An empty mailbox accepts a single larger message. Recommended: 64
-    /// KiB to 1 GiB. Default 16 MiB (guess).
-    pub bytes_max: usize,
-    /// What happens at either bound. Default: wait up to 5 s.
-    pub overload: Overload,
-}
-
-impl Default for MailboxLimits {
-    fn default() -> Self {
-        Self {
-            messages_max: 16_384,
-            bytes_max: 16 * 1024 * 1024,
-            overload: Overload::Wait(Duration::from_secs(5)),
-        }
-    }
-}
-
-/// A future that borrows the server and its context while one message is handled.
-pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
-
-/// A call that waits in a mailbox or is being handled.
-pub(crate) trait Asked<S: Server>: Send + Sync {
-    /// Starts handling the message. Returns `None` if it finished synchronously or was withdrawn.
-    fn handle<'a>(
-        self: Arc<Self>,
-        server: &'a mut S,
-        ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>>;
-    /// Fails the call with `error`, unless it has already completed.
-    fn fail(&self, error: CallError);
-    /// Fails the call at its deadline. The outcome is "not done" if the message was withdrawn in
-    /// time, and "unknown" if it is being handled.
-    fn expire(&self);
-    fn name(&self) -> &'static str;
-}
-
-/// A message without a local caller: a cast, or any message from another node.
-pub(crate) trait Told<S: Server>: Send {
-    /// Starts handling the message. Returns `None` if it finished synchronously.
-    fn handle<'a>(
-        self: Box<Self>,
-        server: &'a mut S,
-        ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>>;
-    /// Notifies the remote caller, if any, that the message was not handled.
-    fn fail(self: Box<Self>, error: CallError);
-    fn name(&self) -> &'static str;
-}
-
-pub(crate) enum Body<S: Server> {
-    Call(Arc<dyn Asked<S>>),
-    Cast(Box<dyn Told<S>>),
-    Info(Info),
-}
-
-/// A typed message that is ready for a mailbox. Created by
-/// [`Inbound::decode`](crate::Inbound::decode).
-pub struct Envelope<S: Server> {
-    pub(crate) body: Body<S>,
-    pub(crate) bytes: usize,
-    /// The caller's deadline, or [`far`] if there is no caller.
-    pub(crate) deadline: Instant,
-    /// The trace it belongs to; boxed, because most messages have none.
-    pub(crate) trace: Option<Box<TraceContext>>,
-}
-
-impl<S: Server> fmt::Debug for Envelope<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Envelope").field("message", &self.name()).finish_non_exhaustive()
-    }
-}
-
-impl<S: Server> Envelope<S> {
-    pub(crate) fn name(&self) -> &'static str {
-        match &self.body {
-            Body::Call(asked) => asked.name(),
-            Body::Cast(told) => told.name(),
-            Body::Info(_) => "info",
-        }
-    }
-
-    pub(crate) fn info(info: Info) -> Self {
-        Self { body: Body::Info(info), bytes: size_of::<Info>(), deadline: far(), trace: None }
-    }
-
-    pub(crate) fn fail(self, error: CallError) {
-        match self.body {
-            Body::Call(asked) => asked.fail(error),
-            Body::Cast(told) => told.fail(error),
-            Body::Info(_) => {}
-        }
-    }
-}
-
-/// An instant in the far future, which stands for "no deadline".
-pub(crate) fn far() -> Instant {
-    Instant::ZERO + Duration::MAX
-}
-
-/// A control request that takes priority over queued messages.
-#[derive(Debug)]
-pub(crate) enum Signal {
-    /// Exit at the next await point, without running any further callback.
-    Kill,
-    /// A linked process failed and this one does not trap exits.
-    Exit(ExitReason),
-    /// Finish the current message, then exit without handling the rest.
-    Stop(ExitReason),
-    /// Accept no new messages, handle the queued ones, then exit.
-    Drain(ExitReason),
-    /// Reply with a summary of the state.
-    Summarize(oneshot::Sender<String>),
-}
+pub use envelope::Envelope;
+pub use limits::{MailboxLimits, Overload};
 
 /// No exit was requested.
 const CALM: u8 = 0;
@@ -231,13 +109,6 @@ pub(crate) enum Refused<S: Server> {
 /// Whether the caller must register this mailbox with the deadline sweeper.
 #[must_use]
 pub(crate) struct Watch(pub(crate) bool);
-
-/// How full a mailbox is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Fill {
-    pub(crate) messages: usize,
-    pub(crate) bytes: usize,
-}
 
 /// What the process does next.
 pub(crate) enum Next<S: Server> {

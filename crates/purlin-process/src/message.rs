@@ -3,45 +3,15 @@
 //! A server handles each message type with its own reply type, checked when the *caller* is
 //! compiled: `cart.call(AddItem { .. })` exists only if `Cart: Handle<AddItem>`.
 
-use std::{any::Any, fmt, future::Future};
+use std::future::Future;
 
-use serde::{Deserialize, Serialize};
+use crate::{Context, ExitReason};
 
-use crate::{Context, ExitReason, MonitorId, Pid};
+mod info;
+mod kind;
 
-/// The kind of a message on the wire: a hash of [`Message::NAME`].
-///
-/// The name, not the order of declaration, is what two releases must agree on.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct MessageKind(pub u64);
-
-impl MessageKind {
-    /// The kind of messages called `name` (64-bit FNV-1a).
-    #[must_use]
-    pub const fn of(name: &str) -> Self {
-        let bytes = name.as_bytes();
-        let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-        let mut at = 0;
-        while at < bytes.len() {
-            hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0100_0000_01b3);
-            at += 1;
-        }
-        Self(hash)
-    }
-}
-
-impl fmt::Display for MessageKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for MessageKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self}")
-    }
-}
+pub use info::Info;
+pub use kind::MessageKind;
 
 /// A message that can be sent to a process, with its reply type.
 pub trait Message: Send + Sized + 'static {
@@ -171,30 +141,4 @@ pub trait Handle<M: Message>: Server {
         let _ = ctx;
         Err(message)
     }
-}
-
-/// A notification that a process receives in addition to its typed messages.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Info {
-    /// A linked process ended, and this one traps exits.
-    Exit {
-        /// The process that exited.
-        from: Pid,
-        /// The exit reason.
-        reason: ExitReason,
-    },
-    /// A monitored process ended, or cannot be reached any more.
-    Down {
-        /// The monitor that fires; each fires once.
-        monitor: MonitorId,
-        /// The process that exited.
-        process: Pid,
-        /// The exit reason.
-        reason: ExitReason,
-    },
-    /// A timer of this process fired; holds its key.
-    Timer(&'static str),
-    /// Anything else that was sent with `send_info`.
-    Message(Box<dyn Any + Send>),
 }

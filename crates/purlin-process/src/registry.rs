@@ -18,7 +18,7 @@ use std::{
 
 use parking_lot::RwLock;
 
-use crate::{AnyProcess, ProcessId};
+use crate::{AnyProcess, ProcessId, link::relations::Registered};
 
 /// The most bytes a name or key may have.
 pub const REGISTERED_BYTES_MAX: usize = 255;
@@ -83,21 +83,6 @@ pub enum RegisterError {
     /// The registry is full.
     #[error("{REGISTRATIONS_MAX} registrations exist, which is the limit")]
     TooMany,
-}
-
-/// A registration to remove when its process exits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Registered {
-    Name(Arc<str>),
-    Key(Arc<str>),
-}
-
-impl Registered {
-    fn text(&self) -> &str {
-        match self {
-            Self::Name(text) | Self::Key(text) => text,
-        }
-    }
 }
 
 #[derive(Debug, Clone)]

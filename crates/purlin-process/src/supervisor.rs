@@ -7,6 +7,7 @@
 
 mod driver;
 pub mod lifecycle;
+mod policy;
 pub mod spec;
 
 pub use driver::{ChildCounts, ChildError, ChildInfo, Supervisor, SupervisorRef};

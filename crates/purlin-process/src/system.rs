@@ -12,15 +12,16 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Clock, Incarnation, NodeId, NodeName, SystemClock};
-use tokio::sync::oneshot;
 
 use crate::{
     AnyProcess, CallError, Callee, ExitReason, Inbound, MessageKind, MonitorId, ProcessId,
-    ProcessRef, RegisterError, Registry, RemoteServer, Server, SpawnError, SpawnOptions,
-    deadline::{Deadlines, Swept},
-    link,
-    process::{Birth, Control, Core, Decode, Process, Ready, run},
-    remote::Target,
+    RegisterError, Registry, SpawnError, SpawnOptions, Swept, Target,
+    deadline::Deadlines,
+    link::propagation,
+    process::{
+        startup::Birth,
+        untyped::{Control, Core},
+    },
 };
 
 /// The bounds of one process system.
@@ -89,6 +90,50 @@ pub struct InboundCounts {
 impl System {
     pub(crate) fn next_monitor(&self) -> MonitorId {
         MonitorId(self.monitors.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(crate) fn next_process(&self) -> ProcessId {
+        ProcessId(self.processes.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Counts one more live process, unless the system is full or shutting down.
+    pub(crate) fn reserve(&self) -> Result<CountedLive<'_>, SpawnError> {
+        let live = self.live.fetch_add(1, Ordering::AcqRel);
+        let reservation = CountedLive(Some(self));
+        if self.shutting_down.load(Ordering::Acquire) {
+            return Err(SpawnError::ShuttingDown);
+        }
+        if live >= self.limits.processes_max {
+            return Err(SpawnError::TooMany { live, processes_max: self.limits.processes_max });
+        }
+        Ok(reservation)
+    }
+
+    /// Registers a new process under its id and name, and links it to its parent.
+    pub(crate) fn insert(
+        &self,
+        reservation: CountedLive<'_>,
+        process: &AnyProcess,
+        options: &SpawnOptions,
+        birth: &Birth,
+    ) -> Result<(), SpawnError> {
+        let id = process.id();
+        if let Some(name) = &options.name {
+            let registered =
+                self.registry.register(name, process.clone(), options.metadata.clone());
+            registered.map_err(|error| name_refused(name, error))?;
+        }
+        self.shard(id).lock().insert(id, Arc::clone(process.control()));
+        self.spawned.fetch_add(1, Ordering::Relaxed);
+        // From here on, the task decrements the live count when it ends.
+        reservation.keep();
+        if birth.linked
+            && let Some(parent) = &birth.parent
+        {
+            propagation::link(parent, process);
+        }
+        metrics::counter!("purlin_process_spawns_total", "kind" => process.kind()).increment(1);
+        Ok(())
     }
 
     /// Removes an exited process from the table and records its exit.
@@ -169,7 +214,7 @@ impl Processes {
         Self(Arc::clone(system))
     }
 
-    #[cfg(test)]
+    #[inline]
     pub(crate) fn system(&self) -> &Arc<System> {
         &self.0
     }
@@ -196,12 +241,6 @@ impl Processes {
     #[must_use]
     pub fn registry(&self) -> &Registry {
         &self.0.registry
-    }
-
-    /// The process of type `S` with the unique name `name`, if it still takes messages.
-    #[must_use]
-    pub fn whereis<S: Server>(&self, name: &str) -> Option<ProcessRef<S>> {
-        self.0.registry.whereis(name)?.downcast()
     }
 
     /// Returns the process with the id `process`, if it has not exited.
@@ -231,106 +270,6 @@ impl Processes {
         }
         all.sort_by_key(AnyProcess::id);
         all
-    }
-
-    /// Starts a process and waits for its `init`.
-    ///
-    /// # Errors
-    /// [`SpawnError`]. No process is left running.
-    ///
-    /// # Cancel safety
-    /// Dropping the future kills a process whose `init` has not ended.
-    pub async fn spawn<S: Server>(
-        &self,
-        args: S::Args,
-        options: SpawnOptions,
-    ) -> Result<ProcessRef<S>, SpawnError> {
-        self.start(args, options, None, false, None).await
-    }
-
-    /// Starts a process that other nodes may send to, and waits for its `init`.
-    ///
-    /// # Errors
-    /// [`SpawnError`]. No process is left running.
-    ///
-    /// # Cancel safety
-    /// Dropping the future kills a process whose `init` has not ended.
-    pub async fn spawn_remote<S: RemoteServer>(
-        &self,
-        args: S::Args,
-        options: SpawnOptions,
-    ) -> Result<ProcessRef<S>, SpawnError> {
-        self.start(args, options, None, false, Some(S::receive)).await
-    }
-
-    pub(crate) async fn spawn_from<S: Server>(
-        &self,
-        parent: AnyProcess,
-        args: S::Args,
-        options: SpawnOptions,
-    ) -> Result<ProcessRef<S>, SpawnError> {
-        self.start(args, options, Some(parent), true, None).await
-    }
-
-    async fn start<S: Server>(
-        &self,
-        args: S::Args,
-        options: SpawnOptions,
-        parent: Option<AnyProcess>,
-        linked: bool,
-        decode: Option<Decode<S>>,
-    ) -> Result<ProcessRef<S>, SpawnError> {
-        let (tell, told) = oneshot::channel();
-        let birth = Birth { parent, linked, restarts: 0, ready: Ready::Waiter(tell) };
-        let process = self.launch(args, options, birth, decode)?;
-        let mut unless_ready = KillOnDrop(Some(process.clone()));
-        let outcome = told.await;
-        unless_ready.0 = None;
-        match outcome {
-            Ok(Ok(())) => Ok(process),
-            Ok(Err(error)) => Err(error),
-            // The runtime dropped the task.
-            Err(_) => Err(SpawnError::Init(ExitReason::Killed)),
-        }
-    }
-
-    /// Starts a process without waiting for its `init`.
-    pub(crate) fn launch<S: Server>(
-        &self,
-        args: S::Args,
-        options: SpawnOptions,
-        birth: Birth,
-        decode: Option<Decode<S>>,
-    ) -> Result<ProcessRef<S>, SpawnError> {
-        let system = &self.0;
-        let live = system.live.fetch_add(1, Ordering::AcqRel);
-        let counted = CountedLive(Some(system));
-        if system.shutting_down.load(Ordering::Acquire) {
-            return Err(SpawnError::ShuttingDown);
-        }
-        if live >= system.limits.processes_max {
-            return Err(SpawnError::TooMany { live, processes_max: system.limits.processes_max });
-        }
-        let id = ProcessId(system.processes.fetch_add(1, Ordering::Relaxed));
-        let process = Process::new(system, id, &options, &birth, decode);
-        let untyped = AnyProcess(Arc::clone(&process) as Arc<dyn Control>);
-        if let Some(name) = &options.name {
-            let registered =
-                system.registry.register(name, untyped.clone(), options.metadata.clone());
-            registered.map_err(|error| name_refused(name, error))?;
-        }
-        system.shard(id).lock().insert(id, Arc::clone(&process) as Arc<dyn Control>);
-        system.spawned.fetch_add(1, Ordering::Relaxed);
-        // From here on, the task decrements the live count when it ends.
-        counted.keep();
-        if birth.linked
-            && let Some(parent) = &birth.parent
-        {
-            link::link(parent, &untyped);
-        }
-        metrics::counter!("purlin_process_spawns_total", "kind" => S::KIND).increment(1);
-        tokio::spawn(run(Arc::clone(&process), args, &options, birth.ready));
-        Ok(ProcessRef(process))
     }
 
     /// Puts a message from another node into its target's mailbox. Never waits or spawns a task.
@@ -529,7 +468,7 @@ fn name_refused(name: &str, error: RegisterError) -> SpawnError {
 }
 
 /// A reserved slot in the live process count. Released on drop, unless `keep` is called.
-struct CountedLive<'a>(Option<&'a System>);
+pub(crate) struct CountedLive<'a>(Option<&'a System>);
 
 impl CountedLive<'_> {
     fn keep(mut self) {
@@ -541,16 +480,6 @@ impl Drop for CountedLive<'_> {
     fn drop(&mut self) {
         if let Some(system) = self.0 {
             system.live.fetch_sub(1, Ordering::AcqRel);
-        }
-    }
-}
-
-struct KillOnDrop<S: Server>(Option<ProcessRef<S>>);
-
-impl<S: Server> Drop for KillOnDrop<S> {
-    fn drop(&mut self) {
-        if let Some(process) = &self.0 {
-            process.kill();
         }
     }
 }

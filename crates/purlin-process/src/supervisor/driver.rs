@@ -8,9 +8,9 @@ use tokio::sync::oneshot;
 use crate::{
     AnyProcess, CastError, Context, ExitReason, Handle, Info, Message, ProcessId, ProcessRef,
     Processes, Server, SpawnError,
-    process::{Birth, ChildStarted, Ready},
+    process::startup::{Birth, ChildStarted, Ready},
     supervisor::{
-        ChildSpec, ChildState, Restart, SupervisorSpec,
+        ChildSpec, ChildState, Restart, Shutdown, SupervisorSpec,
         lifecycle::{ChildNumber, Input, Lifecycle, Output, Refusal},
     },
 };
@@ -202,7 +202,7 @@ impl Supervisor {
         restarts: u32,
         ctx: &mut Context<Self>,
     ) -> Result<(), SpawnError> {
-        let me = ctx.me().untyped();
+        let me = ctx.process().clone();
         let birth = Birth {
             parent: Some(me.clone()),
             linked: true,
@@ -495,6 +495,17 @@ pub struct ChildCounts {
     pub supervisors: usize,
     /// The number of quarantined children.
     pub quarantined: usize,
+}
+
+impl ChildSpec {
+    /// Specifies a permanent child supervisor with no shutdown timeout.
+    #[must_use]
+    pub fn supervisor(id: impl Into<Arc<str>>, spec: SupervisorSpec) -> Self {
+        let options = spec.options();
+        let mut child = Self::of::<Supervisor>(id.into(), move || spec.clone(), None);
+        child.is_supervisor = true;
+        child.options(options).shutdown(Shutdown::Unbounded)
+    }
 }
 
 impl Processes {

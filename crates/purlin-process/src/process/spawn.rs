@@ -1,0 +1,115 @@
+//! Spawns processes.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::{
+    AnyProcess, Context, ExitReason, ProcessRef, Processes, RemoteServer, Server, SpawnError,
+    SpawnOptions,
+    process::{
+        startup::{Birth, Ready},
+        task::run,
+        typed::{Decode, Process},
+    },
+};
+
+impl Processes {
+    /// Starts a process and waits for its `init`.
+    ///
+    /// # Errors
+    /// [`SpawnError`]. No process is left running.
+    ///
+    /// # Cancel safety
+    /// Dropping the future kills a process whose `init` has not ended.
+    pub async fn spawn<S: Server>(
+        &self,
+        args: S::Args,
+        options: SpawnOptions,
+    ) -> Result<ProcessRef<S>, SpawnError> {
+        self.start(args, options, None, false, None).await
+    }
+
+    /// Starts a process that other nodes may send to, and waits for its `init`.
+    ///
+    /// # Errors
+    /// [`SpawnError`]. No process is left running.
+    ///
+    /// # Cancel safety
+    /// Dropping the future kills a process whose `init` has not ended.
+    pub async fn spawn_remote<S: RemoteServer>(
+        &self,
+        args: S::Args,
+        options: SpawnOptions,
+    ) -> Result<ProcessRef<S>, SpawnError> {
+        self.start(args, options, None, false, Some(S::receive)).await
+    }
+
+    async fn start<S: Server>(
+        &self,
+        args: S::Args,
+        options: SpawnOptions,
+        parent: Option<AnyProcess>,
+        linked: bool,
+        decode: Option<Decode<S>>,
+    ) -> Result<ProcessRef<S>, SpawnError> {
+        let (tell, told) = oneshot::channel();
+        let birth = Birth { parent, linked, restarts: 0, ready: Ready::Waiter(tell) };
+        let process = self.launch(args, options, birth, decode)?;
+        let mut unless_ready = KillOnDrop(Some(process.untyped()));
+        let outcome = told.await;
+        unless_ready.0 = None;
+        match outcome {
+            Ok(Ok(())) => Ok(process),
+            Ok(Err(error)) => Err(error),
+            // The runtime dropped the task.
+            Err(_) => Err(SpawnError::Init(ExitReason::Killed)),
+        }
+    }
+
+    /// Starts a process without waiting for its `init`.
+    pub(crate) fn launch<S: Server>(
+        &self,
+        args: S::Args,
+        options: SpawnOptions,
+        birth: Birth,
+        decode: Option<Decode<S>>,
+    ) -> Result<ProcessRef<S>, SpawnError> {
+        let system = self.system();
+        let reservation = system.reserve()?;
+        let process =
+            ProcessRef(Process::new(system, system.next_process(), &options, &birth, decode));
+        system.insert(reservation, &process.untyped(), &options, &birth)?;
+        tokio::spawn(run(Arc::clone(&process.0), args, &options, birth.ready));
+        Ok(process)
+    }
+}
+
+impl<S: Server> Context<S> {
+    /// Starts a process linked to this one and waits for its `init`.
+    ///
+    /// # Errors
+    /// [`SpawnError`]. No process is left running. If `init` fails, its exit also propagates
+    /// through the link.
+    ///
+    /// # Cancel safety
+    /// Dropping the future kills a process whose `init` has not ended.
+    pub async fn spawn_linked<T: Server>(
+        &self,
+        args: T::Args,
+        options: SpawnOptions,
+    ) -> Result<ProcessRef<T>, SpawnError> {
+        self.processes().start(args, options, Some(self.process().clone()), true, None).await
+    }
+}
+
+/// Kills a starting process if its spawn is cancelled.
+struct KillOnDrop(Option<AnyProcess>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(process) = &self.0 {
+            process.kill();
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Encodes messages and replies directly into a frame.
+
+use serde::Serialize;
+
+/// A value that can write itself into a frame.
+pub trait Encode {
+    /// Appends the encoded value to `out`.
+    ///
+    /// # Errors
+    /// Returns the encoder's error. `out` may then hold part of the value.
+    fn encode(&self, out: &mut Vec<u8>) -> Result<(), EncodeError>;
+}
+
+/// Why a value could not be encoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct EncodeError(pub String);
+
+struct Appending<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appending<'_> {
+    type Output = ();
+
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(data);
+        Ok(())
+    }
+
+    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+        self.0.push(data);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}
+
+impl<T: Serialize> Encode for T {
+    fn encode(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        postcard::serialize_with_flavor(self, Appending(out))
+            .map_err(|error| EncodeError(error.to_string()))
+    }
+}
