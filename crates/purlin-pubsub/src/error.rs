@@ -5,7 +5,7 @@ use std::time::Duration;
 use purlin_core::{Advice, NodeId, Outcome};
 
 use crate::{
-    hub::Published, message::HeadersError, subscription::METADATA_BYTES_MAX, topic::TopicError,
+    delivery::Published, message::HeadersError, options::METADATA_BYTES_MAX, topic::TopicError,
 };
 
 /// Why subscribing failed. Nothing was changed.

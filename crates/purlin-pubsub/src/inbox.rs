@@ -15,10 +15,11 @@ use purlin_core::Instant;
 use tokio::sync::Notify;
 
 use crate::{
+    delivery::Delivery,
     message::Message,
+    options::{SubscribeOptions, SubscriptionId},
     pattern::Pattern,
     queue::{Closed, Overflow, Pushed, Queue, Taken},
-    subscription::{Delivery, SubscribeOptions, SubscriptionId},
 };
 
 /// The sender's credit for some messages that arrived together, given back when the last clone is

@@ -22,6 +22,7 @@
     allow(dead_code, reason = "only the transport calls the code that handles peers")
 )]
 
+mod delivery;
 mod driver;
 mod error;
 mod hub;
@@ -30,6 +31,7 @@ mod interest;
 mod limits;
 pub mod message;
 mod metrics;
+mod options;
 pub mod pattern;
 mod peer;
 mod pubsub;
@@ -45,17 +47,16 @@ pub mod typed;
 mod window;
 mod wire;
 
+pub use delivery::{Delivery, Published};
 pub use error::{PublishError, SubscribeError};
-pub use hub::Published;
 pub use limits::Limits;
 pub use message::{Headers, HeadersError, Message, Publication};
+pub use options::{METADATA_BYTES_MAX, SubscribeOptions, SubscriptionId};
 pub use pattern::{Pattern, PatternTree};
 pub use pubsub::{PubSub, TopicHandle};
 pub use queue::{Closed, Overflow};
 pub use stats::{PeerStats, Stats, SubscriptionStats, TopicStats};
-pub use subscription::{
-    Delivery, METADATA_BYTES_MAX, SubscribeOptions, Subscription, SubscriptionId,
-};
+pub use subscription::Subscription;
 pub use topic::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, Topic, TopicError};
 #[cfg(feature = "cluster")]
 pub use transport::StartError;

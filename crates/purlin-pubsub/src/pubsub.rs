@@ -3,20 +3,20 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::{Clock, NodeId};
-use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    delivery::Published,
     driver,
     error::{PublishError, SubscribeError},
-    hub::{Hub, Published, Reach},
+    hub::{Hub, publish::Reach},
     limits::Limits,
     message::Publication,
+    options::SubscribeOptions,
     pattern::Pattern,
     registry::Slot,
     stats::{Stats, SubscriptionStats, TopicStats},
-    subscription::{SubscribeOptions, Subscription},
+    subscription::Subscription,
     topic::{Topic, TopicError},
-    typed::TypedTopic,
 };
 
 /// Publish and subscribe by topic, on this node and across the cluster. Cheap to clone.
@@ -337,11 +337,5 @@ impl TopicHandle {
         options: SubscribeOptions,
     ) -> Result<Subscription, SubscribeError> {
         self.hub.subscribe(self.topic().clone().into(), options)
-    }
-
-    /// This topic with values of `T` instead of bytes.
-    #[must_use]
-    pub fn typed<T: Serialize + DeserializeOwned>(self) -> TypedTopic<T> {
-        TypedTopic::new(self)
     }
 }

@@ -96,8 +96,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        options::{SubscribeOptions, SubscriptionId},
         pattern::Pattern,
-        subscription::{SubscribeOptions, SubscriptionId},
     };
 
     fn inbox(id: u64) -> Arc<Inbox> {

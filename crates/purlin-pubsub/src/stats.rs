@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use purlin_core::NodeId;
 
 use crate::{
-    inbox::Inbox, pattern::Pattern, queue::Overflow, registry::Slot, subscription::SubscriptionId,
+    inbox::Inbox, options::SubscriptionId, pattern::Pattern, queue::Overflow, registry::Slot,
     topic::Topic,
 };
 

@@ -1,9 +1,7 @@
-//! The subscriber's API: options, the subscription handle and deliveries.
+//! The handle through which a subscriber receives messages.
 
 use std::{
     fmt,
-    num::NonZeroUsize,
-    ops::Deref,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -14,125 +12,13 @@ use futures_util::Stream;
 use tokio::task::coop;
 
 use crate::{
+    delivery::Delivery,
     hub::{Hub, Place},
     inbox::Inbox,
-    message::Message,
+    options::SubscriptionId,
     pattern::Pattern,
-    queue::{Closed, Overflow},
+    queue::Closed,
 };
-
-/// The most bytes of metadata on one subscription.
-pub const METADATA_BYTES_MAX: usize = 256;
-
-/// Identifies a subscription on its node. Unique until the node restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SubscriptionId(pub u64);
-
-impl fmt::Display for SubscriptionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// How a subscription behaves.
-///
-/// ```
-/// use purlin_pubsub::{Overflow, SubscribeOptions};
-/// let options = SubscribeOptions::new(Overflow::ConflateByKey).messages_max(500).metadata("price board");
-/// # let _ = options;
-/// ```
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SubscribeOptions {
-    /// The policy for a full queue.
-    pub overflow: Overflow,
-    /// The maximum number of queued messages. Default 4,096, an estimate of a tenth of a second on
-    /// a busy topic.
-    pub messages_max: NonZeroUsize,
-    /// The maximum size of queued payloads and headers in bytes. An empty queue still accepts one
-    /// larger message. Default 8 MiB (an estimate). All queues on a node share one copy of a
-    /// message.
-    pub bytes_max: NonZeroUsize,
-    /// A note for listings, such as who subscribes; at most [`METADATA_BYTES_MAX`] bytes.
-    pub metadata: String,
-}
-
-impl SubscribeOptions {
-    /// Creates options with the default limits and the policy `overflow`.
-    #[must_use]
-    pub fn new(overflow: Overflow) -> Self {
-        Self { overflow, ..Self::default() }
-    }
-
-    /// Sets the maximum number of queued messages. Zero counts as one.
-    #[must_use]
-    pub fn messages_max(self, messages: usize) -> Self {
-        Self { messages_max: NonZeroUsize::new(messages).unwrap_or(NonZeroUsize::MIN), ..self }
-    }
-
-    /// Sets the maximum number of queued bytes. Zero counts as one.
-    #[must_use]
-    pub fn bytes_max(self, bytes: usize) -> Self {
-        Self { bytes_max: NonZeroUsize::new(bytes).unwrap_or(NonZeroUsize::MIN), ..self }
-    }
-
-    /// Sets the note for listings.
-    #[must_use]
-    pub fn metadata(self, metadata: impl Into<String>) -> Self {
-        Self { metadata: metadata.into(), ..self }
-    }
-}
-
-impl Default for SubscribeOptions {
-    fn default() -> Self {
-        Self {
-            overflow: Overflow::DropOldest,
-            messages_max: NonZeroUsize::new(4_096).expect("a literal above zero"),
-            bytes_max: NonZeroUsize::new(8 << 20).expect("a literal above zero"),
-            metadata: String::new(),
-        }
-    }
-}
-
-/// One received message.
-///
-/// Dereferences to [`Message`].
-#[derive(Clone)]
-pub struct Delivery {
-    pub(crate) message: Message,
-    pub(crate) missed: u64,
-}
-
-impl Delivery {
-    /// Returns how many messages the subscription missed directly before this one. They were
-    /// dropped or replaced in its queue, or skipped by a publisher because the receiver was full.
-    #[must_use]
-    pub fn missed(&self) -> u64 {
-        self.missed
-    }
-
-    /// Converts the delivery into its message.
-    #[must_use]
-    pub fn into_message(self) -> Message {
-        self.message
-    }
-}
-
-impl Deref for Delivery {
-    type Target = Message;
-
-    fn deref(&self) -> &Message {
-        &self.message
-    }
-}
-
-impl fmt::Debug for Delivery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Delivery")
-            .field("message", &self.message)
-            .field("missed", &self.missed)
-            .finish()
-    }
-}
 
 /// A subscription on this node. Dropping it unsubscribes and discards its queued messages.
 ///

@@ -16,7 +16,10 @@ use tokio::sync::broadcast::{self, error::RecvError};
 
 use crate::{
     driver,
-    hub::{Accepted, Arrival, Hub},
+    hub::{
+        Hub,
+        receive::{Accepted, Arrival},
+    },
     inbox::Hold,
     limits::Limits,
     message::Message,

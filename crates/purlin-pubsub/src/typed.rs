@@ -1,16 +1,24 @@
 //! Values instead of bytes, for topics that carry one type.
 
-use std::{fmt, marker::PhantomData, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
+use futures_util::Stream;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    delivery::{Delivery, Published},
     error::{PublishError, SubscribeError},
-    hub::Published,
     message::Publication,
+    options::SubscribeOptions,
     pubsub::TopicHandle,
     queue::Closed,
-    subscription::{Delivery, SubscribeOptions, Subscription},
+    subscription::Subscription,
 };
 
 /// The content type of typed payloads.
@@ -26,11 +34,15 @@ pub struct TypedTopic<T> {
     value: PhantomData<fn() -> T>,
 }
 
-impl<T: Serialize + DeserializeOwned> TypedTopic<T> {
-    pub(crate) fn new(topic: TopicHandle) -> Self {
-        Self { topic, value: PhantomData }
+impl TopicHandle {
+    /// This topic with values of `T` instead of bytes.
+    #[must_use]
+    pub fn typed<T: Serialize + DeserializeOwned>(self) -> TypedTopic<T> {
+        TypedTopic { topic: self, value: PhantomData }
     }
+}
 
+impl<T: Serialize + DeserializeOwned> TypedTopic<T> {
     /// The topic underneath, for bytes and the other ways to publish.
     #[must_use]
     pub fn as_untyped(&self) -> &TopicHandle {
@@ -137,15 +149,7 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
     /// # Cancel safety
     /// Dropping the future loses no message.
     pub async fn recv(&mut self) -> Option<Result<(T, Delivery), NotA>> {
-        let delivery = self.subscription.recv().await?;
-        Some(match postcard::from_bytes(delivery.payload()) {
-            Ok(value) => Ok((value, delivery)),
-            Err(error) => Err(NotA {
-                expected: std::any::type_name::<T>(),
-                reason: error.to_string(),
-                delivery,
-            }),
-        })
+        self.subscription.recv().await.map(decode)
     }
 
     /// The subscription underneath.
@@ -158,6 +162,23 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
     #[must_use]
     pub fn closed(&self) -> Option<Closed> {
         self.subscription.closed()
+    }
+}
+
+impl<T: DeserializeOwned> Stream for TypedSubscription<T> {
+    type Item = Result<(T, Delivery), NotA>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.subscription).poll_next(cx).map(|next| next.map(decode))
+    }
+}
+
+fn decode<T: DeserializeOwned>(delivery: Delivery) -> Result<(T, Delivery), NotA> {
+    match postcard::from_bytes(delivery.payload()) {
+        Ok(value) => Ok((value, delivery)),
+        Err(error) => {
+            Err(NotA { expected: std::any::type_name::<T>(), reason: error.to_string(), delivery })
+        }
     }
 }
 

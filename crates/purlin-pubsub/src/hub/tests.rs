@@ -1,10 +1,16 @@
-use std::{collections::VecDeque, num::NonZeroUsize};
+use std::{collections::VecDeque, num::NonZeroUsize, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, future::BoxFuture};
 use purlin_core::{Incarnation, NodeName, SystemClock};
 
-use super::*;
-use crate::{Overflow, PubSub, subscription::Delivery};
+use super::{receive::Arrival, *};
+use crate::{
+    Closed, Delivery, Overflow, PubSub, Publication, PublishError, Published, SubscribeError,
+    SubscribeOptions, Subscription,
+    interest::InterestFrame,
+    peer::{PeerPort, Unsent},
+    wire,
+};
 
 fn node(name: &str) -> NodeId {
     NodeId::new(NodeName::parse(name).unwrap(), Incarnation(1))
@@ -514,6 +520,28 @@ async fn typed_topics_carry_values_and_name_what_is_none() {
             .starts_with("message on topic prices is no (alloc::string::String, u32): "),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn a_subscription_stream_ends_after_its_last_message() {
+    let a = World::of(&["a"]).pubsub("a");
+    let subscription = a.subscribe("t").unwrap();
+    a.publish("t", "last").unwrap();
+    a.shut_down();
+    let payloads: Vec<_> = subscription.map(|delivery| delivery.payload().clone()).collect().await;
+    assert_eq!(payloads, ["last"]);
+}
+
+#[tokio::test]
+async fn a_typed_stream_continues_to_its_end_after_an_undecodable_message() {
+    let a = World::of(&["a"]).pubsub("a");
+    let topic = a.topic("t").unwrap().typed::<u32>();
+    let subscription = topic.subscribe().unwrap();
+    a.publish("t", "").unwrap();
+    topic.publish(&7).unwrap();
+    a.shut_down();
+    let values: Vec<_> = subscription.map(|item| item.ok().map(|(value, _)| value)).collect().await;
+    assert_eq!(values, [None, Some(7)]);
 }
 
 #[test]

@@ -1,0 +1,218 @@
+//! Tracks connected peers and exchanges interest with them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use purlin_core::NodeId;
+
+use crate::{
+    hub::{Hub, PeerEntry},
+    interest::{InterestFrame, InterestLimits, PeerInterest},
+    peer::{Expected, PeerLink, PeerPort},
+    window::Intake,
+};
+
+/// How often `propagated` rechecks which peers it must wait for.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+impl Hub {
+    /// Handles a peer that connected or reconnected, and requests its interest.
+    pub(crate) fn peer_up(&self, node: &NodeId, port: Box<dyn PeerPort>) {
+        {
+            let mut tables = self.tables.write();
+            match tables.peers.get_mut(node) {
+                // The peer may have disconnected unnoticed, leaving its old port unusable.
+                Some(entry) => {
+                    entry.link = Arc::new(entry.link.through(port));
+                    entry.interest.doubt();
+                    self.invalidate_all();
+                }
+                None => drop(tables.peers.insert(node.clone(), self.peer_entry(node, port))),
+            }
+        }
+        {
+            let mut announcer = self.announcer.lock();
+            announcer.peer_up(node.clone());
+            announcer.resend(node, false);
+        }
+        self.announce.notify_one();
+    }
+
+    /// Handles a replaced connection by requesting the peer's interest again. If the peer had lost
+    /// the old connection, it sends no interest changes until it is asked.
+    pub(crate) fn peer_again(&self, node: &NodeId) {
+        match self.tables.write().peers.get_mut(node) {
+            Some(entry) => entry.interest.doubt(),
+            // The peer is new, so `peer_up` handles it.
+            None => return,
+        }
+        self.announcer.lock().resend(node, false);
+        self.announce.notify_one();
+    }
+
+    /// Removes a disconnected peer and its interest. Does nothing if the peer has already
+    /// reconnected, because its first frames may have arrived before this event.
+    pub(crate) fn peer_down(&self, node: &NodeId) {
+        {
+            let mut tables = self.tables.write();
+            if tables.peers.get(node).is_some_and(|peer| peer.link.port.is_up()) {
+                return;
+            }
+            if let Some(peer) = tables.peers.remove(node) {
+                peer.limited.values().for_each(|limited| limited.window.lift());
+                self.invalidate_all();
+            }
+        }
+        self.announcer.lock().peer_down(node);
+        self.settled.notify_waiters();
+    }
+
+    /// Recovers from missed peer events. Requests the interest of connected peers again and removes
+    /// the others.
+    pub(crate) fn look_at_peers(&self) {
+        let mut gone = Vec::new();
+        for (node, peer) in &mut self.tables.write().peers {
+            if peer.link.port.is_up() {
+                peer.interest.doubt();
+            } else {
+                gone.push(node.clone());
+            }
+        }
+        gone.iter().for_each(|node| self.peer_down(node));
+        self.announce.notify_one();
+    }
+
+    /// Handles a frame of the interest protocol.
+    pub(crate) fn on_interest(
+        &self,
+        from: &NodeId,
+        frame: &[u8],
+        port: impl FnOnce() -> Box<dyn PeerPort>,
+    ) {
+        let now = self.clock.now();
+        let bytes = frame;
+        let Some(frame) = InterestFrame::decode(bytes) else {
+            self.malformed(from, &MalformedInterest { bytes: bytes.len() });
+            return;
+        };
+        match frame {
+            InterestFrame::Ask => {
+                {
+                    let mut tables = self.tables.write();
+                    let entry = tables
+                        .peers
+                        .entry(from.clone())
+                        .or_insert_with(|| self.peer_entry(from, port()));
+                    if InterestFrame::understands_windows(bytes) {
+                        entry.link.understands_windows();
+                        entry.intake.get_or_insert_with(|| {
+                            Arc::new(Intake::new(Arc::clone(&self.announce), self.credit_bytes))
+                        });
+                    }
+                }
+                {
+                    let mut announcer = self.announcer.lock();
+                    announcer.peer_up(from.clone());
+                    announcer.resend(from, true);
+                }
+                self.announce.notify_one();
+            }
+            InterestFrame::Known { version } => {
+                self.announcer.lock().known(now, from, version);
+                self.settled.notify_waiters();
+            }
+            InterestFrame::Allow { topic, number, bytes } => {
+                self.allowed(now, from, &topic, number, bytes);
+            }
+            frame @ (InterestFrame::Snapshot { .. } | InterestFrame::Delta { .. }) => {
+                let mut tables = self.tables.write();
+                let entry = tables
+                    .peers
+                    .entry(from.clone())
+                    .or_insert_with(|| self.peer_entry(from, port()));
+                let applied = entry.interest.apply(now, frame);
+                if applied.patterns {
+                    self.invalidate_all();
+                }
+                self.invalidate(&applied.topics);
+                if applied.malformed > 0 {
+                    self.totals.malformed.fetch_add(applied.malformed as u64, Ordering::Relaxed);
+                }
+                let link = Arc::clone(&entry.link);
+                drop(tables);
+                if let Some(answer) = applied.answer {
+                    // If this send fails, the peer announces again or we ask again.
+                    link.send_interest(&answer);
+                }
+            }
+        }
+    }
+
+    fn peer_entry(&self, node: &NodeId, port: Box<dyn PeerPort>) -> PeerEntry {
+        let limits = InterestLimits { entries_max: self.limits.interest_max.get() };
+        PeerEntry {
+            link: Arc::new(PeerLink::new(node.clone(), port)),
+            interest: PeerInterest::new(limits),
+            intake: None,
+            limited: BTreeMap::new(),
+        }
+    }
+
+    /// Sends pending announcements, and requests the interest of peers for which it is unknown.
+    pub(crate) fn flush_interest(&self) {
+        let now = self.clock.now();
+        let mut due = Vec::new();
+        let mut announcer = self.announcer.lock();
+        announcer.flush(now, &mut due);
+        for send in due {
+            let link = self.tables.read().peers.get(&send.to).map(|peer| Arc::clone(&peer.link));
+            if !link.is_some_and(|link| link.send_interest(&send.frame)) {
+                announcer.resend(&send.to, false);
+            }
+        }
+        drop(announcer);
+        let mut questions = Vec::new();
+        for peer in self.tables.write().peers.values_mut() {
+            questions
+                .extend(peer.interest.question(now).map(|frame| (Arc::clone(&peer.link), frame)));
+        }
+        for (link, frame) in questions {
+            // A lost request is repeated later.
+            link.send_interest(&frame);
+        }
+    }
+
+    /// Sets the source of the peers that `propagated` waits for besides connected ones. Call it
+    /// once at startup.
+    pub(crate) fn expect(&self, expected: Box<dyn Expected>) {
+        assert!(self.expected.set(expected).is_ok(), "a hub is started once");
+    }
+
+    /// See [`Subscription::propagated`](crate::Subscription::propagated).
+    pub(crate) async fn propagated(&self, within: Duration) -> bool {
+        self.flush_interest();
+        let version = self.announcer.lock().version();
+        let known = async {
+            loop {
+                let mut settled = std::pin::pin!(self.settled.notified());
+                settled.as_mut().enable();
+                let expected = self.expected.get().map(|who| who.peers()).unwrap_or_default();
+                if self.announcer.lock().is_known_everywhere(version, &expected) {
+                    return;
+                }
+                // Poll, because no event reports the removal of a peer that never connected.
+                drop(tokio::time::timeout(LOOK_AGAIN_AFTER, settled).await);
+            }
+        };
+        tokio::time::timeout(within, known).await.is_ok()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("interest frame of {bytes} bytes cannot be decoded")]
+struct MalformedInterest {
+    bytes: usize,
+}

@@ -1,0 +1,134 @@
+//! Decodes messages from peers and delivers them to local subscribers.
+
+use std::{
+    cell::OnceCell,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use purlin_core::{NodeId, hlc::NodeTag};
+
+use crate::{
+    hub::Hub,
+    inbox::{Hold, Inbox, Tally},
+    message::Message,
+    registry::Slot,
+    topic::Topic,
+    window::Intake,
+    wire,
+};
+
+/// A message from a peer that has at least one local subscriber.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) slot: Arc<Slot>,
+    pub(crate) message: Message,
+    /// A subscriber may have to keep the sender's credit.
+    pub(crate) pushes_back: bool,
+}
+
+/// The flow control state for a batch of messages from one peer.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Arrival<'a> {
+    /// The batch's size as the sender counts it against its allowance.
+    pub(crate) bytes: u64,
+    /// The per-topic accounting, if the sender supports windows.
+    pub(crate) intake: Option<&'a Arc<Intake>>,
+    /// The transport's credit, if subscribers may have to hold it.
+    pub(crate) credit: Option<&'a Hold>,
+}
+
+impl Arrival<'_> {
+    /// Returns the credit that a subscriber holds while the batch is above its queue limit.
+    fn hold(&self, topic: &Topic) -> Option<Hold> {
+        let Some(intake) = self.intake else { return self.credit.cloned() };
+        let is_full = intake.is_full();
+        let hold = intake.hold(topic, self.bytes);
+        match self.credit.filter(|_| is_full) {
+            Some(credit) => Some(Arc::new((hold, Arc::clone(credit)))),
+            None => Some(hold),
+        }
+    }
+}
+
+impl Hub {
+    /// Decodes a message frame from `from`. Returns `None` if it is malformed or has no local
+    /// subscriber.
+    pub(crate) fn accept(&self, from: &NodeId, frame: &[u8]) -> Option<Accepted> {
+        self.totals.received.fetch_add(1, Ordering::Relaxed);
+        let decoded = match wire::decode(frame) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                self.malformed(from, &error);
+                return None;
+            }
+        };
+        let slot = match self.registry.get(decoded.topic) {
+            Some(slot) => slot,
+            None => match Topic::parse(decoded.topic) {
+                Ok(topic) => self.slot(&topic),
+                Err(error) => {
+                    self.malformed(from, &error);
+                    return None;
+                }
+            },
+        };
+        let route = self.route(&slot);
+        if slot.roster.is_empty() && route.patterns.is_empty() {
+            // The peer sent this message before it learned of the unsubscribe.
+            self.totals.unwanted.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
+        let pushes_back =
+            slot.roster.pushes_back() || route.patterns.iter().any(|roster| roster.pushes_back());
+        let payload = Bytes::copy_from_slice(&frame[decoded.payload_at..]);
+        slot.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
+        let published_at = decoded.published_at(NodeTag::of(from));
+        let message =
+            Message::new(slot.topic.clone(), payload, decoded.headers, from.clone(), published_at);
+        Some(Accepted { slot, message, pushes_back })
+    }
+
+    /// Returns the per-topic accounting for `from`, if that node supports windows.
+    pub(crate) fn intake(&self, from: &NodeId) -> Option<Arc<Intake>> {
+        self.tables.read().peers.get(from)?.intake.clone()
+    }
+
+    /// Records that a peer skipped `missed` messages of a topic because its connection or window
+    /// was full.
+    pub(crate) fn skip(&self, topic: &str, missed: u64) {
+        let Some(slot) = self.registry.get(topic) else { return };
+        let route = self.route(&slot);
+        let mut tally = Tally::default();
+        let mut skip = |inbox: &Arc<Inbox>| {
+            inbox.skip(missed);
+            tally.lost = tally.lost.saturating_add(missed);
+        };
+        slot.roster.for_each(&mut skip);
+        route.patterns.iter().for_each(|roster| roster.for_each(&mut skip));
+        self.count_deliveries(&slot, tally);
+    }
+
+    /// Delivers messages of one topic and one peer that arrived together.
+    pub(crate) fn deliver_arrived(&self, slot: &Slot, batch: &[Message], arrival: Arrival<'_>) {
+        let Some(last) = batch.last() else { return };
+        // The clock needs only the newest timestamp. If that is too far ahead, the clock ignores
+        // it, but the messages are still delivered.
+        if self.hlc.observe(last.published_at(), self.clock.wall()).is_err() {
+            self.totals.clock_ahead.fetch_add(1, Ordering::Relaxed);
+        }
+        let route = self.route(slot);
+        let mut tally = Tally::default();
+        if let Some(intake) = arrival.intake {
+            intake.arrived(&slot.topic, arrival.bytes);
+        }
+        // Create the hold lazily, because usually no subscriber is above its limit.
+        let hold = OnceCell::new();
+        let hold = || hold.get_or_init(|| arrival.hold(&slot.topic)).clone();
+        let mut push = |inbox: &Arc<Inbox>| inbox.push_arrived(batch, &hold, &mut tally);
+        slot.roster.for_each(&mut push);
+        route.patterns.iter().for_each(|roster| roster.for_each(&mut push));
+        slot.counts.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        self.count_deliveries(slot, tally);
+    }
+}
