@@ -1,0 +1,132 @@
+//! The errors of appending to a log and of opening it.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use purlin_core::{Advice, Outcome};
+
+use crate::{
+    record::{Lsn, RECORD_BYTES_MAX},
+    segment::HeaderError,
+};
+
+/// Why a record was not appended.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AppendError {
+    /// The record is empty or too large. Nothing was written.
+    #[error("record of {0} bytes is outside 1 to {RECORD_BYTES_MAX}")]
+    Size(usize),
+    /// The write queue is full. Nothing was written. Retry at a lower rate.
+    #[error("{waiting} bytes wait for the disk, limit {max}")]
+    Busy {
+        /// The number of bytes queued.
+        waiting: usize,
+        /// The limit in bytes.
+        max: usize,
+    },
+    /// The write failed, for example because the disk is full. The record is not in the log. The
+    /// log stays usable, and later appends may succeed.
+    #[error("write failed: {0}")]
+    Write(String),
+    /// This or an earlier flush failed. Whether the record survives a crash is unknown, so the log
+    /// refuses all appends until the node is restarted.
+    #[error("flush failed, the log is stopped: {0}")]
+    Flush(String),
+    /// The entry index is out of sequence or already purged. Nothing was written.
+    #[error("entry {index} does not fit a log from entry {first} on whose next entry is {next}")]
+    Index {
+        /// The rejected index.
+        index: u64,
+        /// The first index that is not purged.
+        first: u64,
+        /// The index of the next entry to append.
+        next: u64,
+    },
+    /// The log was closed, or the group removed.
+    #[error("the log is closed")]
+    Closed,
+}
+
+impl AppendError {
+    /// Returns unknown if the record may be in the log despite the error, otherwise not done.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        match self {
+            Self::Flush(_) => Outcome::Unknown,
+            Self::Size(_)
+            | Self::Busy { .. }
+            | Self::Write(_)
+            | Self::Index { .. }
+            | Self::Closed => Outcome::NotDone,
+        }
+    }
+
+    /// Returns what the caller should do next.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::Busy { .. } | Self::Write(_) => Advice::Retry,
+            Self::Flush(_) => Advice::SameRequestIdOnly,
+            Self::Size(_) | Self::Index { .. } => Advice::GiveUp,
+            Self::Closed => Advice::RetryElsewhere(None),
+        }
+    }
+}
+
+/// Why a log could not be opened. No valid record was changed on disk.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// A disk operation failed.
+    #[error("{path}: {error}")]
+    Io {
+        /// The affected file or directory.
+        path: PathBuf,
+        /// The underlying I/O error.
+        error: io::Error,
+    },
+    /// Acknowledged records are corrupt. Restore the file from a backup or from another node. To
+    /// discard everything after the corruption instead, truncate the file there manually.
+    #[error(
+        "{path} is damaged at byte {offset}: record {expected} does not check but record {next} \
+         behind it does; restore the file, or remove the directory to start without it"
+    )]
+    Damaged {
+        /// The segment.
+        path: PathBuf,
+        /// Where the damage begins.
+        offset: usize,
+        /// The LSN expected at that offset.
+        expected: Lsn,
+        /// The LSN of the next intact record.
+        next: Lsn,
+    },
+    /// Records are missing between two segments.
+    #[error(
+        "{path} begins with record {found}, but record {expected} is the next: a segment is missing"
+    )]
+    Hole {
+        /// The later segment.
+        path: PathBuf,
+        /// The LSN of that segment's first record.
+        found: Lsn,
+        /// The LSN that the segment should begin with.
+        expected: Lsn,
+    },
+    /// A segment was written by another release.
+    #[error("{path}: {error}")]
+    Header {
+        /// The segment.
+        path: PathBuf,
+        /// What is wrong with its header.
+        error: HeaderError,
+    },
+}
+
+/// Returns a function that adds `path` to an I/O error.
+pub(super) fn io_error(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    move |error| OpenError::Io { path: path.to_owned(), error }
+}

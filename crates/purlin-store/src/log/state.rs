@@ -1,0 +1,113 @@
+//! The state that a log's handles share with its writer.
+
+use std::{path::PathBuf, sync::Arc};
+
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
+
+use crate::{
+    disk::{Closed, Disk, Step},
+    log::{
+        error::AppendError,
+        files::{Place, Segment, Spare},
+    },
+    record::Lsn,
+};
+
+/// The bounds of a log.
+#[derive(Debug, Clone)]
+pub struct LogConfig {
+    /// The size of a segment. The length is set in advance, so that a flush need not update the
+    /// file size. A larger record gets a segment of its own. Recommended: 1 MiB to 1 GiB. Default
+    /// 64 MiB.
+    pub segment_bytes: u64,
+    /// The limit on bytes queued for writing. Appends beyond it are refused. Default 64 MiB.
+    pub waiting_bytes_max: usize,
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        Self { segment_bytes: 64 << 20, waiting_bytes_max: 64 << 20 }
+    }
+}
+
+/// Why the log stopped accepting records.
+#[derive(Debug, Clone)]
+pub(super) enum Halt {
+    Closed,
+    Flush(String),
+}
+
+/// A callback that receives the result of an append.
+pub(crate) type Done = Box<dyn FnOnce(Result<Place, AppendError>) + Send>;
+
+pub(super) struct Ack {
+    pub(super) lsn: Lsn,
+    /// The record's byte offset within its batch.
+    pub(super) at: usize,
+    pub(super) done: Done,
+}
+
+pub(super) type Acks = Vec<Ack>;
+
+pub(super) struct Waiting {
+    pub(super) bytes: Vec<u8>,
+    pub(super) acks: Acks,
+    /// The number of the next record to be appended.
+    pub(super) next: Lsn,
+    /// Segments whose records are all below this are to be removed.
+    pub(super) keep_from: Lsn,
+    /// The number of failed writes that caused queued records to be refused.
+    pub(super) refusals: u64,
+    pub(super) halt: Option<Halt>,
+}
+
+pub(super) struct Shared {
+    pub(super) waiting: Mutex<Waiting>,
+    pub(super) wake: Wake,
+    pub(super) config: LogConfig,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
+    pub(super) segments: Mutex<Vec<Segment>>,
+    pub(super) spare: Mutex<Option<Spare>>,
+}
+
+/// Wakes the writer when there is work.
+pub(super) enum Wake {
+    Thread(Condvar),
+    Task(Notify),
+}
+
+impl Wake {
+    pub(super) fn ring(&self) {
+        match self {
+            Self::Thread(condvar) => drop(condvar.notify_one()),
+            Self::Task(notify) => notify.notify_one(),
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn can_forget(&self, keep_from: Lsn) -> bool {
+        self.segments.lock().get(1).is_some_and(|second| second.first <= keep_from)
+    }
+
+    pub(super) fn forget(&self, keep_from: Lsn) -> usize {
+        let mut gone = Vec::new();
+        {
+            let mut segments = self.segments.lock();
+            while segments.get(1).is_some_and(|second| second.first <= keep_from) {
+                gone.push(segments.remove(0));
+            }
+        }
+        for oldest in &gone {
+            if let Err(error) = self.disk.remove(&oldest.path)
+                && !Closed::is(&error)
+            {
+                tracing::warn!(path = %oldest.path.display(), %error, "cannot remove a segment");
+            }
+            self.disk.reached(Step::SegmentRemoved);
+        }
+        gone.len()
+    }
+}
