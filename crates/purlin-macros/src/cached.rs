@@ -40,7 +40,7 @@ pub(crate) struct Options {
 
 impl Parse for Options {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        let krate = syn::parse_str("::purlin::cache").expect("it is a path");
+        let krate = syn::parse_str("::purlin::cache").expect("the default crate path is valid");
         let mut options = Self { krate, cache: None, key: None, when: None, all: false };
         while !input.is_empty() {
             if input.peek(Token![crate]) {
@@ -60,7 +60,7 @@ impl Parse for Options {
                     other => {
                         let known =
                             "`cache = ..`, `key = ..`, `when = ..`, `all` and `crate = \"..\"`";
-                        let text = format!("unknown option `{other}`; known are {known}");
+                        let text = format!("unknown option `{other}`; expected one of {known}");
                         return Err(Error::new(name.span(), text));
                     }
                 };
@@ -91,25 +91,29 @@ pub(crate) fn expand(
         Error::new(name.span(), text)
     };
     let Some(cache) = &options.cache else {
-        return Err(refuse("say which cache, as in `cache = self.carts`"));
+        return Err(refuse("specify the cache, as in `cache = self.carts`"));
     };
     match (decorator, &options.key, options.all) {
         (Decorator::Evict, None, true) | (_, Some(_), false) => {}
         (Decorator::Evict, None, false) => {
-            return Err(refuse("say `key = ..`, or `all` to evict everything"));
+            return Err(refuse("specify `key = ..`, or `all` to evict everything"));
         }
         (Decorator::Evict, Some(_), true) => {
             return Err(refuse("`key` and `all` exclude each other"));
         }
-        (_, None, _) => return Err(refuse("say which key, as in `key = format!(\"cart/{id}\")`")),
+        (_, None, _) => {
+            return Err(refuse("specify the key, as in `key = format!(\"cart/{id}\")`"));
+        }
         (_, Some(_), true) => return Err(refuse("`all` is for `#[cache_evict]`")),
     }
     if signature.asyncness.is_none() {
-        return Err(refuse("it is not `async`, and a cache may have to ask other nodes"));
+        return Err(refuse("it is not `async`, and a cache may have to call other nodes"));
     }
     match decorator {
         Decorator::Cached => cached(options, cache, function, &refuse),
-        Decorator::Put | Decorator::Evict => Ok(after(decorator, options, cache, function)),
+        Decorator::Put | Decorator::Evict => {
+            Ok(update_after_success(decorator, options, cache, function))
+        }
     }
 }
 
@@ -123,7 +127,8 @@ fn cached(
     let ItemFn { attrs, vis, sig, block, .. } = function;
     if !returns_option(&sig.output) {
         return Err(refuse(
-            "it must return `Result<Option<V>, E>`: a value, that there is none, or why that is unknown",
+            "it must return `Result<Option<V>, E>`, where `None` means that the value does not \
+             exist",
         ));
     }
     if !sig.generics.params.is_empty() {
@@ -136,7 +141,7 @@ fn cached(
             FnArg::Receiver(this) => {
                 if matches!(this.kind, ReceiverKind::Reference(_, _, Some(_))) {
                     return Err(refuse(
-                        "`&mut self` ends with the caller, and the load may outlive it",
+                        "it takes `&mut self`, and the load may outlive the caller: take `&self`",
                     ));
                 }
                 receiver = Some(this);
@@ -199,11 +204,16 @@ fn cached(
 
 /// Generates `#[cache_put]` or `#[cache_evict]`: runs the function, and on success updates the
 /// cache.
-fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemFn) -> TokenStream {
+fn update_after_success(
+    decorator: Decorator,
+    options: &Options,
+    cache: &Expr,
+    function: &ItemFn,
+) -> TokenStream {
     let ItemFn { attrs, vis, sig, block, .. } = function;
     let krate = &options.krate;
     let when = options.when.as_ref().map_or_else(|| quote!(true), |when| quote!(#when));
-    let (key, tell) = match (decorator, &options.key) {
+    let (key, update) = match (decorator, &options.key) {
         (Decorator::Put, key) => {
             (quote!(#key), quote!(#krate::decorate::put(&__cache, __key, __value).await))
         }
@@ -218,18 +228,18 @@ fn after(decorator: Decorator, options: &Options, cache: &Expr, function: &ItemF
         #(#attrs)*
         #vis #sig {
             // Evaluate the cache and the key first: the body may move the arguments they use.
-            let __told = if #when {
+            let __target = if #when {
                 ::core::option::Option::Some((::core::clone::Clone::clone(&#cache), #key))
             } else {
                 ::core::option::Option::None
             };
-            let __done = async move #block.await;
+            let __result = async move #block.await;
             if let (::core::result::Result::Ok(#value), ::core::option::Option::Some((__cache, __key))) =
-                (&__done, __told)
+                (&__result, __target)
             {
-                #tell;
+                #update;
             }
-            __done
+            __result
         }
     }
 }
@@ -255,20 +265,25 @@ fn returns_option(output: &ReturnType) -> bool {
 mod tests {
     use super::*;
 
-    fn refusal(decorator: Decorator, options: &str, function: &str) -> String {
-        let written = syn::parse_str::<Options>(options).and_then(|options| {
+    fn error_message(decorator: Decorator, options: &str, function: &str) -> String {
+        let expansion = syn::parse_str::<Options>(options).and_then(|options| {
             expand(decorator, &options, &syn::parse_str::<ItemFn>(function).unwrap())
         });
-        written.expect_err("it cannot work").to_string()
+        expansion.expect_err("the input is invalid").to_string()
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_the_functions_name_and_the_reason() {
+    fn an_invalid_cache_attribute_is_rejected_with_the_reason() {
         let good = "cache = self.carts, key = id";
         let load = "async fn cart(&self, id: u64) -> Result<Option<Cart>, E> { todo!() }";
-        for (decorator, options, function, says) in [
-            (Decorator::Cached, "key = id", load, "`cart` cannot be `#[cached]`: say which cache"),
-            (Decorator::Cached, "cache = c", load, "say which key"),
+        for (decorator, options, function, expected) in [
+            (
+                Decorator::Cached,
+                "key = id",
+                load,
+                "`cart` cannot be `#[cached]`: specify the cache",
+            ),
+            (Decorator::Cached, "cache = c", load, "specify the key"),
             (Decorator::Cached, "cache = c, key = id, all", load, "`all` is for"),
             (Decorator::Evict, "cache = c", load, "or `all` to evict everything"),
             (Decorator::Evict, "cache = c, key = id, all", load, "exclude each other"),
@@ -317,8 +332,8 @@ mod tests {
                 "plain names",
             ),
         ] {
-            let refusal = refusal(decorator, options, function);
-            assert!(refusal.contains(says), "{says:?} is not in {refusal:?}");
+            let error_message = error_message(decorator, options, function);
+            assert!(error_message.contains(expected), "{expected:?} is not in {error_message:?}");
         }
     }
 }

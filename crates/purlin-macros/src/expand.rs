@@ -5,8 +5,8 @@ use quote::{format_ident, quote};
 use syn::{Path, PathArguments, Type};
 
 use crate::{
-    method::{Arg, Method, Role, without_self},
-    server::{Refused, Server, call_site},
+    method::{Arg, Method, Role, replace_self},
+    server::{InvalidBlock, Server, call_site},
 };
 
 pub(crate) fn expand(server: &Server) -> TokenStream {
@@ -25,7 +25,7 @@ pub(crate) fn expand(server: &Server) -> TokenStream {
 }
 
 /// Emits the error and, where possible, a stub `Server` impl that prevents follow-up errors.
-pub(crate) fn refused(krate: &Path, refused: &Refused) -> TokenStream {
+pub(crate) fn refused(krate: &Path, refused: &InvalidBlock) -> TokenStream {
     let (error, block) = (refused.error.to_compile_error(), &refused.block);
     if !refused.could_be_server {
         return error;
@@ -41,7 +41,7 @@ pub(crate) fn refused(krate: &Path, refused: &Refused) -> TokenStream {
                 (): (),
                 _: &mut #krate::Context<Self>,
             ) -> ::core::result::Result<Self, #krate::ExitReason> {
-                ::core::unreachable!("the block was refused")
+                ::core::unreachable!("the `#[server]` block has compile errors")
             }
         }
     }
@@ -58,7 +58,7 @@ fn invoke(server: &Server, method: &Method, subject: &TokenStream) -> TokenStrea
     let args = method.args.iter().map(|arg| match arg {
         Arg::Value { name, .. } => quote!(#name),
         Arg::Context => quote!(__ctx),
-        Arg::Subject => subject.clone(),
+        Arg::CallbackInput => subject.clone(),
     });
     let wait = method.is_async.then(|| quote!(.await));
     quote!(<#ty>::#name(#receiver #(#args),*) #wait)
@@ -70,13 +70,13 @@ fn message(server: &Server, method: &Method) -> TokenStream {
     let name = message_name(server, method);
     let wire_name = format!("{}.{}", server.kind(), method.name);
     let names: Vec<_> = method.values().map(|(name, _)| name).collect();
-    let types: Vec<_> = method.values().map(|(_, ty)| without_self(ty, &server.ty)).collect();
+    let types: Vec<_> = method.values().map(|(_, ty)| replace_self(ty, &server.ty)).collect();
     let field_docs = names.iter().map(|field| format!("The argument `{field}`."));
     let doc = format!("The message behind `{}::{}`.", server.name, method.name);
     let reply = method.output.as_ref().map_or_else(
         || quote!(()),
         |output| {
-            let output = without_self(output, &server.ty);
+            let output = replace_self(output, &server.ty);
             quote!(#output)
         },
     );
@@ -90,7 +90,7 @@ fn message(server: &Server, method: &Method) -> TokenStream {
     let handled = invoke(server, method, &TokenStream::new());
     let now = (!method.is_async).then(|| {
         quote! {
-            #[allow(clippy::unit_arg, reason = "written for any method")]
+            #[allow(clippy::unit_arg, reason = "the same code is generated for every method")]
             fn handle_now(
                 &mut self,
                 __message: #name,
@@ -142,7 +142,7 @@ fn message(server: &Server, method: &Method) -> TokenStream {
         impl #krate::Handle<#name> for #ty {
             #[allow(
                 clippy::unused_async, clippy::used_underscore_binding, clippy::semicolon_if_nothing_returned,
-                reason = "written for any method"
+                reason = "the same code is generated for every method"
             )]
             async fn handle(
                 &mut self,
@@ -160,7 +160,7 @@ fn message(server: &Server, method: &Method) -> TokenStream {
 }
 
 fn args_type(server: &Server, init: &Method) -> TokenStream {
-    let types: Vec<_> = init.values().map(|(_, ty)| without_self(ty, &server.ty)).collect();
+    let types: Vec<_> = init.values().map(|(_, ty)| replace_self(ty, &server.ty)).collect();
     match &types[..] {
         [one] => quote!(#one),
         types => quote!((#(#types),*)),
@@ -189,11 +189,11 @@ fn lifecycle(server: &Server) -> TokenStream {
     let kind = server.kind();
     let init = server.role(Role::Init).next().expect("checked: there is one init");
     let (args, pattern) = (args_type(server, init), args_pattern(init));
-    let made = invoke(server, init, &TokenStream::new());
-    let made = if init.output.as_ref().is_some_and(is_result) {
-        quote!(#made.map_err(#krate::IntoExitReason::into_exit_reason)?)
+    let state = invoke(server, init, &TokenStream::new());
+    let state = if init.output.as_ref().is_some_and(is_result) {
+        quote!(#state.map_err(#krate::IntoExitReason::into_exit_reason)?)
     } else {
-        made
+        state
     };
     let timers = server.methods.iter().filter_map(|method| match method.role {
         Role::Timer(Some(every)) => {
@@ -222,17 +222,17 @@ fn lifecycle(server: &Server) -> TokenStream {
         }
     });
     let summary = server.role(Role::Summary).next().map(|method| {
-        let told = invoke(server, method, &TokenStream::new());
+        let call = invoke(server, method, &TokenStream::new());
         quote! {
             fn summary(&self) -> ::std::string::String {
-                #told
+                #call
             }
         }
     });
     quote! {
         #[allow(
             clippy::unused_async, clippy::used_underscore_binding, clippy::unused_unit,
-            reason = "written for any block"
+            reason = "the same code is generated for every block"
         )]
         impl #krate::Server for #ty {
             const KIND: &'static str = #kind;
@@ -242,7 +242,7 @@ fn lifecycle(server: &Server) -> TokenStream {
                 #pattern: Self::Args,
                 __ctx: &mut #krate::Context<Self>,
             ) -> ::core::result::Result<Self, #krate::ExitReason> {
-                let __server = #made;
+                let __server = #state;
                 #(#timers)*
                 ::core::result::Result::Ok(__server)
             }
@@ -266,15 +266,15 @@ fn info(server: &Server) -> Option<TokenStream> {
             quote!(#(#cfgs)* #krate::Info::Timer(#key) => { #fired; })
         })
         .collect();
-    let informed = server.role(Role::Info).next();
-    if timers.is_empty() && informed.is_none() {
+    let info_handler = server.role(Role::Info).next();
+    if timers.is_empty() && info_handler.is_none() {
         return None;
     }
-    let rest = informed.map_or_else(
+    let rest = info_handler.map_or_else(
         || quote!(__other => ::core::mem::drop(__other),),
         |method| {
-            let informed = invoke(server, method, &quote!(__other));
-            quote!(__other => { #informed; })
+            let info_handler = invoke(server, method, &quote!(__other));
+            quote!(__other => { #info_handler; })
         },
     );
     Some(quote! {
@@ -332,13 +332,13 @@ fn handle(server: &Server) -> TokenStream {
         (quote!(#krate::Address<#ty>), quote!(spawn_remote))
     };
     let doc = if server.options.local {
-        format!("Talks to a `{}` process on this node. Cheap to clone.", server.name)
+        format!("A handle to a `{}` process on this node. Cheap to clone.", server.name)
     } else {
-        format!("Talks to a `{}` process, on this node or another. Cheap to clone.", server.name)
+        format!("A handle to a `{}` process, on this node or another. Cheap to clone.", server.name)
     };
     let init = server.role(Role::Init).next().expect("checked: there is one init");
     let names: Vec<_> = init.values().map(|(name, _)| name).collect();
-    let types: Vec<_> = init.values().map(|(_, ty)| without_self(ty, &server.ty)).collect();
+    let types: Vec<_> = init.values().map(|(_, ty)| replace_self(ty, &server.ty)).collect();
     let pattern = args_pattern(init);
     let methods = server.messages().map(|method| handle_method(server, method));
     let from_remote = (!server.options.local).then(|| {
@@ -446,22 +446,22 @@ fn handle_method(server: &Server, method: &Method) -> TokenStream {
         (&method.name, &method.cfgs, &method.docs, &method.visibility);
     let message = message_name(server, method);
     let names: Vec<_> = method.values().map(|(name, _)| name).collect();
-    let types: Vec<_> = method.values().map(|(_, ty)| without_self(ty, &server.ty)).collect();
+    let types: Vec<_> = method.values().map(|(_, ty)| replace_self(ty, &server.ty)).collect();
     let default_doc = docs.is_empty().then(|| {
-        let doc = format!("Has the process run `{}::{name}`.", server.name);
+        let doc = format!("Runs `{}::{name}` in the process.", server.name);
         quote!(#[doc = #doc])
     });
     let (output, errors, send) = if matches!(method.role, Role::Call) {
         let reply = method.output.as_ref().map_or_else(
             || quote!(()),
             |output| {
-                let output = without_self(output, &server.ty);
+                let output = replace_self(output, &server.ty);
                 quote!(#output)
             },
         );
         (
             quote!(::core::result::Result<#reply, #krate::CallError>),
-            "`CallError`, which tells whether the process may have acted.",
+            "`CallError`, which reports whether the process may have acted.",
             quote!(self.address.call_within(#message { #(#names),* }, self.within).await),
         )
     } else {

@@ -22,10 +22,11 @@ pub(crate) enum Role {
     Summary,
 }
 
-const WORDS: [&str; 7] = ["init", "call", "cast", "timer", "info", "terminate", "summary"];
+const ROLE_ATTRIBUTES: [&str; 7] =
+    ["init", "call", "cast", "timer", "info", "terminate", "summary"];
 
 /// Names from similar libraries that a newcomer may try, each with the attribute to suggest.
-const OTHERS: [(&str, &str); 10] = [
+const ATTRIBUTE_SYNONYMS: [(&str, &str); 10] = [
     ("handle", "call"),
     ("handler", "call"),
     ("message", "call"),
@@ -67,7 +68,7 @@ pub(crate) enum Arg {
     /// The process's context.
     Context,
     /// The callback's input: the `Info` or the exit reason.
-    Subject,
+    CallbackInput,
 }
 
 /// A method with a role.
@@ -97,7 +98,10 @@ impl Method {
             );
         }
         if let Safety::Unsafe(unsafety) = &signature.safety {
-            return refuse(unsafety.span(), "is unsafe; a handle could not promise what it needs");
+            return refuse(
+                unsafety.span(),
+                "is unsafe; a generated handle cannot uphold its safety conditions",
+            );
         }
         if let Some(constness) = &signature.constness {
             return refuse(constness.span(), "is const; a server's methods run in its process");
@@ -108,7 +112,7 @@ impl Method {
         if let Some(asyncness) = &signature.asyncness
             && matches!(role, Role::Summary)
         {
-            return refuse(asyncness.span(), "is async; a summary only reads the state it has");
+            return refuse(asyncness.span(), "is async; a summary must be synchronous");
         }
         check_receiver(&role, method)?;
         let args = read_args(&role, method, local)?;
@@ -144,7 +148,7 @@ impl Method {
     pub(crate) fn values(&self) -> impl Iterator<Item = (&Ident, &Type)> {
         self.args.iter().filter_map(|arg| match arg {
             Arg::Value { name, ty } => Some((name, &**ty)),
-            Arg::Context | Arg::Subject => None,
+            Arg::Context | Arg::CallbackInput => None,
         })
     }
 }
@@ -153,28 +157,31 @@ fn take_role(method: &mut ImplItemFn) -> syn::Result<Option<Role>> {
     let name = method.sig.ident.clone();
     let mut found: Option<(Role, &'static str)> = None;
     let mut kept = Vec::new();
-    let mut wrong: Option<Error> = None;
+    let mut invalid: Option<Error> = None;
     for attr in std::mem::take(&mut method.attrs) {
         let word = attr.path().get_ident().map(Ident::to_string).unwrap_or_default();
-        let Some(&ours) = WORDS.iter().find(|&&ours| ours == word) else {
-            match meant(&word) {
+        let Some(&ours) = ROLE_ATTRIBUTES.iter().find(|&&ours| ours == word) else {
+            match suggestion(&word) {
                 // Report and remove a likely typo. The compiler would only say that the attribute
                 // is unknown.
-                Some(meant) => {
-                    wrong.get_or_insert_with(|| Error::new(
-                        attr.span(),
-                        format!(
-                            "unknown attribute `#[{word}]` on `{name}`; did you mean `#[{meant}]`? \
-                             A server knows init, call, cast, timer, info, terminate and summary"
-                        ),
-                    ));
+                Some(suggestion) => {
+                    invalid.get_or_insert_with(|| {
+                        Error::new(
+                            attr.span(),
+                            format!(
+                                "unknown attribute `#[{word}]` on `{name}`; did you mean \
+                             `#[{suggestion}]`? The attributes are init, call, cast, timer, info, \
+                             terminate and summary"
+                            ),
+                        )
+                    });
                 }
                 None => kept.push(attr),
             }
             continue;
         };
         if let Some((_, first)) = found {
-            wrong.get_or_insert_with(|| {
+            invalid.get_or_insert_with(|| {
                 Error::new(
                     attr.span(),
                     format!(
@@ -187,12 +194,12 @@ fn take_role(method: &mut ImplItemFn) -> syn::Result<Option<Role>> {
         match read_role(ours, &attr, &name) {
             Ok(role) => found = Some((role, ours)),
             Err(error) => {
-                wrong.get_or_insert(error);
+                invalid.get_or_insert(error);
             }
         }
     }
     method.attrs = kept;
-    match wrong {
+    match invalid {
         Some(error) => Err(error),
         None => Ok(found.map(|(role, _)| role)),
     }
@@ -223,7 +230,7 @@ fn read_timer(attr: &Attribute, name: &Ident) -> syn::Result<Option<Duration>> {
     attr.parse_nested_meta(|meta| {
         if !meta.path.is_ident("every") {
             return Err(meta.error(format!(
-                "the timer `{name}` has an unknown option; it knows `every = \"30s\"`"
+                "the timer `{name}` has an unknown option; expected `every = \"30s\"`"
             )));
         }
         let text: LitStr = meta.value()?.parse()?;
@@ -257,15 +264,15 @@ fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// Suggests the attribute that `word` is probably a typo or synonym of.
-fn meant(word: &str) -> Option<&'static str> {
+fn suggestion(word: &str) -> Option<&'static str> {
     // Built-in attributes are never typos, even if they resemble ours.
     if word.is_empty() || ["cold", "test", "cfg", "doc", "inline"].contains(&word) {
         return None;
     }
-    if let Some((_, ours)) = OTHERS.iter().find(|(other, _)| *other == word) {
+    if let Some((_, ours)) = ATTRIBUTE_SYNONYMS.iter().find(|(other, _)| *other == word) {
         return Some(ours);
     }
-    WORDS.into_iter().find(|ours| distance(word, ours) <= 1 + ours.len() / 6)
+    ROLE_ATTRIBUTES.into_iter().find(|ours| distance(word, ours) <= 1 + ours.len() / 6)
 }
 
 /// Returns the Levenshtein distance between `a` and `b`.
@@ -291,19 +298,20 @@ fn check_receiver(role: &Role, method: &ImplItemFn) -> syn::Result<()> {
         (Role::Init, None) => Ok(()),
         (Role::Init, Some(receiver)) => Err(Error::new(
             receiver.span(),
-            format!("`{name}` makes the state, so it cannot take `self`"),
+            format!("`{name}` creates the state, so it cannot take `self`"),
         )),
         (_, None) => Err(Error::new(
             name.span(),
             format!(
-                "`{name}` has no `self`; a `#[{word}]` works on the state, take `&mut self` or `&self`"
+                "`{name}` has no `self`; a `#[{word}]` works on the state, take `&mut self` or \
+                 `&self`"
             ),
         )),
         (_, Some(receiver)) if !matches!(receiver.kind, ReceiverKind::Reference(..)) => {
             Err(Error::new(
                 receiver.span(),
                 format!(
-                    "`{name}` takes the state away; a `#[{word}]` takes `&mut self` or `&self`"
+                    "`{name}` takes `self` by value; a `#[{word}]` takes `&mut self` or `&self`"
                 ),
             ))
         }
@@ -323,14 +331,14 @@ fn read_args(role: &Role, method: &ImplItemFn, local: bool) -> syn::Result<Vec<A
     let name = &method.sig.ident;
     let mut args = Vec::new();
     let mut has_context = false;
-    let mut has_subject = false;
+    let mut has_input = false;
     for arg in &method.sig.inputs {
         let FnArg::Typed(arg) = arg else { continue };
         if is_context(&arg.ty) {
             if matches!(role, Role::Summary) {
                 return Err(Error::new(
                     arg.span(),
-                    format!("`{name}` is a summary and gets no context"),
+                    format!("`{name}` is a summary and cannot take the context"),
                 ));
             }
             if std::mem::replace(&mut has_context, true) {
@@ -344,37 +352,37 @@ fn read_args(role: &Role, method: &ImplItemFn, local: bool) -> syn::Result<Vec<A
                 args.push(read_value(role, name, arg, local)?);
             }
             Role::Info | Role::Terminate => {
-                if std::mem::replace(&mut has_subject, true) {
-                    return Err(Error::new(arg.span(), subject_wanted(role, name)));
+                if std::mem::replace(&mut has_input, true) {
+                    return Err(Error::new(arg.span(), callback_signature_error(role, name)));
                 }
-                let wrong = match role {
+                let invalid = match role {
                     Role::Terminate => !matches!(&*arg.ty, Type::Reference(_)),
                     _ => matches!(&*arg.ty, Type::Reference(_)),
                 };
-                if wrong {
-                    return Err(Error::new(arg.ty.span(), subject_wanted(role, name)));
+                if invalid {
+                    return Err(Error::new(arg.ty.span(), callback_signature_error(role, name)));
                 }
-                args.push(Arg::Subject);
+                args.push(Arg::CallbackInput);
             }
             Role::Timer(_) | Role::Summary => {
                 let word = role.word();
                 return Err(Error::new(
                     arg.span(),
                     format!(
-                        "`{name}` is a {word} and there is nobody to give it `{}`",
+                        "`{name}` is a {word} and cannot take the argument `{}`",
                         quote::quote!(#arg)
                     ),
                 ));
             }
         }
     }
-    if matches!(role, Role::Info) && !has_subject {
-        return Err(Error::new(name.span(), subject_wanted(role, name)));
+    if matches!(role, Role::Info) && !has_input {
+        return Err(Error::new(name.span(), callback_signature_error(role, name)));
     }
     Ok(args)
 }
 
-fn subject_wanted(role: &Role, name: &Ident) -> String {
+fn callback_signature_error(role: &Role, name: &Ident) -> String {
     match role {
         Role::Terminate => {
             format!("`{name}` may take the reason as `&ExitReason` and the context, nothing else")
@@ -388,7 +396,8 @@ fn read_value(role: &Role, method: &Ident, arg: &syn::PatType, local: bool) -> s
         return Err(Error::new(
             arg.pat.span(),
             format!(
-                "`{method}` takes an argument apart; give it a name, it names a field of the message"
+                "`{method}` destructures an argument; give it a name, which becomes a field of \
+                 the message"
             ),
         ));
     };
@@ -399,8 +408,8 @@ fn read_value(role: &Role, method: &Ident, arg: &syn::PatType, local: bool) -> s
         ));
     }
     let name = pattern.ident.clone();
-    let travels = role.is_message() && !local;
-    check_owned(&arg.ty, travels, |what| {
+    let is_remote = role.is_message() && !local;
+    check_owned(&arg.ty, is_remote, |what| {
         format!(
             "argument `{name}` of `{method}` {what}; a message outlives its sender, so take it \
              by value (`String` instead of `&str`, `Vec<T>` instead of `&[T]`)"
@@ -426,13 +435,13 @@ fn read_output(role: &Role, method: &ImplItemFn, local: bool) -> syn::Result<Opt
         (Role::Cast, Some(ty)) => Err(Error::new(
             ty.span(),
             format!(
-                "`{name}` is a cast and returns a value that nobody would get; make it a \
+                "`{name}` returns a value, but a cast has no reply; make it a \
                  `#[call]`, or return nothing"
             ),
         )),
         (Role::Timer(_) | Role::Info | Role::Terminate, Some(ty)) => Err(Error::new(
             ty.span(),
-            format!("`{name}` returns a value that nobody would get; return nothing"),
+            format!("`{name}` returns a value that would be discarded; return nothing"),
         )),
         (Role::Summary, None) => {
             Err(Error::new(name.span(), format!("`{name}` is a summary and must return `String`")))
@@ -461,8 +470,8 @@ fn is_context(ty: &Type) -> bool {
 
 /// Rejects types that cannot be stored or sent: borrowed data, raw pointers, `impl Trait` and
 /// inferred types.
-fn check_owned(ty: &Type, travels: bool, why: impl Fn(&str) -> String) -> syn::Result<()> {
-    let mut finder = Borrowed { travels, found: None };
+fn check_owned(ty: &Type, is_remote: bool, why: impl Fn(&str) -> String) -> syn::Result<()> {
+    let mut finder = BorrowFinder { is_remote, found: None };
     finder.visit_type_mut(&mut ty.clone());
     match finder.found {
         Some((span, what)) => Err(Error::new(span, why(what))),
@@ -470,50 +479,50 @@ fn check_owned(ty: &Type, travels: bool, why: impl Fn(&str) -> String) -> syn::R
     }
 }
 
-struct Borrowed {
-    travels: bool,
+struct BorrowFinder {
+    is_remote: bool,
     found: Option<(proc_macro2::Span, &'static str)>,
 }
 
-impl Borrowed {
-    fn note(&mut self, span: proc_macro2::Span, what: &'static str) {
+impl BorrowFinder {
+    fn record(&mut self, span: proc_macro2::Span, what: &'static str) {
         self.found.get_or_insert((span, what));
     }
 }
 
-impl VisitMut for Borrowed {
+impl VisitMut for BorrowFinder {
     fn visit_type_mut(&mut self, ty: &mut Type) {
         match ty {
             Type::Reference(reference) => {
                 let is_static =
                     reference.lifetime.as_ref().is_some_and(|lifetime| lifetime.ident == "static");
                 if !is_static {
-                    self.note(reference.span(), "is borrowed");
-                } else if self.travels {
-                    self.note(
+                    self.record(reference.span(), "is borrowed");
+                } else if self.is_remote {
+                    self.record(
                         reference.span(),
                         "is a reference, which cannot come from another node",
                     );
                 }
             }
-            Type::ImplTrait(_) => self.note(ty.span(), "is an `impl Trait`, not one type"),
-            Type::Infer(_) => self.note(ty.span(), "has no type"),
-            Type::Ptr(_) => self.note(ty.span(), "is a raw pointer"),
+            Type::ImplTrait(_) => self.record(ty.span(), "is an `impl Trait`, not one type"),
+            Type::Infer(_) => self.record(ty.span(), "has no type"),
+            Type::Ptr(_) => self.record(ty.span(), "is a raw pointer"),
             _ => visit_mut::visit_type_mut(self, ty),
         }
     }
 
     fn visit_lifetime_mut(&mut self, lifetime: &mut syn::Lifetime) {
         if lifetime.ident != "static" {
-            self.note(lifetime.span(), "is borrowed");
+            self.record(lifetime.span(), "is borrowed");
         }
     }
 }
 
 /// Replaces `Self` with the server's type, for types that are used outside the block.
-pub(crate) fn without_self(ty: &Type, server: &Type) -> Type {
-    struct Spell<'a>(&'a Type);
-    impl VisitMut for Spell<'_> {
+pub(crate) fn replace_self(ty: &Type, server: &Type) -> Type {
+    struct SelfReplacer<'a>(&'a Type);
+    impl VisitMut for SelfReplacer<'_> {
         fn visit_type_mut(&mut self, ty: &mut Type) {
             if let Type::Path(path) = ty
                 && path.qself.is_none()
@@ -526,6 +535,6 @@ pub(crate) fn without_self(ty: &Type, server: &Type) -> Type {
         }
     }
     let mut ty = ty.clone();
-    Spell(server).visit_type_mut(&mut ty);
+    SelfReplacer(server).visit_type_mut(&mut ty);
     ty
 }

@@ -21,7 +21,7 @@ pub(crate) struct Options {
 
 impl Parse for Options {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        let default = syn::parse_str("::purlin::process").expect("it is a path");
+        let default = syn::parse_str("::purlin::process").expect("the default crate path is valid");
         let mut options = Self { krate: default, local: false, kind: None, handle: None };
         while !input.is_empty() {
             if input.peek(Token![crate]) {
@@ -44,7 +44,7 @@ impl Parse for Options {
                         return Err(Error::new(
                             key.span(),
                             format!(
-                                "unknown option `{other}`; `#[server]` knows `local`, \
+                                "unknown option `{other}`; `#[server]` accepts `local`, \
                                  `kind = \"..\"`, `handle = \"..\"` and `crate = \"..\"`"
                             ),
                         ));
@@ -72,7 +72,7 @@ pub(crate) struct Server {
 }
 
 /// A block that failed validation, with its errors.
-pub(crate) struct Refused {
+pub(crate) struct InvalidBlock {
     pub(crate) error: Error,
     pub(crate) block: ItemImpl,
     /// Whether the block's type is valid for a server. If so, the block is still emitted, so that
@@ -84,23 +84,25 @@ pub(crate) struct Refused {
 const HANDLE_METHODS: [&str; 6] = ["spawn", "spawn_with", "within", "address", "pid", "clone"];
 
 impl Server {
-    pub(crate) fn read(options: Options, mut block: ItemImpl) -> Result<Self, Box<Refused>> {
+    pub(crate) fn read(options: Options, mut block: ItemImpl) -> Result<Self, Box<InvalidBlock>> {
         let name = match block_name(&block) {
             Ok(name) => name,
-            Err(error) => return Err(Box::new(Refused { error, block, could_be_server: false })),
+            Err(error) => {
+                return Err(Box::new(InvalidBlock { error, block, could_be_server: false }));
+            }
         };
         let mut errors = Errors(None);
-        let tries_init = tries_init(&block);
+        let has_init_attribute = has_init_attribute(&block);
         let mut methods = Vec::new();
         for item in &mut block.items {
             if let ImplItem::Fn(method) = item {
                 let read = Method::take(method, options.local);
-                methods.extend(errors.note(read).flatten());
+                methods.extend(errors.record(read).flatten());
             }
         }
-        errors.note(check_together(&block, &methods, tries_init));
+        errors.record(check_method_set(&block, &methods, has_init_attribute));
         if let Some(error) = errors.0 {
-            return Err(Box::new(Refused { error, block, could_be_server: true }));
+            return Err(Box::new(InvalidBlock { error, block, could_be_server: true }));
         }
         let visibility = most_visible(&methods);
         Ok(Self { options, ty: (*block.self_ty).clone(), block, name, methods, visibility })
@@ -123,7 +125,7 @@ impl Server {
 struct Errors(Option<Error>);
 
 impl Errors {
-    fn note<T>(&mut self, result: syn::Result<T>) -> Option<T> {
+    fn record<T>(&mut self, result: syn::Result<T>) -> Option<T> {
         match (result, &mut self.0) {
             (Ok(value), _) => Some(value),
             (Err(error), Some(errors)) => {
@@ -140,8 +142,7 @@ impl Errors {
 
 fn block_name(block: &ItemImpl) -> syn::Result<Ident> {
     if let Some((path, _)) = &block.trait_ {
-        let message =
-            "`#[server]` goes on a plain `impl Type` block, not on an implementation of a trait";
+        let message = "`#[server]` needs an inherent `impl Type` block, not a trait implementation";
         return Err(Error::new(path.span(), message));
     }
     if !block.generics.params.is_empty() {
@@ -152,46 +153,53 @@ fn block_name(block: &ItemImpl) -> syn::Result<Ident> {
     let Type::Path(path) = &*block.self_ty else {
         return Err(Error::new(
             block.self_ty.span(),
-            "`#[server]` needs a struct or enum of yours",
+            "`#[server]` needs a struct or enum that this crate defines",
         ));
     };
     let last = path.path.segments.last().expect("a path has a segment");
     if !last.arguments.is_none() {
         let message = "a server cannot have type parameters: its messages need one name on the wire; \
-                       put `#[server]` on a struct of its own around the type";
+                       put `#[server]` on a struct that wraps the type";
         return Err(Error::new(last.arguments.span(), message));
     }
     Ok(last.ident.clone())
 }
 
-fn check_together(block: &ItemImpl, methods: &[Method], tries_init: bool) -> syn::Result<()> {
+fn check_method_set(
+    block: &ItemImpl,
+    methods: &[Method],
+    has_init_attribute: bool,
+) -> syn::Result<()> {
     let mut errors = Errors(None);
     for role in [Role::Init, Role::Info, Role::Terminate, Role::Summary] {
         let mut of_role = methods.iter().filter(|method| method.role.is(&role));
         let first = of_role.next();
         if let Some(second) = of_role.next() {
             let word = role.word();
-            let first = &first.expect("there is a second").name;
-            errors.note::<()>(Err(Error::new(
+            let first = &first.expect("a second method implies a first").name;
+            errors.record::<()>(Err(Error::new(
                 second.name.span(),
-                format!("`{}` is a second `#[{word}]`; `{first}` is one already", second.name),
+                format!(
+                    "`{}` is a second `#[{word}]`; `{first}` already has that role",
+                    second.name
+                ),
             )));
-        } else if first.is_none() && matches!(role, Role::Init) && !tries_init {
-            let message = "a server needs a method marked `#[init]` that makes the state";
-            errors.note::<()>(Err(Error::new(block.self_ty.span(), message)));
+        } else if first.is_none() && matches!(role, Role::Init) && !has_init_attribute {
+            let message = "a server needs a method marked `#[init]` that creates the state";
+            errors.record::<()>(Err(Error::new(block.self_ty.span(), message)));
         }
     }
     let mut messages: BTreeMap<String, &Ident> = BTreeMap::new();
     for method in methods.iter().filter(|method| method.role.is_message()) {
         let name = &method.name;
         if HANDLE_METHODS.contains(&name.to_string().as_str()) {
-            errors.note::<()>(Err(Error::new(
+            errors.record::<()>(Err(Error::new(
                 name.span(),
-                format!("`{name}` is a method every handle has; call this one something else"),
+                format!("`{name}` is reserved by the generated handle; rename the method"),
             )));
         }
         if let Some(other) = messages.insert(method.camel(), name) {
-            errors.note::<()>(Err(Error::new(
+            errors.record::<()>(Err(Error::new(
                 name.span(),
                 format!(
                     "`{name}` and `{other}` would both become the message `{}`; rename one",
@@ -205,7 +213,7 @@ fn check_together(block: &ItemImpl, methods: &[Method], tries_init: bool) -> syn
 
 /// Whether any method is marked `#[init]`, valid or not. An invalid one must not also be reported
 /// as missing.
-fn tries_init(block: &ItemImpl) -> bool {
+fn has_init_attribute(block: &ItemImpl) -> bool {
     block.items.iter().any(|item| match item {
         ImplItem::Fn(method) => method.attrs.iter().any(|attr| attr.path().is_ident("init")),
         _ => false,
@@ -231,3 +239,6 @@ fn most_visible(methods: &[Method]) -> Visibility {
 pub(crate) fn call_site() -> Span {
     Span::call_site()
 }
+
+#[cfg(test)]
+mod tests;

@@ -50,7 +50,7 @@ async fn bare_call() -> Duration {
     for _ in 0..CALLS {
         let (reply, answer) = oneshot::channel();
         to.send((1, reply)).await.expect("the server runs");
-        answer.await.expect("the server answers");
+        answer.await.expect("the server replies");
     }
     let took = start.elapsed();
     drop(to);
@@ -89,7 +89,7 @@ async fn purlin_call(processes: Processes) -> Duration {
     let counter = processes.spawn::<Counter>((), options()).await.expect("init succeeds");
     let start = Instant::now();
     for _ in 0..CALLS {
-        counter.call(Add(1)).await.expect("the server answers");
+        counter.call(Add(1)).await.expect("the server replies");
     }
     let took = start.elapsed();
     counter.drain();
@@ -104,7 +104,7 @@ async fn purlin_cast(processes: Processes) -> Duration {
         counter.cast(Add(1)).await.expect("the server runs");
     }
     let took = start.elapsed();
-    let sum = counter.call(Add(0)).await.expect("the server answers");
+    let sum = counter.call(Add(0)).await.expect("the server replies");
     assert_eq!(sum, u64::from(CASTS));
     took / CASTS
 }
@@ -144,7 +144,7 @@ fn median(mut all: Vec<Duration>) -> Duration {
 }
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "the figures are the point")]
+#[expect(clippy::print_stdout, reason = "the example prints its measurements")]
 async fn main() {
     let rounds = std::env::args().nth(1).and_then(|text| text.parse().ok()).unwrap_or(7);
     let processes = Processes::for_tests();

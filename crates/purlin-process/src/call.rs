@@ -21,8 +21,8 @@ use crate::{
     current_trace,
     deadline::PRECISE_BELOW,
     mailbox::{
-        Refused,
-        envelope::{Asked, Body, Handling, far},
+        PushError,
+        envelope::{Body, HandlerFuture, QueuedCall, no_deadline},
     },
 };
 
@@ -77,12 +77,12 @@ impl<S: Server> ProcessRef<S> {
 enum State<M: Message> {
     Waiting(M),
     Handling,
-    Answered(Result<M::Reply, CallError>),
+    Completed(Result<M::Reply, CallError>),
     /// The caller has taken the reply or dropped the call.
     Finished,
 }
 
-struct Cell<M: Message> {
+struct CallCell<M: Message> {
     slot: Mutex<Slot<M>>,
     within: Duration,
 }
@@ -92,12 +92,12 @@ struct Slot<M: Message> {
     caller: Option<Waker>,
 }
 
-impl<M: Message> Cell<M> {
-    fn answer(&self, answer: Result<M::Reply, CallError>) {
+impl<M: Message> CallCell<M> {
+    fn complete(&self, result: Result<M::Reply, CallError>) {
         let mut slot = self.slot.lock();
         match slot.state {
             State::Waiting(_) | State::Handling => {
-                let old = std::mem::replace(&mut slot.state, State::Answered(answer));
+                let old = std::mem::replace(&mut slot.state, State::Completed(result));
                 let caller = slot.caller.take();
                 drop(slot);
                 if let Some(caller) = caller {
@@ -107,7 +107,7 @@ impl<M: Message> Cell<M> {
                 drop(old);
             }
             // Discard a late reply: the call has already completed or was dropped.
-            State::Answered(_) | State::Finished => {}
+            State::Completed(_) | State::Finished => {}
         }
     }
 
@@ -115,7 +115,7 @@ impl<M: Message> Cell<M> {
         let mut slot = self.slot.lock();
         match std::mem::replace(&mut slot.state, State::Handling) {
             State::Waiting(message) => Some(message),
-            other @ (State::Handling | State::Answered(_) | State::Finished) => {
+            other @ (State::Handling | State::Completed(_) | State::Finished) => {
                 slot.state = other;
                 None
             }
@@ -131,27 +131,27 @@ impl<M: Message> Cell<M> {
     }
 }
 
-impl<S: Handle<M>, M: Message> Asked<S> for Cell<M> {
+impl<S: Handle<M>, M: Message> QueuedCall<S> for CallCell<M> {
     fn handle<'a>(
         self: Arc<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>> {
+    ) -> Option<HandlerFuture<'a>> {
         let message = match server.handle_now(self.start()?, ctx) {
             Ok(reply) => {
-                self.answer(Ok(reply));
+                self.complete(Ok(reply));
                 return None;
             }
             Err(message) => message,
         };
         Some(Box::pin(async move {
             let reply = server.handle(message, ctx).await;
-            self.answer(Ok(reply));
+            self.complete(Ok(reply));
         }))
     }
 
     fn fail(&self, error: CallError) {
-        self.answer(Err(error));
+        self.complete(Err(error));
     }
 
     fn expire(&self) {
@@ -163,7 +163,7 @@ impl<S: Handle<M>, M: Message> Asked<S> for Cell<M> {
         } else {
             CallError::NoReply(self.within)
         };
-        self.answer(Err(error));
+        self.complete(Err(error));
     }
 
     fn name(&self) -> &'static str {
@@ -183,7 +183,8 @@ pub struct Call<'a, S: Handle<M>, M: Message> {
     stage: Stage<'a, S, M>,
 }
 
-type Queueing<'a, M> = Pin<Box<dyn Future<Output = Result<Arc<Cell<M>>, CallError>> + Send + 'a>>;
+type Queueing<'a, M> =
+    Pin<Box<dyn Future<Output = Result<Arc<CallCell<M>>, CallError>> + Send + 'a>>;
 
 enum Stage<'a, S: Server, M: Message> {
     Start(M),
@@ -213,14 +214,14 @@ impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
             return Err(CallError::CallsItself);
         }
         let bytes = message.bytes();
-        let cell = Arc::new(Cell {
+        let cell = Arc::new(CallCell {
             slot: Mutex::new(Slot { state: State::Waiting(message), caller: Some(caller.clone()) }),
             within: self.within,
         });
         let envelope = Envelope {
-            body: Body::Call(Arc::clone(&cell) as Arc<dyn Asked<S>>),
+            body: Body::Call(Arc::clone(&cell) as Arc<dyn QueuedCall<S>>),
             bytes,
-            deadline: far(),
+            deadline: no_deadline(),
             trace: current_trace().map(Box::new),
         };
         let precise = self.within < PRECISE_BELOW;
@@ -230,10 +231,10 @@ impl<'a, S: Handle<M>, M: Message> Call<'a, S, M> {
                 self.stage = Stage::Waiting(Waiting(cell), timer);
                 Ok(())
             }
-            Err(Refused::Closed(_)) => Err(CallError::NoProcess(Callee::Id(self.to.id()))),
-            Err(Refused::Full(envelope, fill)) => {
+            Err(PushError::Closed(_)) => Err(CallError::NoProcess(Callee::Id(self.to.id()))),
+            Err(PushError::Full(envelope, usage)) => {
                 let Overload::Wait(at_most) = process.mailbox.limits.overload else {
-                    return Err(process.overloaded(fill).into());
+                    return Err(process.overloaded(usage).into());
                 };
                 let (to, within) = (self.to, self.within);
                 self.stage = Stage::Queueing(Box::pin(async move {
@@ -276,13 +277,13 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
                     let progress = ready!(coop::poll_proceed(cx));
                     let mut slot = cell.slot.lock();
                     match std::mem::replace(&mut slot.state, State::Finished) {
-                        State::Answered(answer) => {
+                        State::Completed(result) => {
                             progress.made_progress();
                             drop(slot);
                             this.stage = Stage::Done(std::marker::PhantomData);
-                            return Poll::Ready(answer);
+                            return Poll::Ready(result);
                         }
-                        unanswered => slot.state = unanswered,
+                        pending => slot.state = pending,
                     }
                     match &mut slot.caller {
                         Some(caller) => caller.clone_from(cx.waker()),
@@ -291,18 +292,18 @@ impl<S: Handle<M>, M: Message> Future for Call<'_, S, M> {
                     drop(slot);
                     let Some(timer) = timer else { return Poll::Pending };
                     ready!(timer.as_mut().poll(cx));
-                    Asked::<S>::expire(&**cell);
+                    QueuedCall::<S>::expire(&**cell);
                     // The cell now holds a result, which the next iteration returns.
                     *timer = Box::pin(tokio::time::sleep(Duration::MAX));
                 }
-                Stage::Done(_) => panic!("a call was polled after it had its answer"),
+                Stage::Done(_) => panic!("a call was polled after it completed"),
             }
         }
     }
 }
 
 /// The caller's reference to the cell. Dropping it abandons the call.
-struct Waiting<M: Message>(Arc<Cell<M>>);
+struct Waiting<M: Message>(Arc<CallCell<M>>);
 
 impl<M: Message> Drop for Waiting<M> {
     fn drop(&mut self) {

@@ -7,7 +7,7 @@ use purlin_core::{Deadline, Instant, TraceContext};
 use crate::{
     AnyProcess, ExitReason, MonitorId, Monitored, Pid, ProcessId, Processes, Unwatch,
     link::propagation::{self, DownToProcess},
-    process::startup::Ready,
+    process::startup::StartListener,
     timer::Timers,
 };
 
@@ -18,12 +18,12 @@ pub struct Context<S> {
     process: AnyProcess,
     processes: Processes,
     timers: Timers,
-    watching: BTreeMap<MonitorId, Unwatch>,
+    monitors: BTreeMap<MonitorId, Unwatch>,
     pub(crate) stopping: Option<ExitReason>,
     /// The recipient of the start notification. `None` after it was sent.
-    ready: Option<Ready>,
+    ready: Option<StartListener>,
     /// Whether the start notification is deferred beyond the end of `init`.
-    holds_ready: bool,
+    is_ready_deferred: bool,
     pub(crate) deadline: Option<Deadline>,
     pub(crate) trace: Option<TraceContext>,
     server: PhantomData<fn() -> S>,
@@ -34,21 +34,21 @@ impl<S> fmt::Debug for Context<S> {
         f.debug_struct("Context")
             .field("pid", self.pid())
             .field("timers", &self.timers)
-            .field("watching", &self.watching.len())
+            .field("watching", &self.monitors.len())
             .field("stopping", &self.stopping)
             .finish_non_exhaustive()
     }
 }
 
 impl<S> Context<S> {
-    pub(crate) fn new(process: AnyProcess, processes: Processes, ready: Ready) -> Self {
+    pub(crate) fn new(process: AnyProcess, processes: Processes, ready: StartListener) -> Self {
         Self {
             process,
             processes,
             ready: Some(ready),
-            holds_ready: false,
+            is_ready_deferred: false,
             timers: Timers::default(),
-            watching: BTreeMap::new(),
+            monitors: BTreeMap::new(),
             stopping: None,
             deadline: None,
             trace: None,
@@ -151,14 +151,14 @@ impl<S> Context<S> {
         let monitor = self.processes.next_monitor();
         let sink = Arc::new(DownToProcess(self.process.clone()));
         let unwatch = target.watch(monitor, sink);
-        self.watching.insert(monitor, unwatch);
+        self.monitors.insert(monitor, unwatch);
         monitor
     }
 
     /// Cancels a monitor and returns whether it was active. No `Down` from this monitor is
     /// delivered afterwards, even if one is already queued.
     pub fn demonitor(&mut self, monitor: MonitorId) -> bool {
-        self.end_watching(monitor)
+        self.remove_monitor(monitor)
     }
 
     pub(crate) fn process(&self) -> &AnyProcess {
@@ -169,25 +169,25 @@ impl<S> Context<S> {
         self.processes.system().clock.now()
     }
 
-    /// Defers the start notification until [`Context::tell_ready`] is called.
-    pub(crate) fn hold_ready(&mut self) {
-        self.holds_ready = true;
+    /// Defers the start notification until [`Context::notify_ready`] is called.
+    pub(crate) fn defer_ready(&mut self) {
+        self.is_ready_deferred = true;
     }
 
-    pub(crate) fn tell_ready(&mut self) {
+    pub(crate) fn notify_ready(&mut self) {
         if let Some(ready) = self.ready.take() {
-            ready.tell(self.pid(), Ok(()));
+            ready.notify(self.pid(), Ok(()));
         }
     }
 
     pub(crate) fn init_ended(&mut self) {
-        if !self.holds_ready {
-            self.tell_ready();
+        if !self.is_ready_deferred {
+            self.notify_ready();
         }
     }
 
     /// Takes the recipient of the start notification, so that a failed start can be reported to it.
-    pub(crate) fn take_ready(&mut self) -> Option<Ready> {
+    pub(crate) fn take_ready(&mut self) -> Option<StartListener> {
         self.ready.take()
     }
 
@@ -202,8 +202,8 @@ impl<S> Context<S> {
         }
     }
 
-    pub(crate) fn end_watching(&mut self, monitor: MonitorId) -> bool {
-        self.watching.remove(&monitor).is_some()
+    pub(crate) fn remove_monitor(&mut self, monitor: MonitorId) -> bool {
+        self.monitors.remove(&monitor).is_some()
     }
 
     pub(crate) fn take_due_timer(&mut self) -> Option<&'static str> {

@@ -37,7 +37,8 @@ pub enum CallError {
     },
     /// The callee's mailbox is full. Nothing ran. Slow down or retry later.
     #[error(
-        "mailbox full: {messages} messages and {bytes} bytes wait (limits {messages_max} and {bytes_max})"
+        "mailbox full: {messages} messages and {bytes} bytes are queued (limits {messages_max} \
+         and {bytes_max})"
     )]
     Overloaded {
         /// The number of queued messages.
@@ -50,23 +51,23 @@ pub enum CallError {
         bytes_max: usize,
     },
     /// The connection or this node's send window for the remote process is full. Nothing was sent.
-    #[error("the way to node {0} is full")]
+    #[error("the send queue to node {0} is full")]
     Full(NodeId),
     /// The deadline passed before the callee started handling the request. It will never run.
     #[error("not handled within {0:?}; the request was withdrawn")]
     Expired(Duration),
     /// The deadline passed while the callee was handling the request, or after the request left
     /// this node. It may have run or may still run. Retry only if the callee can detect duplicates.
-    #[error("no answer within {0:?}")]
+    #[error("no reply within {0:?}")]
     NoReply(Duration),
     /// The callee exited with the request still waiting in its mailbox. It never ran.
-    #[error("the process exited ({0}) before it looked at the request")]
+    #[error("the process exited ({0}) before it handled the request")]
     ExitedBefore(ExitReason),
     /// The callee exited while handling the request, which may have partly taken effect.
     #[error("the process exited ({0}) while it handled the request")]
     ExitedDuring(ExitReason),
     /// A process called itself, which would deadlock. Nothing ran.
-    #[error("a process cannot call itself: it would wait for itself for ever")]
+    #[error("a process cannot call itself: the call would deadlock")]
     CallsItself,
     /// The callee does not handle messages of this kind (another version, or not spawned for
     /// remote use). Nothing ran.
@@ -97,16 +98,16 @@ pub enum CallError {
         bytes_max: usize,
     },
     /// The callee handled the request, but its reply could not be decoded.
-    #[error("the answer cannot be decoded: {0}")]
+    #[error("the reply cannot be decoded: {0}")]
     ReplyUndecodable(String),
     /// This node has no connection to the callee's node. Nothing was sent.
     #[error("node {0} cannot be reached")]
     Unreachable(NodeId),
     /// The connection broke after the request was sent: it may have run.
-    #[error("the connection to node {0} broke before an answer came")]
+    #[error("the connection to node {0} broke before a reply arrived")]
     Disconnected(NodeId),
     /// The callee's node is draining or shutting down and accepts no new work. Nothing ran.
-    #[error("the node takes no new work: it is draining")]
+    #[error("the node is draining and accepts no new work")]
     Draining,
 }
 
@@ -210,7 +211,8 @@ pub enum CastError {
     },
     /// The target's mailbox is full.
     #[error(
-        "mailbox full: {messages} messages and {bytes} bytes wait (limits {messages_max} and {bytes_max})"
+        "mailbox full: {messages} messages and {bytes} bytes are queued (limits {messages_max} \
+         and {bytes_max})"
     )]
     Overloaded {
         /// The number of queued messages.
@@ -223,7 +225,7 @@ pub enum CastError {
         bytes_max: usize,
     },
     /// The connection or this node's send window for the remote process is full.
-    #[error("the way to node {0} is full")]
+    #[error("the send queue to node {0} is full")]
     Full(NodeId),
     /// The message could not be encoded.
     #[error("the message cannot be encoded: {0}")]
@@ -240,7 +242,7 @@ pub enum CastError {
     #[error("node {0} cannot be reached")]
     Unreachable(NodeId),
     /// The node is draining or shutting down and accepts no new work.
-    #[error("the node takes no new work: it is draining")]
+    #[error("the node is draining and accepts no new work")]
     Draining,
 }
 
@@ -306,10 +308,10 @@ pub enum SpawnError {
         reason: String,
     },
     /// `init` failed, panicked, or was interrupted.
-    #[error("init ended: {0}")]
+    #[error("init exited: {0}")]
     Init(ExitReason),
     /// `init` took longer than [`SpawnOptions::start_within`](crate::SpawnOptions::start_within).
-    #[error("init did not end within {0:?}")]
+    #[error("init did not finish within {0:?}")]
     InitTooSlow(Duration),
     /// The node already runs as many processes as its limits allow.
     #[error("{live} processes are alive; the limit is {processes_max}")]

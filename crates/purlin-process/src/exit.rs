@@ -79,7 +79,7 @@ impl ExitReason {
             .downcast_ref::<&'static str>()
             .map(|text| (*text).to_owned())
             .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "panic without a text".to_owned());
+            .unwrap_or_else(|| "panic without a message".to_owned());
         Self::Panicked(text.into())
     }
 }

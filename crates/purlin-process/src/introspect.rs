@@ -54,7 +54,7 @@ pub enum SummaryError {
     #[error("no process {0}")]
     NoProcess(ProcessId),
     /// The process stayed busy until the timeout.
-    #[error("process {process} gave no summary within {within:?}")]
+    #[error("process {process} returned no summary within {within:?}")]
     Busy {
         /// The process.
         process: ProcessId,
@@ -62,7 +62,7 @@ pub enum SummaryError {
         within: Duration,
     },
     /// Too many summary requests are already pending.
-    #[error("too many summaries of process {0} are asked for already")]
+    #[error("process {0} has too many pending summary requests")]
     TooManyAsk(ProcessId),
 }
 
@@ -72,10 +72,10 @@ impl AnyProcess {
     pub fn info(&self) -> ProcessInfo {
         let control = self.control();
         let core = control.core();
-        let fill = control.fill();
+        let usage = control.usage();
         let limits = control.limits();
         let handling = control.current_name();
-        let (links, monitors) = core.ties.counts();
+        let (links, monitors) = core.relations.counts();
         ProcessInfo {
             pid: core.pid.clone(),
             kind: core.kind,
@@ -83,8 +83,8 @@ impl AnyProcess {
             parent: core.parent,
             phase: core.phase(),
             handling: (!handling.is_empty()).then_some(handling),
-            mailbox_messages: fill.messages,
-            mailbox_bytes: fill.bytes,
+            mailbox_messages: usage.messages,
+            mailbox_bytes: usage.bytes,
             mailbox_messages_max: limits.messages_max,
             mailbox_bytes_max: limits.bytes_max,
             handled: control.handled(),
@@ -106,15 +106,15 @@ impl AnyProcess {
     /// # Cancel safety
     /// Dropping the future drops the summary.
     pub async fn summary(&self, within: Duration) -> Result<String, SummaryError> {
-        let (tell, told) = oneshot::channel();
-        if !self.control().raise(Signal::Summarize(tell)) {
+        let (sender, receiver) = oneshot::channel();
+        if !self.control().raise(Signal::Summarize(sender)) {
             return Err(if self.is_alive() {
                 SummaryError::TooManyAsk(self.id())
             } else {
                 SummaryError::NoProcess(self.id())
             });
         }
-        match tokio::time::timeout(within, told).await {
+        match tokio::time::timeout(within, receiver).await {
             Ok(Ok(summary)) => Ok(summary),
             Ok(Err(_)) => Err(SummaryError::NoProcess(self.id())),
             Err(_) => Err(SummaryError::Busy { process: self.id(), within }),

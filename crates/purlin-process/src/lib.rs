@@ -7,22 +7,25 @@
 //!
 //! # How to use it
 //! ```
+//! # mod purlin { pub use purlin_process as process; }
 //! use std::collections::BTreeMap;
-//! use purlin_process::{ChildSpec, Processes, SpawnOptions, Strategy, SupervisorSpec};
+//! use purlin::process::{ChildSpec, Processes, SpawnOptions, Strategy, SupervisorSpec};
 //!
 //! struct Cart {
 //!     items: BTreeMap<String, u32>,
 //! }
 //!
-//! // With the `purlin` crate it is `#[purlin::server]`, without the argument.
-//! #[purlin_process::server(crate = "::purlin_process")]
+//! # /*
+//! #[purlin::server]
+//! # */
+//! # #[purlin_process::server(crate = "::purlin_process")]
 //! impl Cart {
 //!     #[init]
 //!     fn open() -> Self {
 //!         Self { items: BTreeMap::new() }
 //!     }
 //!
-//!     /// Adds `count` of `sku` and tells how many of it there are now.
+//!     /// Adds `count` of `sku` and returns its new quantity.
 //!     #[call]
 //!     fn add_item(&mut self, sku: String, count: u32) -> u32 {
 //!         let have = self.items.entry(sku).or_default();
@@ -40,12 +43,12 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let processes = Processes::for_tests();
 //!
-//! // A process, and the handle that talks to it, here or from another node.
+//! // Spawn a process. Its handle works on this node and on other nodes.
 //! let cart = CartHandle::spawn(&processes).await?;
 //! assert_eq!(cart.add_item("oak-beam".to_owned(), 2).await?, 2);
 //! cart.clear().await?;
 //!
-//! // Started again when it fails, at most three times in five seconds.
+//! // A supervisor restarts a failed process, at most three times in five seconds.
 //! let child = ChildSpec::remote_server::<Cart>("cart", || ()).options(SpawnOptions::named("cart"));
 //! let shop = processes.supervise(SupervisorSpec::new(Strategy::OneForOne).child(child)).await?;
 //! let cart = CartHandle::from(processes.whereis::<Cart>("cart").ok_or("no cart")?);
@@ -55,6 +58,9 @@
 //! ```
 //!
 //! The macro is optional: you can implement [`Server`] and [`Handle`] directly.
+//!
+//! The modules that do not depend on a server's type ([`AnyProcess`], the registry, the system and
+//! the context) never import those that do (the mailbox, [`ProcessRef`] and the task).
 //!
 //! In reading order:
 //! - [`message`]: [`Message`], [`Server`], [`Handle`], [`Info`]; [`id`]: process identifiers
@@ -70,9 +76,9 @@ pub mod address;
 pub mod call;
 pub mod context;
 pub mod deadline;
+mod deprecated;
 pub mod error;
 pub mod exit;
-mod few;
 pub mod id;
 pub mod introspect;
 pub mod link;
@@ -81,6 +87,7 @@ pub mod message;
 pub mod process;
 pub mod registry;
 pub mod remote;
+mod small_map;
 pub mod supervisor;
 pub mod system;
 pub mod timer;
@@ -101,8 +108,8 @@ pub use process::{AnyProcess, Phase, ProcessRef, SpawnOptions};
 pub use purlin_macros::server;
 pub use registry::{Metadata, RegisterError, Registration, Registry};
 pub use remote::{
-    Answer, ConsumeRoute, Consumed, DecodeError, Encode, EncodeError, Inbound, Outbound,
-    RemoteMessage, RemoteRef, RemoteServer, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Target,
+    ConsumeRoute, Consumed, DecodeError, Encode, EncodeError, Inbound, Outbound, RemoteMessage,
+    RemoteRef, RemoteServer, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Response, Target,
     Undelivered, current_trace, with_trace,
 };
 pub use supervisor::{
@@ -111,6 +118,10 @@ pub use supervisor::{
 };
 pub use system::{InboundCounts, ProcessLimits, Processes, ShutdownReport};
 pub use visit::Visit;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Answer;
 
 /// Support for the code that `#[server]` generates. Do not use it directly.
 #[doc(hidden)]

@@ -28,7 +28,7 @@ pub trait Monitored {
 }
 
 /// A guard that cancels its monitor when dropped.
-#[must_use = "dropping it ends the watching"]
+#[must_use = "dropping the guard cancels the monitor"]
 pub struct Unwatch(Option<Box<dyn FnOnce() + Send + Sync>>);
 
 impl Unwatch {

@@ -26,8 +26,8 @@ use crate::{
     CallError, ExitReason, Info, Server,
     deadline::Deadlines,
     mailbox::{
-        envelope::{Asked, Body, far},
-        limits::Fill,
+        envelope::{Body, QueuedCall, no_deadline},
+        limits::Usage,
         signal::Signal,
     },
 };
@@ -40,9 +40,9 @@ pub use envelope::Envelope;
 pub use limits::{MailboxLimits, Overload};
 
 /// No exit was requested.
-const CALM: u8 = 0;
+const NO_EXIT: u8 = 0;
 /// An exit was requested, but the running callback may finish.
-const POLITE: u8 = 1;
+const GRACEFUL: u8 = 1;
 /// The running callback is cancelled, but `terminate` still runs.
 const EXIT: u8 = 2;
 /// The running callback is cancelled, and `terminate` does not run.
@@ -52,7 +52,7 @@ const KILL: u8 = 3;
 const SIGNALS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Gate {
+enum Admission {
     Open,
     /// New messages are refused. Queued messages are still handled.
     Draining,
@@ -62,7 +62,7 @@ enum Gate {
 struct Queue<S: Server> {
     items: VecDeque<Envelope<S>>,
     bytes: usize,
-    gate: Gate,
+    admission: Admission,
     signals: VecDeque<Signal>,
     /// The waker of the process's task, which is parked or waiting inside a callback.
     waker: Option<Waker>,
@@ -77,7 +77,7 @@ struct Queue<S: Server> {
 struct Batch<S: Server> {
     items: VecDeque<Envelope<S>>,
     /// The call being handled, so that its deadline is honoured while the server is stuck.
-    current: Option<(Arc<dyn Asked<S>>, Instant)>,
+    current: Option<(Arc<dyn QueuedCall<S>>, Instant)>,
     current_name: &'static str,
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct Mailbox<S: Server> {
     /// Whether the gate is open, readable without a lock. Written under the queue lock.
     is_open: AtomicBool,
     signalled: AtomicBool,
-    /// The strongest exit request so far: [`CALM`], [`POLITE`], [`EXIT`] or [`KILL`].
+    /// The strongest exit request so far: [`NO_EXIT`], [`GRACEFUL`], [`EXIT`] or [`KILL`].
     urgency: AtomicU8,
     /// The messages and, below, bytes left in the batch. Written only under the batch lock.
     batch_messages: AtomicUsize,
@@ -96,19 +96,19 @@ pub(crate) struct Mailbox<S: Server> {
     handled: AtomicU64,
     dropped: AtomicU64,
     waiting: AtomicUsize,
-    room: Notify,
+    capacity_freed: Notify,
 }
 
 /// Why a message was refused. Returns the message to the sender.
-pub(crate) enum Refused<S: Server> {
+pub(crate) enum PushError<S: Server> {
     /// The mailbox is full. The sender may wait for capacity.
-    Full(Envelope<S>, Fill),
+    Full(Envelope<S>, Usage),
     Closed(Envelope<S>),
 }
 
 /// Whether the caller must register this mailbox with the deadline sweeper.
 #[must_use]
-pub(crate) struct Watch(pub(crate) bool);
+pub(crate) struct NeedsSweep(pub(crate) bool);
 
 /// What the process does next.
 pub(crate) enum Next<S: Server> {
@@ -124,23 +124,23 @@ impl<S: Server> Mailbox<S> {
             queue: Mutex::new(Queue {
                 items: VecDeque::new(),
                 bytes: 0,
-                gate: Gate::Open,
+                admission: Admission::Open,
                 signals: VecDeque::new(),
                 waker: None,
                 parked: false,
-                earliest: far(),
+                earliest: no_deadline(),
                 watched: false,
             }),
             batch: Mutex::new(Batch { items: VecDeque::new(), current: None, current_name: "" }),
             is_open: AtomicBool::new(true),
             signalled: AtomicBool::new(false),
-            urgency: AtomicU8::new(CALM),
+            urgency: AtomicU8::new(NO_EXIT),
             batch_messages: AtomicUsize::new(0),
             batch_bytes: AtomicUsize::new(0),
             handled: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
         }
     }
 
@@ -153,25 +153,25 @@ impl<S: Server> Mailbox<S> {
         mut envelope: Envelope<S>,
         within: Option<Duration>,
         deadlines: &Deadlines,
-    ) -> Result<Watch, Refused<S>> {
+    ) -> Result<NeedsSweep, PushError<S>> {
         let mut evicted = Vec::new();
         let mut queue = self.queue.lock();
-        if queue.gate != Gate::Open {
-            return Err(Refused::Closed(envelope));
+        if queue.admission != Admission::Open {
+            return Err(PushError::Closed(envelope));
         }
-        let fill = self.fill_of(&queue);
-        if fill.messages >= self.limits.messages_max
-            || (fill.messages > 0
-                && fill.bytes.saturating_add(envelope.bytes) > self.limits.bytes_max)
+        let usage = self.usage_of(&queue);
+        if usage.messages >= self.limits.messages_max
+            || (usage.messages > 0
+                && usage.bytes.saturating_add(envelope.bytes) > self.limits.bytes_max)
         {
             if self.limits.overload != Overload::DropOldest {
-                return Err(Refused::Full(envelope, fill));
+                return Err(PushError::Full(envelope, usage));
             }
-            evicted = self.drop_oldest(&mut queue, envelope.bytes, fill);
+            evicted = self.drop_oldest(&mut queue, envelope.bytes, usage);
         }
-        let mut watch = Watch(false);
+        let mut watch = NeedsSweep(false);
         if let Some(within) = within {
-            watch = Watch(!queue.watched);
+            watch = NeedsSweep(!queue.watched);
             envelope.deadline = deadlines.deadline(within, watch.0);
             queue.watched = true;
             queue.earliest = queue.earliest.min(envelope.deadline);
@@ -190,7 +190,7 @@ impl<S: Server> Mailbox<S> {
         }
         // Fail them outside the lock, because notifying a remote caller can re-enter this mailbox.
         for envelope in evicted {
-            envelope.fail(self.overloaded(fill));
+            envelope.fail(self.overloaded(usage));
         }
         Ok(watch)
     }
@@ -199,7 +199,7 @@ impl<S: Server> Mailbox<S> {
     /// links, monitors and timers bounds how many there can be. A closed mailbox drops it.
     pub(crate) fn push_info(&self, info: Info) {
         let mut queue = self.queue.lock();
-        if queue.gate == Gate::Closed {
+        if queue.admission == Admission::Closed {
             return;
         }
         let envelope = Envelope::info(info);
@@ -217,17 +217,17 @@ impl<S: Server> Mailbox<S> {
     /// summary requests are pending.
     pub(crate) fn raise(&self, signal: Signal) -> bool {
         let mut queue = self.queue.lock();
-        if queue.gate == Gate::Closed && !matches!(signal, Signal::Kill) {
+        if queue.admission == Admission::Closed && !matches!(signal, Signal::Kill) {
             return false;
         }
         match &signal {
-            Signal::Kill => self.press(KILL),
-            Signal::Exit(_) => self.press(EXIT),
-            Signal::Stop(_) => self.press(POLITE),
+            Signal::Kill => self.escalate(KILL),
+            Signal::Exit(_) => self.escalate(EXIT),
+            Signal::Stop(_) => self.escalate(GRACEFUL),
             Signal::Drain(_) => {
-                self.press(POLITE);
-                if queue.gate == Gate::Open {
-                    self.shut(&mut queue, Gate::Draining);
+                self.escalate(GRACEFUL);
+                if queue.admission == Admission::Open {
+                    self.restrict_admission(&mut queue, Admission::Draining);
                 }
             }
             Signal::Summarize(_) if queue.signals.len() >= SIGNALS_MAX => return false,
@@ -272,12 +272,12 @@ impl<S: Server> Mailbox<S> {
     }
 
     /// Whether any signal, including a graceful one, has asked the process to exit.
-    pub(crate) fn must_end(&self) -> bool {
-        self.urgency.load(Ordering::Acquire) > CALM
+    pub(crate) fn must_exit(&self) -> bool {
+        self.urgency.load(Ordering::Acquire) > NO_EXIT
     }
 
     /// Takes the next exit signal. A kill comes before all others.
-    pub(crate) fn next_end(&self) -> Option<Signal> {
+    pub(crate) fn next_exit_signal(&self) -> Option<Signal> {
         let mut queue = self.queue.lock();
         queue.signals.retain(|signal| !matches!(signal, Signal::Summarize(_)));
         queue.signals.pop_front()
@@ -294,8 +294,8 @@ impl<S: Server> Mailbox<S> {
             return Next::Empty;
         };
         batch.current_name = envelope.name();
-        if let Body::Call(asked) = &envelope.body {
-            batch.current = Some((Arc::clone(asked), envelope.deadline));
+        if let Body::Call(call) = &envelope.body {
+            batch.current = Some((Arc::clone(call), envelope.deadline));
         }
         self.batch_messages.store(batch.items.len(), Ordering::Relaxed);
         let bytes = self.batch_bytes.load(Ordering::Relaxed);
@@ -304,7 +304,7 @@ impl<S: Server> Mailbox<S> {
         drop(finished);
         self.handled.store(self.handled.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         if self.waiting.load(Ordering::Acquire) > 0 {
-            self.room.notify_one();
+            self.capacity_freed.notify_one();
         }
         Next::Message(envelope)
     }
@@ -325,7 +325,7 @@ impl<S: Server> Mailbox<S> {
         if !queue.signals.is_empty() {
             return Poll::Ready(true);
         }
-        if queue.gate != Gate::Open {
+        if queue.admission != Admission::Open {
             return Poll::Ready(false);
         }
         match &mut queue.waker {
@@ -351,8 +351,8 @@ impl<S: Server> Mailbox<S> {
         self.is_open.load(Ordering::Acquire)
     }
 
-    fn shut(&self, queue: &mut Queue<S>, gate: Gate) {
-        queue.gate = gate;
+    fn restrict_admission(&self, queue: &mut Queue<S>, admission: Admission) {
+        queue.admission = admission;
         self.is_open.store(false, Ordering::Release);
     }
 
@@ -360,7 +360,7 @@ impl<S: Server> Mailbox<S> {
     /// calls with [`CallError::ExitedBefore`].
     pub(crate) fn close(&self, reason: &ExitReason) {
         let mut queue = self.queue.lock();
-        self.shut(&mut queue, Gate::Closed);
+        self.restrict_admission(&mut queue, Admission::Closed);
         queue.bytes = 0;
         queue.parked = false;
         let queued = std::mem::take(&mut queue.items);
@@ -374,19 +374,19 @@ impl<S: Server> Mailbox<S> {
         self.batch_bytes.store(0, Ordering::Relaxed);
         drop(batch);
         drop(queue);
-        if let Some((asked, _)) = current {
-            asked.fail(CallError::ExitedDuring(reason.clone()));
+        if let Some((call, _)) = current {
+            call.fail(CallError::ExitedDuring(reason.clone()));
         }
         for envelope in batched.into_iter().chain(queued) {
             envelope.fail(CallError::ExitedBefore(reason.clone()));
         }
         // Wake the senders that wait for capacity, so that they see the closed mailbox.
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     /// Messages and bytes waiting: the queue and what is left of the batch.
-    pub(crate) fn fill(&self) -> Fill {
-        self.fill_of(&self.queue.lock())
+    pub(crate) fn usage(&self) -> Usage {
+        self.usage_of(&self.queue.lock())
     }
 
     /// Messages taken out to be handled so far.
@@ -405,18 +405,18 @@ impl<S: Server> Mailbox<S> {
     }
 
     /// Waits until the mailbox may have capacity. Can wake spuriously, so the caller must retry.
-    pub(crate) async fn room(&self, seen: Fill) {
+    pub(crate) async fn capacity_freed(&self, seen: Usage) {
         // Register before rechecking the size, so that capacity freed in between is not missed.
-        let notified = self.room.notified();
+        let notified = self.capacity_freed.notified();
         tokio::pin!(notified);
         notified.as_mut().enable();
-        let _count = Count::add(&self.waiting);
+        let _count = WaiterGuard::add(&self.waiting);
         let now = {
             let queue = self.queue.lock();
-            if queue.gate != Gate::Open {
+            if queue.admission != Admission::Open {
                 return;
             }
-            self.fill_of(&queue)
+            self.usage_of(&queue)
         };
         if now.messages < seen.messages || now.bytes < seen.bytes {
             return;
@@ -425,38 +425,38 @@ impl<S: Server> Mailbox<S> {
     }
 
     /// Wakes the next waiting sender if the mailbox still has capacity.
-    pub(crate) fn pass_on_room(&self) {
+    pub(crate) fn wake_next_sender(&self) {
         if self.waiting.load(Ordering::Acquire) > 0 {
-            let fill = self.fill();
-            if fill.messages < self.limits.messages_max && fill.bytes < self.limits.bytes_max {
-                self.room.notify_one();
+            let usage = self.usage();
+            if usage.messages < self.limits.messages_max && usage.bytes < self.limits.bytes_max {
+                self.capacity_freed.notify_one();
             }
         }
     }
 
-    fn press(&self, urgency: u8) {
+    fn escalate(&self, urgency: u8) {
         self.urgency.fetch_max(urgency, Ordering::AcqRel);
     }
 
-    fn fill_of(&self, queue: &Queue<S>) -> Fill {
-        Fill {
+    fn usage_of(&self, queue: &Queue<S>) -> Usage {
+        Usage {
             messages: queue.items.len() + self.batch_messages.load(Ordering::Relaxed),
             bytes: queue.bytes + self.batch_bytes.load(Ordering::Relaxed),
         }
     }
 
-    fn overloaded(&self, fill: Fill) -> CallError {
+    fn overloaded(&self, usage: Usage) -> CallError {
         CallError::Overloaded {
-            messages: fill.messages,
-            bytes: fill.bytes,
+            messages: usage.messages,
+            bytes: usage.bytes,
             messages_max: self.limits.messages_max,
             bytes_max: self.limits.bytes_max,
         }
     }
 
-    fn drop_oldest(&self, queue: &mut Queue<S>, bytes: usize, fill: Fill) -> Vec<Envelope<S>> {
+    fn drop_oldest(&self, queue: &mut Queue<S>, bytes: usize, usage: Usage) -> Vec<Envelope<S>> {
         let mut evicted = Vec::new();
-        let (mut messages, mut left) = (fill.messages, fill.bytes);
+        let (mut messages, mut left) = (usage.messages, usage.bytes);
         let mut batch = self.batch.lock();
         // Notifications from the runtime, such as exits, are never evicted. They are few.
         let fits = |messages: usize, left: usize| {
@@ -503,24 +503,24 @@ fn oldest_message<S: Server>(items: &VecDeque<Envelope<S>>) -> Option<usize> {
 impl<S: Server> Mailbox<S> {
     /// Expires the calls that are due. Returns whether the mailbox needs further sweeps.
     pub(crate) fn sweep(&self, now: Instant) -> bool {
-        let mut expired: Vec<Arc<dyn Asked<S>>> = Vec::new();
+        let mut expired: Vec<Arc<dyn QueuedCall<S>>> = Vec::new();
         let mut queue = self.queue.lock();
         let batch = self.batch.lock();
         if queue.items.is_empty() && batch.items.is_empty() && batch.current.is_none() {
             queue.watched = false;
-            queue.earliest = far();
+            queue.earliest = no_deadline();
             return false;
         }
         drop(batch);
         if now < queue.earliest {
             return true;
         }
-        let mut earliest = far();
+        let mut earliest = no_deadline();
         let mut take_expired = |items: &mut VecDeque<Envelope<S>>| {
             let mut bytes = 0;
             items.retain(|envelope| match &envelope.body {
-                Body::Call(asked) if envelope.deadline <= now => {
-                    expired.push(Arc::clone(asked));
+                Body::Call(call) if envelope.deadline <= now => {
+                    expired.push(Arc::clone(call));
                     bytes += envelope.bytes;
                     false
                 }
@@ -538,9 +538,9 @@ impl<S: Server> Mailbox<S> {
         self.batch_messages.store(batch.items.len(), Ordering::Relaxed);
         let bytes = self.batch_bytes.load(Ordering::Relaxed);
         self.batch_bytes.store(bytes.saturating_sub(freed), Ordering::Relaxed);
-        if let Some((asked, deadline)) = &batch.current {
+        if let Some((call, deadline)) = &batch.current {
             if *deadline <= now {
-                expired.push(Arc::clone(asked));
+                expired.push(Arc::clone(call));
             } else {
                 earliest = earliest.min(*deadline);
             }
@@ -548,26 +548,26 @@ impl<S: Server> Mailbox<S> {
         drop(batch);
         queue.earliest = earliest;
         drop(queue);
-        for asked in &expired {
-            asked.expire();
+        for call in &expired {
+            call.expire();
         }
         if self.waiting.load(Ordering::Acquire) > 0 && !expired.is_empty() {
-            self.room.notify_one();
+            self.capacity_freed.notify_one();
         }
         true
     }
 }
 
-struct Count<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Count<'a> {
+impl<'a> WaiterGuard<'a> {
     fn add(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::AcqRel);
         Self(count)
     }
 }
 
-impl Drop for Count<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }

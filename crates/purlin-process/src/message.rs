@@ -42,7 +42,8 @@ pub trait Message: Send + Sized + 'static {
 /// Use a process for concurrency, fault isolation or lifetime management, not to group functions.
 ///
 /// ```
-/// use purlin_process::{Context, ExitReason, Handle, Message, Processes, Server, SpawnOptions};
+/// # mod purlin { pub use purlin_process as process; }
+/// use purlin::process::{Context, ExitReason, Handle, Message, Processes, Server, SpawnOptions};
 ///
 /// struct Counter(u64);
 /// struct Add(u64);

@@ -18,7 +18,7 @@ use std::{
 
 use parking_lot::RwLock;
 
-use crate::{AnyProcess, ProcessId, link::relations::Registered};
+use crate::{AnyProcess, ProcessId, link::relations::RegistryKey};
 
 /// The most bytes a name or key may have.
 pub const REGISTERED_BYTES_MAX: usize = 255;
@@ -75,13 +75,13 @@ pub enum RegisterError {
         by: ProcessId,
     },
     /// The process to register has ended.
-    #[error("process {0} has ended")]
+    #[error("process {0} has exited")]
     NoProcess(ProcessId),
     /// The name or key is empty or too long.
-    #[error("a name of {0} bytes; it needs 1 to {REGISTERED_BYTES_MAX}")]
+    #[error("name of {0} bytes is outside the allowed 1 to {REGISTERED_BYTES_MAX}")]
     Length(usize),
     /// The registry is full.
-    #[error("{REGISTRATIONS_MAX} registrations exist, which is the limit")]
+    #[error("the registry is full: the limit is {REGISTRATIONS_MAX} registrations")]
     TooMany,
 }
 
@@ -121,7 +121,7 @@ impl Registry {
         let process = process.into();
         self.admit(name)?;
         let name: Arc<str> = name.into();
-        let registered = Registered::Name(Arc::clone(&name));
+        let registered = RegistryKey::Name(Arc::clone(&name));
         let mut shard = self.shard(&name).write();
         if let Some(entry) = shard.names.get(&name) {
             return Err(RegisterError::NameTaken {
@@ -131,7 +131,7 @@ impl Registry {
         }
         // The shard lock is held, so a concurrent exit either sees this registration and removes
         // it, or has already begun and rejects it.
-        if !process.control().core().ties.register(registered) {
+        if !process.control().core().relations.register(registered) {
             return Err(RegisterError::NoProcess(process.id()));
         }
         shard.names.insert(name, Entry { process, metadata });
@@ -145,7 +145,7 @@ impl Registry {
             return false;
         };
         self.count.fetch_sub(1, Ordering::Relaxed);
-        entry.process.control().core().ties.unregister(&Registered::Name(name));
+        entry.process.control().core().relations.unregister(&RegistryKey::Name(name));
         true
     }
 
@@ -184,7 +184,7 @@ impl Registry {
             entry.metadata = metadata;
             return Ok(());
         }
-        if !process.control().core().ties.register(Registered::Key(Arc::clone(&key))) {
+        if !process.control().core().relations.register(RegistryKey::Key(Arc::clone(&key))) {
             if members.is_empty() {
                 shard.keys.remove(&key);
             }
@@ -201,7 +201,7 @@ impl Registry {
         let removed = self.shard(key).write().remove_member(key, process.id());
         if let Some(key) = &removed {
             self.count.fetch_sub(1, Ordering::Relaxed);
-            process.control().core().ties.unregister(&Registered::Key(Arc::clone(key)));
+            process.control().core().relations.unregister(&RegistryKey::Key(Arc::clone(key)));
         }
         removed.is_some()
     }
@@ -255,17 +255,17 @@ impl Registry {
         self.len() == 0
     }
 
-    pub(crate) fn remove_all(&self, process: ProcessId, registered: Vec<Registered>) {
+    pub(crate) fn remove_all(&self, process: ProcessId, registered: Vec<RegistryKey>) {
         for registered in registered {
             let mut shard = self.shard(registered.text()).write();
             let removed = match &registered {
-                Registered::Name(name) => match shard.names.get(name) {
+                RegistryKey::Name(name) => match shard.names.get(name) {
                     Some(entry) if entry.process.id() == process => {
                         shard.names.remove(name).is_some()
                     }
                     Some(_) | None => false,
                 },
-                Registered::Key(key) => shard.remove_member(key, process).is_some(),
+                RegistryKey::Key(key) => shard.remove_member(key, process).is_some(),
             };
             if removed {
                 self.count.fetch_sub(1, Ordering::Relaxed);

@@ -14,8 +14,13 @@ pub(crate) mod trace;
 
 pub use encode::{Encode, EncodeError};
 pub use inbound::{
-    Answer, ConsumeRoute, Consumed, DecodeError, Inbound, ReplyRoute, ReplyTo, Target, Undelivered,
+    ConsumeRoute, Consumed, DecodeError, Inbound, ReplyRoute, ReplyTo, Response, Target,
+    Undelivered,
 };
 pub use reference::{Outbound, RemoteRef, RemoteTarget, ReplySlot};
 pub use server::{RemoteMessage, RemoteServer};
 pub use trace::{current_trace, with_trace};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Answer;

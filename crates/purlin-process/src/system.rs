@@ -19,7 +19,7 @@ use crate::{
     deadline::Deadlines,
     link::propagation,
     process::{
-        startup::Birth,
+        startup::Startup,
         untyped::{Control, Core},
     },
 };
@@ -97,9 +97,9 @@ impl System {
     }
 
     /// Counts one more live process, unless the system is full or shutting down.
-    pub(crate) fn reserve(&self) -> Result<CountedLive<'_>, SpawnError> {
+    pub(crate) fn reserve(&self) -> Result<Reservation<'_>, SpawnError> {
         let live = self.live.fetch_add(1, Ordering::AcqRel);
-        let reservation = CountedLive(Some(self));
+        let reservation = Reservation(Some(self));
         if self.shutting_down.load(Ordering::Acquire) {
             return Err(SpawnError::ShuttingDown);
         }
@@ -112,10 +112,10 @@ impl System {
     /// Registers a new process under its id and name, and links it to its parent.
     pub(crate) fn insert(
         &self,
-        reservation: CountedLive<'_>,
+        reservation: Reservation<'_>,
         process: &AnyProcess,
         options: &SpawnOptions,
-        birth: &Birth,
+        startup: &Startup,
     ) -> Result<(), SpawnError> {
         let id = process.id();
         if let Some(name) = &options.name {
@@ -127,8 +127,8 @@ impl System {
         self.spawned.fetch_add(1, Ordering::Relaxed);
         // From here on, the task decrements the live count when it ends.
         reservation.keep();
-        if birth.linked
-            && let Some(parent) = &birth.parent
+        if startup.linked
+            && let Some(parent) = &startup.parent
         {
             propagation::link(parent, process);
         }
@@ -154,7 +154,7 @@ impl System {
             | ExitReason::Killed
             | ExitReason::NoProcess
             | ExitReason::NodeDown(_) => {
-                tracing::debug!(process = %core.pid, kind = core.kind, %reason, "process ended");
+                tracing::debug!(process = %core.pid, kind = core.kind, %reason, "process exited");
             }
         }
     }
@@ -417,10 +417,10 @@ impl Processes {
         self.0.shutting_down.store(true, Ordering::Release);
         let deadline = tokio::time::Instant::now() + within;
         let mut report = ShutdownReport::default();
-        while let Some(root) = self.youngest_root() {
+        while let Some(root) = self.newest_root() {
             root.drain();
-            let patience = deadline.min(tokio::time::Instant::now() + root.0.core().drain_within);
-            if tokio::time::timeout_at(patience, root.exited()).await.is_ok() {
+            let timeout = deadline.min(tokio::time::Instant::now() + root.0.core().drain_within);
+            if tokio::time::timeout_at(timeout, root.exited()).await.is_ok() {
                 report.drained += 1;
                 continue;
             }
@@ -437,10 +437,10 @@ impl Processes {
         report
     }
 
-    fn youngest_root(&self) -> Option<AnyProcess> {
+    fn newest_root(&self) -> Option<AnyProcess> {
         let all = self.all();
-        let lives = |id: ProcessId| all.binary_search_by_key(&id, AnyProcess::id).is_ok();
-        all.iter().rev().find(|process| !process.0.core().parent.is_some_and(lives)).cloned()
+        let is_live = |id: ProcessId| all.binary_search_by_key(&id, AnyProcess::id).is_ok();
+        all.iter().rev().find(|process| !process.0.core().parent.is_some_and(is_live)).cloned()
     }
 }
 
@@ -468,15 +468,15 @@ fn name_refused(name: &str, error: RegisterError) -> SpawnError {
 }
 
 /// A reserved slot in the live process count. Released on drop, unless `keep` is called.
-pub(crate) struct CountedLive<'a>(Option<&'a System>);
+pub(crate) struct Reservation<'a>(Option<&'a System>);
 
-impl CountedLive<'_> {
+impl Reservation<'_> {
     fn keep(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for CountedLive<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         if let Some(system) = self.0 {
             system.live.fetch_sub(1, Ordering::AcqRel);

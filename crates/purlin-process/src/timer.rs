@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_fires_once_and_not_early() {
+    fn a_timer_fires_once_at_its_due_time() {
         let mut timers = Timers::default();
         timers.once("a", at(10));
         assert_eq!(timers.take_due(at(9)), None);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_that_overslept_fires_once_and_keeps_its_rhythm() {
+    fn a_late_interval_timer_merges_its_missed_ticks() {
         let mut timers = Timers::default();
         timers.every("tick", at(0), Duration::from_millis(10));
         assert_eq!(timers.take_due(at(35)), Some("tick"));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_key_replaces_and_cancel_says_whether_there_was_one() {
+    fn a_timer_replaces_the_timer_with_the_same_key() {
         let mut timers = Timers::default();
         timers.once("a", at(1));
         timers.once("a", at(20));

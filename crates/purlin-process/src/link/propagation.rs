@@ -1,19 +1,19 @@
 //! Creates links, and propagates an exit to linked and monitoring processes.
 
 use crate::{
-    AnyProcess, DownSink, ExitReason, Info, MonitorId, Pid, link::relations::Untied,
+    AnyProcess, DownSink, ExitReason, Info, MonitorId, Pid, link::relations::ExitObservers,
     mailbox::signal::Signal,
 };
 
-impl Untied<AnyProcess> {
+impl ExitObservers<AnyProcess> {
     /// Notifies all monitors and linked processes that `pid` exited with `reason`.
-    pub(crate) fn tell(self, pid: &Pid, reason: &ExitReason) {
+    pub(crate) fn notify(self, pid: &Pid, reason: &ExitReason) {
         for (monitor, sink) in self.watchers.into_entries() {
             sink.down(monitor, pid, reason);
         }
         for (_, other) in self.links.into_entries() {
-            if other.control().core().ties.unlink(pid.process) {
-                carry_exit(&other, pid, reason);
+            if other.control().core().relations.unlink(pid.process) {
+                propagate_exit(&other, pid, reason);
             }
         }
     }
@@ -25,20 +25,20 @@ pub(crate) fn link(a: &AnyProcess, b: &AnyProcess) {
         return;
     }
     let (a_core, b_core) = (a.control().core(), b.control().core());
-    if !a_core.ties.link(b.id(), b.clone()) {
-        carry_exit(b, &a_core.pid, &ExitReason::NoProcess);
-    } else if !b_core.ties.link(a.id(), a.clone()) && a_core.ties.unlink(b.id()) {
-        carry_exit(a, &b_core.pid, &ExitReason::NoProcess);
+    if !a_core.relations.link(b.id(), b.clone()) {
+        propagate_exit(b, &a_core.pid, &ExitReason::NoProcess);
+    } else if !b_core.relations.link(a.id(), a.clone()) && a_core.relations.unlink(b.id()) {
+        propagate_exit(a, &b_core.pid, &ExitReason::NoProcess);
     }
 }
 
 /// Removes a link, so that the exit of one process no longer affects the other.
 pub(crate) fn unlink(a: &AnyProcess, b: &AnyProcess) {
-    a.control().core().ties.unlink(b.id());
-    b.control().core().ties.unlink(a.id());
+    a.control().core().relations.unlink(b.id());
+    b.control().core().relations.unlink(a.id());
 }
 
-fn carry_exit(to: &AnyProcess, from: &Pid, reason: &ExitReason) {
+fn propagate_exit(to: &AnyProcess, from: &Pid, reason: &ExitReason) {
     let control = to.control();
     let core = control.core();
     if core.traps_exit() && core.parent == Some(from.process) {

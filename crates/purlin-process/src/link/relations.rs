@@ -4,62 +4,62 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::{DownSink, ExitReason, MonitorId, Pid, ProcessId, few::Few};
+use crate::{DownSink, ExitReason, MonitorId, Pid, ProcessId, small_map::SmallMap};
 
 /// The links, monitors and registrations to notify or remove when a process exits.
 /// `P` is a reference to a linked process.
-pub(crate) struct Ties<P>(Mutex<Tied<P>>);
+pub(crate) struct Relations<P>(Mutex<RelationsState<P>>);
 
-struct Tied<P> {
+struct RelationsState<P> {
     /// Set when the process exits. No link, monitor or registration is added afterwards.
     ended: bool,
-    links: Few<ProcessId, P>,
-    watchers: Few<MonitorId, Arc<dyn DownSink>>,
-    registered: Vec<Registered>,
+    links: SmallMap<ProcessId, P>,
+    watchers: SmallMap<MonitorId, Arc<dyn DownSink>>,
+    registered: Vec<RegistryKey>,
 }
 
 /// The links and monitors of a process that has just exited.
-pub(crate) struct Untied<P> {
-    pub(super) links: Few<ProcessId, P>,
-    pub(super) watchers: Few<MonitorId, Arc<dyn DownSink>>,
+pub(crate) struct ExitObservers<P> {
+    pub(super) links: SmallMap<ProcessId, P>,
+    pub(super) watchers: SmallMap<MonitorId, Arc<dyn DownSink>>,
 }
 
-impl<P> Ties<P> {
+impl<P> Relations<P> {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Tied {
+        Self(Mutex::new(RelationsState {
             ended: false,
-            links: Few::default(),
-            watchers: Few::default(),
+            links: SmallMap::default(),
+            watchers: SmallMap::default(),
             registered: Vec::new(),
         }))
     }
 
     /// Records a registration. Returns `false` if the process has exited and must not be
     /// registered.
-    pub(crate) fn register(&self, registered: Registered) -> bool {
-        let mut tied = self.0.lock();
-        if !tied.ended {
-            tied.registered.push(registered);
+    pub(crate) fn register(&self, registered: RegistryKey) -> bool {
+        let mut state = self.0.lock();
+        if !state.ended {
+            state.registered.push(registered);
         }
-        !tied.ended
+        !state.ended
     }
 
-    pub(crate) fn unregister(&self, registered: &Registered) {
+    pub(crate) fn unregister(&self, registered: &RegistryKey) {
         self.0.lock().registered.retain(|other| other != registered);
     }
 
     pub(crate) fn counts(&self) -> (usize, usize) {
-        let tied = self.0.lock();
-        (tied.links.len(), tied.watchers.len())
+        let state = self.0.lock();
+        (state.links.len(), state.watchers.len())
     }
 
     pub(crate) fn watch(&self, pid: &Pid, monitor: MonitorId, sink: Arc<dyn DownSink>) {
-        let mut tied = self.0.lock();
-        if tied.ended {
-            drop(tied);
+        let mut state = self.0.lock();
+        if state.ended {
+            drop(state);
             sink.down(monitor, pid, &ExitReason::NoProcess);
         } else {
-            tied.watchers.insert(monitor, sink);
+            state.watchers.insert(monitor, sink);
         }
     }
 
@@ -69,11 +69,11 @@ impl<P> Ties<P> {
     }
 
     pub(super) fn link(&self, id: ProcessId, to: P) -> bool {
-        let mut tied = self.0.lock();
-        if !tied.ended {
-            tied.links.insert(id, to);
+        let mut state = self.0.lock();
+        if !state.ended {
+            state.links.insert(id, to);
         }
-        !tied.ended
+        !state.ended
     }
 
     pub(super) fn unlink(&self, from: ProcessId) -> bool {
@@ -81,25 +81,25 @@ impl<P> Ties<P> {
     }
 
     /// Marks the process as exited. New links and monitors fire immediately from now on.
-    pub(crate) fn end(&self) -> (Untied<P>, Vec<Registered>) {
-        let mut tied = self.0.lock();
-        tied.ended = true;
-        let untied = Untied {
-            links: std::mem::take(&mut tied.links),
-            watchers: std::mem::take(&mut tied.watchers),
+    pub(crate) fn end(&self) -> (ExitObservers<P>, Vec<RegistryKey>) {
+        let mut state = self.0.lock();
+        state.ended = true;
+        let observers = ExitObservers {
+            links: std::mem::take(&mut state.links),
+            watchers: std::mem::take(&mut state.watchers),
         };
-        (untied, std::mem::take(&mut tied.registered))
+        (observers, std::mem::take(&mut state.registered))
     }
 }
 
 /// A registration to remove when its process exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Registered {
+pub(crate) enum RegistryKey {
     Name(Arc<str>),
     Key(Arc<str>),
 }
 
-impl Registered {
+impl RegistryKey {
     pub(crate) fn text(&self) -> &str {
         match self {
             Self::Name(text) | Self::Key(text) => text,

@@ -7,16 +7,16 @@ use purlin_core::{Instant, TraceContext};
 use crate::{CallError, Context, Info, Server};
 
 /// A future that borrows the server and its context while one message is handled.
-pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+pub(crate) type HandlerFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// A call that waits in a mailbox or is being handled.
-pub(crate) trait Asked<S: Server>: Send + Sync {
+pub(crate) trait QueuedCall<S: Server>: Send + Sync {
     /// Starts handling the message. Returns `None` if it finished synchronously or was withdrawn.
     fn handle<'a>(
         self: Arc<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>>;
+    ) -> Option<HandlerFuture<'a>>;
     /// Fails the call with `error`, unless it has already completed.
     fn fail(&self, error: CallError);
     /// Fails the call at its deadline. The outcome is "not done" if the message was withdrawn in
@@ -26,21 +26,21 @@ pub(crate) trait Asked<S: Server>: Send + Sync {
 }
 
 /// A message without a local caller: a cast, or any message from another node.
-pub(crate) trait Told<S: Server>: Send {
+pub(crate) trait QueuedMessage<S: Server>: Send {
     /// Starts handling the message. Returns `None` if it finished synchronously.
     fn handle<'a>(
         self: Box<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>>;
+    ) -> Option<HandlerFuture<'a>>;
     /// Notifies the remote caller, if any, that the message was not handled.
     fn fail(self: Box<Self>, error: CallError);
     fn name(&self) -> &'static str;
 }
 
 pub(crate) enum Body<S: Server> {
-    Call(Arc<dyn Asked<S>>),
-    Cast(Box<dyn Told<S>>),
+    Call(Arc<dyn QueuedCall<S>>),
+    Cast(Box<dyn QueuedMessage<S>>),
     Info(Info),
 }
 
@@ -49,7 +49,7 @@ pub(crate) enum Body<S: Server> {
 pub struct Envelope<S: Server> {
     pub(crate) body: Body<S>,
     pub(crate) bytes: usize,
-    /// The caller's deadline, or [`far`] if there is no caller.
+    /// The caller's deadline, or [`no_deadline`] if there is no caller.
     pub(crate) deadline: Instant,
     /// The trace it belongs to; boxed, because most messages have none.
     pub(crate) trace: Option<Box<TraceContext>>,
@@ -64,26 +64,31 @@ impl<S: Server> fmt::Debug for Envelope<S> {
 impl<S: Server> Envelope<S> {
     pub(crate) fn name(&self) -> &'static str {
         match &self.body {
-            Body::Call(asked) => asked.name(),
-            Body::Cast(told) => told.name(),
+            Body::Call(call) => call.name(),
+            Body::Cast(queued) => queued.name(),
             Body::Info(_) => "info",
         }
     }
 
     pub(crate) fn info(info: Info) -> Self {
-        Self { body: Body::Info(info), bytes: size_of::<Info>(), deadline: far(), trace: None }
+        Self {
+            body: Body::Info(info),
+            bytes: size_of::<Info>(),
+            deadline: no_deadline(),
+            trace: None,
+        }
     }
 
     pub(crate) fn fail(self, error: CallError) {
         match self.body {
-            Body::Call(asked) => asked.fail(error),
-            Body::Cast(told) => told.fail(error),
+            Body::Call(call) => call.fail(error),
+            Body::Cast(queued) => queued.fail(error),
             Body::Info(_) => {}
         }
     }
 }
 
 /// An instant in the far future, which stands for "no deadline".
-pub(crate) fn far() -> Instant {
+pub(crate) fn no_deadline() -> Instant {
     Instant::ZERO + Duration::MAX
 }

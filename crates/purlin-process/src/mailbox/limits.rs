@@ -41,7 +41,7 @@ impl Default for MailboxLimits {
 
 /// How full a mailbox is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Fill {
+pub(crate) struct Usage {
     pub(crate) messages: usize,
     pub(crate) bytes: usize,
 }

@@ -7,8 +7,8 @@ use crate::{
     Message, MonitorId, Monitored, Overload, Pid, ProcessId, Processes, Server, Unwatch,
     current_trace,
     mailbox::{
-        Refused,
-        envelope::{Body, Handling, Told, far},
+        PushError,
+        envelope::{Body, HandlerFuture, QueuedMessage, no_deadline},
         signal::Signal,
     },
     process::{typed::Process, untyped::Control},
@@ -69,12 +69,12 @@ impl<S: Server> ProcessRef<S> {
     where
         S: Handle<M>,
     {
-        match self.0.push(told(message), None) {
+        match self.0.push(cast_envelope(message), None) {
             Ok(()) => Ok(()),
-            Err(Refused::Closed(_)) => Err(CastError::NoProcess(Callee::Id(self.id()))),
-            Err(Refused::Full(envelope, fill)) => {
+            Err(PushError::Closed(_)) => Err(CastError::NoProcess(Callee::Id(self.id()))),
+            Err(PushError::Full(envelope, usage)) => {
                 let Overload::Wait(at_most) = self.0.mailbox.limits.overload else {
-                    return Err(self.0.overloaded(fill));
+                    return Err(self.0.overloaded(usage));
                 };
                 // Boxed: this rare wait must not make every cast's future large.
                 Box::pin(self.0.push_within(envelope, at_most, None)).await
@@ -91,10 +91,10 @@ impl<S: Server> ProcessRef<S> {
     where
         S: Handle<M>,
     {
-        match self.0.push(told(message), None) {
+        match self.0.push(cast_envelope(message), None) {
             Ok(()) => Ok(()),
-            Err(Refused::Closed(_)) => Err(CastError::NoProcess(Callee::Id(self.id()))),
-            Err(Refused::Full(_, fill)) => Err(self.0.overloaded(fill)),
+            Err(PushError::Closed(_)) => Err(CastError::NoProcess(Callee::Id(self.id()))),
+            Err(PushError::Full(_, usage)) => Err(self.0.overloaded(usage)),
         }
     }
 
@@ -152,6 +152,14 @@ impl<S: Server> From<&ProcessRef<S>> for AnyProcess {
     }
 }
 
+impl AnyProcess {
+    /// The typed reference, if it is a process of type `S`.
+    #[must_use]
+    pub fn downcast<S: Server>(&self) -> Option<ProcessRef<S>> {
+        Arc::clone(&self.0).into_any().downcast().ok().map(ProcessRef)
+    }
+}
+
 impl Processes {
     /// The process of type `S` with the unique name `name`, if it still takes messages.
     #[must_use]
@@ -168,14 +176,14 @@ impl<S: Server> Context<S> {
     }
 }
 
-struct CastOf<M>(M);
+struct LocalCast<M>(M);
 
-impl<S: Handle<M>, M: Message> Told<S> for CastOf<M> {
+impl<S: Handle<M>, M: Message> QueuedMessage<S> for LocalCast<M> {
     fn handle<'a>(
         self: Box<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>> {
+    ) -> Option<HandlerFuture<'a>> {
         let message = server.handle_now(self.0, ctx).err()?;
         Some(Box::pin(async move {
             drop(server.handle(message, ctx).await);
@@ -189,8 +197,13 @@ impl<S: Handle<M>, M: Message> Told<S> for CastOf<M> {
     }
 }
 
-fn told<S: Handle<M>, M: Message>(message: M) -> Envelope<S> {
+fn cast_envelope<S: Handle<M>, M: Message>(message: M) -> Envelope<S> {
     let bytes = message.bytes();
     let trace = current_trace().map(Box::new);
-    Envelope { body: Body::Cast(Box::new(CastOf(message))), bytes, deadline: far(), trace }
+    Envelope {
+        body: Body::Cast(Box::new(LocalCast(message))),
+        bytes,
+        deadline: no_deadline(),
+        trace,
+    }
 }

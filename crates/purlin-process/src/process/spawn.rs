@@ -8,7 +8,7 @@ use crate::{
     AnyProcess, Context, ExitReason, ProcessRef, Processes, RemoteServer, Server, SpawnError,
     SpawnOptions,
     process::{
-        startup::{Birth, Ready},
+        startup::{StartListener, Startup},
         task::run,
         typed::{Decode, Process},
     },
@@ -53,12 +53,12 @@ impl Processes {
         linked: bool,
         decode: Option<Decode<S>>,
     ) -> Result<ProcessRef<S>, SpawnError> {
-        let (tell, told) = oneshot::channel();
-        let birth = Birth { parent, linked, restarts: 0, ready: Ready::Waiter(tell) };
-        let process = self.launch(args, options, birth, decode)?;
-        let mut unless_ready = KillOnDrop(Some(process.untyped()));
-        let outcome = told.await;
-        unless_ready.0 = None;
+        let (sender, receiver) = oneshot::channel();
+        let startup = Startup { parent, linked, restarts: 0, ready: StartListener::Waiter(sender) };
+        let process = self.launch(args, options, startup, decode)?;
+        let mut kill_guard = KillOnDrop(Some(process.untyped()));
+        let outcome = receiver.await;
+        kill_guard.0 = None;
         match outcome {
             Ok(Ok(())) => Ok(process),
             Ok(Err(error)) => Err(error),
@@ -72,15 +72,15 @@ impl Processes {
         &self,
         args: S::Args,
         options: SpawnOptions,
-        birth: Birth,
+        startup: Startup,
         decode: Option<Decode<S>>,
     ) -> Result<ProcessRef<S>, SpawnError> {
         let system = self.system();
         let reservation = system.reserve()?;
         let process =
-            ProcessRef(Process::new(system, system.next_process(), &options, &birth, decode));
-        system.insert(reservation, &process.untyped(), &options, &birth)?;
-        tokio::spawn(run(Arc::clone(&process.0), args, &options, birth.ready));
+            ProcessRef(Process::new(system, system.next_process(), &options, &startup, decode));
+        system.insert(reservation, &process.untyped(), &options, &startup)?;
+        tokio::spawn(run(Arc::clone(&process.0), args, &options, startup.ready));
         Ok(process)
     }
 }

@@ -5,15 +5,15 @@ use tokio::sync::oneshot;
 use crate::{AnyProcess, Info, Pid, ProcessId, SpawnError};
 
 /// The relation of a new process to its parent, set up before the process runs.
-pub(crate) struct Birth {
+pub(crate) struct Startup {
     pub(crate) parent: Option<AnyProcess>,
     pub(crate) linked: bool,
     pub(crate) restarts: u32,
-    pub(crate) ready: Ready,
+    pub(crate) ready: StartListener,
 }
 
 /// The recipient of the notification that `init` has finished.
-pub(crate) enum Ready {
+pub(crate) enum StartListener {
     /// A task that awaits the result.
     Waiter(oneshot::Sender<Result<(), SpawnError>>),
     /// A supervisor, which receives success as an `Info` and failure as the child's exit.
@@ -24,8 +24,8 @@ pub(crate) enum Ready {
 #[derive(Debug)]
 pub(crate) struct ChildStarted(pub(crate) ProcessId);
 
-impl Ready {
-    pub(crate) fn tell(self, pid: &Pid, outcome: Result<(), SpawnError>) {
+impl StartListener {
+    pub(crate) fn notify(self, pid: &Pid, outcome: Result<(), SpawnError>) {
         match self {
             // If the waiter was cancelled, it has already killed the process.
             Self::Waiter(waiter) => drop(waiter.send(outcome)),

@@ -1,7 +1,6 @@
 //! The task of a process: `init`, the message loop, `terminate` and exit handling.
 
 use std::{
-    any::Any,
     future::{Future, poll_fn},
     panic::AssertUnwindSafe,
     pin::pin,
@@ -19,11 +18,11 @@ use crate::{
     SpawnOptions,
     mailbox::{
         Mailbox, Next,
-        envelope::{Body, Handling, far},
+        envelope::{Body, HandlerFuture, no_deadline},
         signal::Signal,
     },
     process::{
-        startup::Ready,
+        startup::StartListener,
         typed::Process,
         untyped::{Control, Core},
     },
@@ -33,12 +32,12 @@ use crate::{
 
 /// Unregisters the process and notifies its callers, links and monitors when its task ends for any
 /// reason, including being dropped by the runtime.
-struct Ending<S: Server> {
+struct ExitGuard<S: Server> {
     process: Arc<Process<S>>,
     reason: ExitReason,
 }
 
-impl<S: Server> Drop for Ending<S> {
+impl<S: Server> Drop for ExitGuard<S> {
     fn drop(&mut self) {
         self.process.mailbox.close(&self.reason);
         announce_exit(&self.process.system, &self.process.core, &self.reason);
@@ -46,10 +45,10 @@ impl<S: Server> Drop for Ending<S> {
 }
 
 fn announce_exit(system: &System, core: &Core, reason: &ExitReason) {
-    let (untied, registered) = core.ties.end();
+    let (observers, registered) = core.relations.end();
     system.registry.remove_all(core.pid.process, registered);
     system.ended(core, reason);
-    untied.tell(&core.pid, reason);
+    observers.notify(&core.pid, reason);
 }
 
 /// The task of one process, from `init` to exit.
@@ -60,61 +59,62 @@ pub(crate) fn run<S: Server>(
     process: Arc<Process<S>>,
     args: S::Args,
     options: &SpawnOptions,
-    ready: Ready,
+    ready: StartListener,
 ) -> impl Future<Output = ()> + Send + use<S> {
     let terminate_within = options.terminate_within;
-    let begun = Box::pin(come_up(Arc::clone(&process), args, options.start_within, ready));
+    let started = Box::pin(start_server(Arc::clone(&process), args, options.start_within, ready));
     async move {
-        let mut ending = Ending { process, reason: ExitReason::Killed };
-        let core = &ending.process.core;
+        let mut exit_guard = ExitGuard { process, reason: ExitReason::Killed };
+        let core = &exit_guard.process.core;
         if let Some(task) = tokio::task::try_id() {
             core.task.get_or_init(|| task);
         }
-        let (mut server, mut ctx) = match begun.await {
-            Ok(begun) => begun,
-            Err(NotBegun { reason, error, ready }) => {
+        let (mut server, mut ctx) = match started.await {
+            Ok(started) => started,
+            Err(StartFailure { reason, error, ready }) => {
                 let pid = core.pid.clone();
-                ending.reason = reason;
+                exit_guard.reason = reason;
                 // Clean up first, so that the process and its name are released when the failure is
                 // reported.
-                drop(ending);
+                drop(exit_guard);
                 if let Some(ready) = ready {
-                    ready.tell(&pid, Err(error));
+                    ready.notify(&pid, Err(error));
                 }
                 return;
             }
         };
         core.enter(Phase::Running);
         ctx.init_ended();
-        let lived = live(&ending.process, &mut server, &mut ctx);
-        let ended = AssertUnwindSafe(lived).catch_unwind().await;
+        let running = message_loop(&exit_guard.process, &mut server, &mut ctx);
+        let ended = AssertUnwindSafe(running).catch_unwind().await;
         let reason = ended.unwrap_or_else(|panic| ExitReason::from_panic(&*panic));
-        ending.reason =
-            Box::pin(end(&ending.process, server, &mut ctx, reason, terminate_within)).await;
+        exit_guard.reason =
+            Box::pin(shut_down(&exit_guard.process, server, &mut ctx, reason, terminate_within))
+                .await;
         let ready = ctx.take_ready();
         drop(ctx);
         if let Some(ready) = ready {
-            let error = SpawnError::Init(ending.reason.clone());
-            let pid = ending.process.core.pid.clone();
-            drop(ending);
-            ready.tell(&pid, Err(error));
+            let error = SpawnError::Init(exit_guard.reason.clone());
+            let pid = exit_guard.process.core.pid.clone();
+            drop(exit_guard);
+            ready.notify(&pid, Err(error));
         }
     }
 }
 
 /// Why a process failed to start.
-struct NotBegun {
+struct StartFailure {
     reason: ExitReason,
     error: SpawnError,
-    ready: Option<Ready>,
+    ready: Option<StartListener>,
 }
 
-async fn come_up<S: Server>(
+async fn start_server<S: Server>(
     process: Arc<Process<S>>,
     args: S::Args,
     start_within: Duration,
-    ready: Ready,
-) -> Result<(S, Context<S>), NotBegun> {
+    ready: StartListener,
+) -> Result<(S, Context<S>), StartFailure> {
     let mut ctx = Context::new(
         AnyProcess(Arc::clone(&process) as Arc<dyn Control>),
         Processes::of(&process.system),
@@ -122,12 +122,12 @@ async fn come_up<S: Server>(
     );
     match init::<S>(&process, args, &mut ctx, start_within).await {
         Ok(server) => Ok((server, ctx)),
-        Err((reason, error)) => Err(NotBegun { reason, error, ready: ctx.take_ready() }),
+        Err((reason, error)) => Err(StartFailure { reason, error, ready: ctx.take_ready() }),
     }
 }
 
 /// Runs `terminate` and drops the state. Returns the final exit reason.
-async fn end<S: Server>(
+async fn shut_down<S: Server>(
     process: &Process<S>,
     mut server: S,
     ctx: &mut Context<S>,
@@ -163,7 +163,7 @@ async fn init<S: Server>(
     within: Duration,
 ) -> Result<S, (ExitReason, SpawnError)> {
     let init = AssertUnwindSafe(S::init(args, ctx)).catch_unwind();
-    let init = until(process, || process.mailbox.must_end(), init);
+    let init = run_until(process, || process.mailbox.must_exit(), init);
     match tokio::time::timeout(within, init).await {
         Ok(Some(Ok(Ok(server)))) => Ok(server),
         Ok(Some(Ok(Err(reason)))) => Err((reason.clone(), SpawnError::Init(reason))),
@@ -172,14 +172,14 @@ async fn init<S: Server>(
             Err((reason.clone(), SpawnError::Init(reason)))
         }
         Ok(None) => {
-            let reason = match process.mailbox.next_end() {
+            let reason = match process.mailbox.next_exit_signal() {
                 Some(Signal::Exit(reason) | Signal::Stop(reason) | Signal::Drain(reason)) => reason,
                 Some(Signal::Kill | Signal::Summarize(_)) | None => ExitReason::Killed,
             };
             Err((reason.clone(), SpawnError::Init(reason)))
         }
         Err(_elapsed) => Err((
-            ExitReason::Failed(format!("init did not end within {within:?}").into()),
+            ExitReason::Failed(format!("init did not finish within {within:?}").into()),
             SpawnError::InitTooSlow(within),
         )),
     }
@@ -193,7 +193,7 @@ async fn terminate<S: Server>(
     within: Duration,
 ) -> ExitReason {
     let terminate = AssertUnwindSafe(server.terminate(&reason, ctx)).catch_unwind();
-    let terminate = until(process, || process.mailbox.is_killed(), terminate);
+    let terminate = run_until(process, || process.mailbox.is_killed(), terminate);
     let result = tokio::time::timeout(within, terminate).await;
     reason_after_terminate(&process.core, reason, within, result)
 }
@@ -203,7 +203,7 @@ fn reason_after_terminate(
     core: &Core,
     reason: ExitReason,
     within: Duration,
-    result: Result<Option<Result<(), Box<dyn Any + Send>>>, Elapsed>,
+    result: Result<Option<std::thread::Result<()>>, Elapsed>,
 ) -> ExitReason {
     match result {
         Ok(Some(Ok(()))) => reason,
@@ -222,7 +222,7 @@ fn reason_after_terminate(
 
 /// Runs `callback`, but cancels it and returns `None` if `stop` is true at an await point. Signals
 /// wake the task.
-async fn until<S: Server, T>(
+async fn run_until<S: Server, T>(
     process: &Process<S>,
     stop: impl Fn() -> bool,
     callback: impl Future<Output = T>,
@@ -240,9 +240,9 @@ async fn until<S: Server, T>(
 }
 
 /// After this many consecutive messages, the process yields to other tasks.
-const STREAK_MAX: u32 = 128;
+const MESSAGES_PER_YIELD: u32 = 128;
 
-async fn live<S: Server>(
+async fn message_loop<S: Server>(
     process: &Arc<Process<S>>,
     server: &mut S,
     ctx: &mut Context<S>,
@@ -260,31 +260,31 @@ async fn live<S: Server>(
                     draining.get_or_insert(reason);
                 }
                 // The requester may have timed out.
-                Signal::Summarize(asker) => drop(asker.send(server.summary())),
+                Signal::Summarize(requester) => drop(requester.send(server.summary())),
             }
         }
         match mailbox.next() {
             Next::Message(envelope) => {
                 if let Some(handling) = handle(server, ctx, envelope) {
-                    settle(mailbox, handling).await;
+                    run_interruptible(mailbox, handling).await;
                 }
                 (ctx.deadline, ctx.trace) = (None, None);
                 if let Some(reason) = ctx.stopping.take() {
                     return reason;
                 }
                 streak += 1;
-                if streak >= STREAK_MAX {
+                if streak >= MESSAGES_PER_YIELD {
                     streak = 0;
                     tokio::task::yield_now().await;
                 }
             }
             Next::Empty => {
                 while let Some(key) = ctx.take_due_timer() {
-                    settle(mailbox, Box::pin(server.info(Info::Timer(key), ctx))).await;
+                    run_interruptible(mailbox, Box::pin(server.info(Info::Timer(key), ctx))).await;
                     if let Some(reason) = ctx.stopping.take() {
                         return reason;
                     }
-                    if mailbox.must_end() {
+                    if mailbox.must_exit() {
                         break;
                     }
                 }
@@ -309,38 +309,39 @@ fn handle<'a, S: Server>(
     server: &'a mut S,
     ctx: &'a mut Context<S>,
     envelope: Envelope<S>,
-) -> Option<Handling<'a>> {
+) -> Option<HandlerFuture<'a>> {
     let Envelope { body, deadline, trace, .. } = envelope;
-    ctx.deadline = (deadline != far()).then_some(Deadline { at: deadline });
+    ctx.deadline = (deadline != no_deadline()).then_some(Deadline { at: deadline });
     ctx.trace = trace.as_deref().copied();
     match trace {
-        None => begin(server, ctx, body),
+        None => dispatch(server, ctx, body),
         Some(trace) => {
-            let handling = TRACE.sync_scope(*trace, || begin(server, ctx, body));
-            handling.map(|handling| -> Handling<'a> { Box::pin(TRACE.scope(*trace, handling)) })
+            let handling = TRACE.sync_scope(*trace, || dispatch(server, ctx, body));
+            handling
+                .map(|handling| -> HandlerFuture<'a> { Box::pin(TRACE.scope(*trace, handling)) })
         }
     }
 }
 
-fn begin<'a, S: Server>(
+fn dispatch<'a, S: Server>(
     server: &'a mut S,
     ctx: &'a mut Context<S>,
     body: Body<S>,
-) -> Option<Handling<'a>> {
+) -> Option<HandlerFuture<'a>> {
     match body {
-        Body::Call(asked) => asked.handle(server, ctx),
-        Body::Cast(told) => told.handle(server, ctx),
-        Body::Info(info) => inform(server, ctx, info),
+        Body::Call(call) => call.handle(server, ctx),
+        Body::Cast(queued) => queued.handle(server, ctx),
+        Body::Info(info) => dispatch_info(server, ctx, info),
     }
 }
 
-fn inform<'a, S: Server>(
+fn dispatch_info<'a, S: Server>(
     server: &'a mut S,
     ctx: &'a mut Context<S>,
     info: Info,
-) -> Option<Handling<'a>> {
+) -> Option<HandlerFuture<'a>> {
     if let Info::Down { monitor, .. } = &info
-        && !ctx.end_watching(*monitor)
+        && !ctx.remove_monitor(*monitor)
     {
         // The monitor was cancelled after it fired, so its notification must be discarded.
         return None;
@@ -349,7 +350,10 @@ fn inform<'a, S: Server>(
 }
 
 /// Runs a callback to completion, or cancels it at an await point after a kill or an exit signal.
-fn settle<S: Server>(mailbox: &Mailbox<S>, mut handling: Handling<'_>) -> impl Future<Output = ()> {
+fn run_interruptible<S: Server>(
+    mailbox: &Mailbox<S>,
+    mut handling: HandlerFuture<'_>,
+) -> impl Future<Output = ()> {
     poll_fn(move |cx| {
         if handling.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
@@ -362,7 +366,7 @@ fn settle<S: Server>(mailbox: &Mailbox<S>, mut handling: Handling<'_>) -> impl F
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ProcessId, process::startup::Birth};
+    use crate::{ProcessId, process::startup::Startup};
     use tokio::sync::oneshot;
 
     struct Idle;
@@ -377,15 +381,20 @@ mod tests {
     }
 
     #[test]
-    fn what_an_idle_process_keeps_is_small() {
+    fn an_idle_process_uses_little_memory() {
         let processes = Processes::for_tests();
         let options = SpawnOptions::default();
-        let (tell, _told) = oneshot::channel();
-        let birth = Birth { parent: None, linked: false, restarts: 0, ready: Ready::Waiter(tell) };
+        let (sender, _receiver) = oneshot::channel();
+        let startup = Startup {
+            parent: None,
+            linked: false,
+            restarts: 0,
+            ready: StartListener::Waiter(sender),
+        };
         let system = processes.system();
-        let process = Process::<Idle>::new(system, ProcessId(1), &options, &birth, None);
+        let process = Process::<Idle>::new(system, ProcessId(1), &options, &startup, None);
         assert!(size_of::<Process<Idle>>() <= 576, "{}", size_of::<Process<Idle>>());
-        let task = run(process, [0; 1_000], &options, birth.ready);
+        let task = run(process, [0; 1_000], &options, startup.ready);
         // The runtime aligns tasks to 128 bytes. With its overhead, this task uses five such units.
         assert!(size_of_val(&task) <= 512, "{}", size_of_val(&task));
     }

@@ -14,10 +14,10 @@ use purlin_core::Instant;
 use crate::{
     AnyProcess, CallError, Callee, CastError, Envelope, Inbound, Info, MailboxLimits, MessageKind,
     MonitorId, Phase, Pid, ProcessId, Server, SpawnOptions, Swept, Undelivered,
-    link::relations::Ties,
-    mailbox::{Mailbox, Refused, Watch, limits::Fill, signal::Signal},
+    link::relations::Relations,
+    mailbox::{Mailbox, NeedsSweep, PushError, limits::Usage, signal::Signal},
     process::{
-        startup::Birth,
+        startup::Startup,
         untyped::{Control, Core},
     },
     system::System,
@@ -38,11 +38,11 @@ impl<S: Server> Process<S> {
         system: &Arc<System>,
         process: ProcessId,
         options: &SpawnOptions,
-        birth: &Birth,
+        startup: &Startup,
         decode: Option<Decode<S>>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            core: Core::new(system, process, S::KIND, options, birth),
+            core: Core::new(system, process, S::KIND, options, startup),
             system: Arc::clone(system),
             mailbox: Mailbox::new(options.mailbox),
             decode,
@@ -53,7 +53,7 @@ impl<S: Server> Process<S> {
         self: &Arc<Self>,
         envelope: Envelope<S>,
         within: Option<Duration>,
-    ) -> Result<(), Refused<S>> {
+    ) -> Result<(), PushError<S>> {
         let deadlines = &self.system.deadlines;
         let watch = self.mailbox.push(envelope, within, deadlines)?;
         if watch.0 {
@@ -76,29 +76,30 @@ impl<S: Server> Process<S> {
             let left = within.map(|within| within.saturating_sub(waited));
             match self.push(envelope, left) {
                 Ok(()) => {
-                    self.mailbox.pass_on_room();
+                    self.mailbox.wake_next_sender();
                     return Ok(());
                 }
-                Err(Refused::Closed(_)) => {
+                Err(PushError::Closed(_)) => {
                     return Err(CastError::NoProcess(Callee::Id(self.core.pid.process)));
                 }
-                Err(Refused::Full(refused, fill)) => {
+                Err(PushError::Full(refused, usage)) => {
                     envelope = refused;
-                    let patience = at_most.saturating_sub(waited);
-                    let room = tokio::time::timeout(patience, self.mailbox.room(fill)).await;
-                    if room.is_err() {
-                        return Err(self.overloaded(fill));
+                    let timeout = at_most.saturating_sub(waited);
+                    let capacity_freed =
+                        tokio::time::timeout(timeout, self.mailbox.capacity_freed(usage)).await;
+                    if capacity_freed.is_err() {
+                        return Err(self.overloaded(usage));
                     }
                 }
             }
         }
     }
 
-    pub(crate) fn overloaded(&self, fill: Fill) -> CastError {
+    pub(crate) fn overloaded(&self, usage: Usage) -> CastError {
         let limits = &self.mailbox.limits;
         CastError::Overloaded {
-            messages: fill.messages,
-            bytes: fill.bytes,
+            messages: usage.messages,
+            bytes: usage.bytes,
             messages_max: limits.messages_max,
             bytes_max: limits.bytes_max,
         }
@@ -135,8 +136,10 @@ impl<S: Server> Control for Process<S> {
     fn send_info(self: Arc<Self>, value: Box<dyn Any + Send>) -> Result<(), CastError> {
         match self.push(Envelope::info(Info::Message(value)), None) {
             Ok(()) => Ok(()),
-            Err(Refused::Full(_, fill)) => Err(self.overloaded(fill)),
-            Err(Refused::Closed(_)) => Err(CastError::NoProcess(Callee::Id(self.core.pid.process))),
+            Err(PushError::Full(_, usage)) => Err(self.overloaded(usage)),
+            Err(PushError::Closed(_)) => {
+                Err(CastError::NoProcess(Callee::Id(self.core.pid.process)))
+            }
         }
     }
 
@@ -157,9 +160,9 @@ impl<S: Server> Control for Process<S> {
         envelope.bytes = envelope.bytes.max(payload.len());
         // No timeout is passed, so the mailbox need not be registered with the deadline sweeper.
         let (envelope, error) = match self.mailbox.push(envelope, None, &self.system.deadlines) {
-            Ok(Watch(_)) => return Ok(()),
-            Err(Refused::Full(envelope, fill)) => (envelope, self.overloaded(fill)),
-            Err(Refused::Closed(envelope)) => {
+            Ok(NeedsSweep(_)) => return Ok(()),
+            Err(PushError::Full(envelope, usage)) => (envelope, self.overloaded(usage)),
+            Err(PushError::Closed(envelope)) => {
                 (envelope, CastError::NoProcess(Callee::Id(self.core.pid.process)))
             }
         };
@@ -172,8 +175,8 @@ impl<S: Server> Control for Process<S> {
         self.mailbox.is_open()
     }
 
-    fn fill(&self) -> Fill {
-        self.mailbox.fill()
+    fn usage(&self) -> Usage {
+        self.mailbox.usage()
     }
 
     fn limits(&self) -> MailboxLimits {
@@ -207,17 +210,17 @@ impl Core {
         process: ProcessId,
         kind: &'static str,
         options: &SpawnOptions,
-        birth: &Birth,
+        startup: &Startup,
     ) -> Self {
         Self {
             pid: Pid { node: system.node.clone(), process },
             kind,
             name: options.name.as_deref().map(Arc::from),
-            parent: birth.parent.as_ref().map(AnyProcess::id),
-            restarts: birth.restarts,
+            parent: startup.parent.as_ref().map(AnyProcess::id),
+            restarts: startup.restarts,
             started_at: system.clock.now(),
             drain_within: options.drain_within,
-            ties: Ties::new(),
+            relations: Relations::new(),
             traps_exit: AtomicBool::new(options.trap_exit),
             phase: AtomicU8::new(Phase::Starting as u8),
             task: OnceLock::new(),

@@ -16,9 +16,9 @@ use tokio::sync::oneshot;
 
 use crate::{
     CallError, CastError, DownSink, ExitReason, Inbound, Info, MailboxLimits, MessageKind,
-    MonitorId, Monitored, Pid, ProcessId, ProcessRef, Server, Unwatch,
-    link::{DownToWaiter, relations::Ties},
-    mailbox::{limits::Fill, signal::Signal},
+    MonitorId, Monitored, Pid, ProcessId, Unwatch,
+    link::{DownToWaiter, relations::Relations},
+    mailbox::{limits::Usage, signal::Signal},
 };
 
 /// The lifecycle phase of a process.
@@ -48,7 +48,7 @@ pub(crate) struct Core {
     pub(crate) restarts: u32,
     pub(crate) started_at: Instant,
     pub(crate) drain_within: Duration,
-    pub(crate) ties: Ties<AnyProcess>,
+    pub(crate) relations: Relations<AnyProcess>,
     pub(super) traps_exit: AtomicBool,
     pub(super) phase: AtomicU8,
     pub(super) task: OnceLock<tokio::task::Id>,
@@ -88,7 +88,7 @@ pub(crate) trait Control: Send + Sync {
     fn receive(&self, kind: MessageKind, payload: &[u8], inbound: Inbound)
     -> Result<(), CallError>;
     fn is_open(&self) -> bool;
-    fn fill(&self) -> Fill;
+    fn usage(&self) -> Usage;
     fn limits(&self) -> MailboxLimits;
     fn handled(&self) -> u64;
     fn dropped(&self) -> u64;
@@ -148,12 +148,6 @@ impl AnyProcess {
         self.0.is_remote()
     }
 
-    /// The typed reference, if it is a process of type `S`.
-    #[must_use]
-    pub fn downcast<S: Server>(&self) -> Option<ProcessRef<S>> {
-        Arc::clone(&self.0).into_any().downcast().ok().map(ProcessRef)
-    }
-
     /// Sends `value` as [`Info::Message`] if that is possible without waiting.
     ///
     /// # Errors
@@ -162,38 +156,38 @@ impl AnyProcess {
         Arc::clone(&self.0).send_info(Box::new(value))
     }
 
-    /// See [`ProcessRef::drain`].
+    /// See [`ProcessRef::drain`](crate::ProcessRef::drain).
     pub fn drain(&self) {
         self.0.raise(Signal::Drain(ExitReason::Shutdown));
     }
 
-    /// See [`ProcessRef::stop`].
+    /// See [`ProcessRef::stop`](crate::ProcessRef::stop).
     pub fn stop(&self, reason: ExitReason) {
         self.0.raise(Signal::Stop(reason));
     }
 
-    /// See [`ProcessRef::kill`].
+    /// See [`ProcessRef::kill`](crate::ProcessRef::kill).
     pub fn kill(&self) {
         self.0.raise(Signal::Kill);
     }
 
-    /// See [`ProcessRef::exited`].
+    /// See [`ProcessRef::exited`](crate::ProcessRef::exited).
     pub async fn exited(&self) -> ExitReason {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let monitor = self.0.next_monitor();
-        let _unwatch = self.watch(monitor, Arc::new(DownToWaiter(Mutex::new(Some(tell)))));
-        told.await.unwrap_or(ExitReason::Killed)
+        let _unwatch = self.watch(monitor, Arc::new(DownToWaiter(Mutex::new(Some(sender)))));
+        receiver.await.unwrap_or(ExitReason::Killed)
     }
 }
 
 impl Monitored for AnyProcess {
     fn watch(&self, monitor: MonitorId, sink: Arc<dyn DownSink>) -> Unwatch {
         let core = self.0.core();
-        core.ties.watch(&core.pid, monitor, sink);
+        core.relations.watch(&core.pid, monitor, sink);
         let weak = Arc::downgrade(&self.0);
         Unwatch::new(move || {
             if let Some(control) = weak.upgrade() {
-                control.core().ties.unwatch(monitor);
+                control.core().relations.unwatch(monitor);
             }
         })
     }

@@ -16,9 +16,9 @@ pub trait Encode {
 #[error("{0}")]
 pub struct EncodeError(pub String);
 
-struct Appending<'a>(&'a mut Vec<u8>);
+struct AppendToVec<'a>(&'a mut Vec<u8>);
 
-impl postcard::ser_flavors::Flavor for Appending<'_> {
+impl postcard::ser_flavors::Flavor for AppendToVec<'_> {
     type Output = ();
 
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
@@ -38,7 +38,7 @@ impl postcard::ser_flavors::Flavor for Appending<'_> {
 
 impl<T: Serialize> Encode for T {
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
-        postcard::serialize_with_flavor(self, Appending(out))
+        postcard::serialize_with_flavor(self, AppendToVec(out))
             .map_err(|error| EncodeError(error.to_string()))
     }
 }

@@ -8,9 +8,13 @@ use crate::{CallError, Encode, ExitReason, MessageKind, ProcessId};
 
 /// The decoding error and delivery context of a remote message that its target could not decode.
 #[derive(Debug)]
-pub struct Undelivered(pub(super) Box<(Inbound, DecodeError)>);
+pub struct Undelivered(Box<(Inbound, DecodeError)>);
 
 impl Undelivered {
+    pub(super) fn new(inbound: Inbound, error: DecodeError) -> Self {
+        Self(Box::new((inbound, error)))
+    }
+
     /// Returns why decoding failed.
     #[must_use]
     pub fn error(&self) -> &DecodeError {
@@ -67,14 +71,14 @@ pub enum Target<'a> {
 }
 
 /// The response to a call from another node.
-pub enum Answer<'a> {
+pub enum Response<'a> {
     /// The reply, ready to be written into a frame.
     Reply(&'a dyn Encode),
     /// The error that prevented a reply.
     Failed(&'a CallError),
 }
 
-impl fmt::Debug for Answer<'_> {
+impl fmt::Debug for Response<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Reply(_) => f.write_str("Reply"),
@@ -86,7 +90,7 @@ impl fmt::Debug for Answer<'_> {
 /// Sends replies to one other node. Shared by all calls from that node.
 pub trait ReplyRoute: Send + Sync {
     /// Sends the answer to `request`. Must not block; called from the process's task.
-    fn answer(&self, request: u64, answer: Answer<'_>);
+    fn answer(&self, request: u64, answer: Response<'_>);
 }
 
 /// The reply handle of one remote call. If it is dropped without a reply, it notifies the caller
@@ -109,7 +113,7 @@ impl ReplyTo {
         Self { route: Some(route), request }
     }
 
-    pub(super) fn answer(mut self, answer: Answer<'_>) {
+    pub(super) fn answer(mut self, answer: Response<'_>) {
         if let Some(route) = self.route.take() {
             route.answer(self.request, answer);
         }
@@ -124,7 +128,7 @@ impl Drop for ReplyTo {
             } else {
                 ExitReason::Killed
             };
-            route.answer(self.request, Answer::Failed(&CallError::ExitedDuring(reason)));
+            route.answer(self.request, Response::Failed(&CallError::ExitedDuring(reason)));
         }
     }
 }
@@ -179,7 +183,7 @@ impl Inbound {
     /// Sends `error` to the remote caller, if any, and returns it.
     pub(crate) fn refuse(self, error: CallError) -> CallError {
         if let Some(reply) = self.reply {
-            reply.answer(Answer::Failed(&error));
+            reply.answer(Response::Failed(&error));
         }
         error
     }

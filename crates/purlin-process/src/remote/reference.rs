@@ -38,7 +38,7 @@ impl fmt::Debug for Outbound<'_> {
 /// Receives the reply to a remote call.
 pub trait ReplySlot: Send + Sync {
     /// Stores the result and wakes the caller. Later calls have no effect.
-    fn complete(&self, answer: Result<&[u8], CallError>);
+    fn complete(&self, result: Result<&[u8], CallError>);
 }
 
 /// The transport to one process on another node. Implemented by the cluster.
@@ -153,9 +153,9 @@ impl<S: Server> RemoteRef<S> {
         let request = self.target.call(outbound, within, waiting)?;
         drop(message);
         let mut cancel = CancelOnDrop { target: &*self.target, request, armed: true };
-        let answer = poll_fn(|cx| slot.poll(cx)).await;
+        let result = poll_fn(|cx| slot.poll(cx)).await;
         cancel.armed = false;
-        answer
+        result
     }
 
     /// Sends `message` without waiting for it to be handled. Waits up to 5 s for capacity in the
@@ -183,17 +183,17 @@ impl<S: Server> RemoteRef<S> {
                         self.target.room().await;
                         match self.try_cast(&message) {
                             Err(CastError::Full(_)) => {}
-                            settled => return settled,
+                            result => return result,
                         }
                     }
                 };
                 // Boxed: this rare wait must not make every cast's future large.
                 match Box::pin(tokio::time::timeout(at_most, sending)).await {
-                    Ok(settled) => settled,
+                    Ok(result) => result,
                     Err(_elapsed) => Err(CastError::Full(node)),
                 }
             }
-            settled => settled,
+            result => result,
         }
     }
 
@@ -242,7 +242,7 @@ impl<R> Slot<R> {
     fn poll(&self, cx: &mut std::task::Context<'_>) -> Poll<Result<R, CallError>> {
         let mut state = self.0.lock();
         match std::mem::replace(&mut *state, SlotState::Taken) {
-            SlotState::Full(answer) => Poll::Ready(answer),
+            SlotState::Full(result) => Poll::Ready(result),
             SlotState::Empty(waker) => {
                 let waker = match waker {
                     Some(waker) if waker.will_wake(cx.waker()) => waker,
@@ -251,21 +251,21 @@ impl<R> Slot<R> {
                 *state = SlotState::Empty(Some(waker));
                 Poll::Pending
             }
-            SlotState::Taken => panic!("a call was polled after it had its answer"),
+            SlotState::Taken => panic!("a call was polled after it completed"),
         }
     }
 }
 
 impl<R: DeserializeOwned + Send> ReplySlot for Slot<R> {
-    fn complete(&self, answer: Result<&[u8], CallError>) {
-        let answer = answer.and_then(|bytes| {
+    fn complete(&self, result: Result<&[u8], CallError>) {
+        let result = result.and_then(|bytes| {
             postcard::from_bytes(bytes)
                 .map_err(|error| CallError::ReplyUndecodable(error.to_string()))
         });
         let mut state = self.0.lock();
         if let SlotState::Empty(waker) = &mut *state {
             let waker = waker.take();
-            *state = SlotState::Full(answer);
+            *state = SlotState::Full(result);
             drop(state);
             if let Some(waker) = waker {
                 waker.wake();

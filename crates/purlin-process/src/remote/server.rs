@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Answer, CallError, Consumed, Context, DecodeError, Envelope, Handle, Inbound, Message,
-    MessageKind, ReplyTo, Server, Undelivered,
-    mailbox::envelope::{Body, Handling, Told},
+    CallError, Consumed, Context, DecodeError, Envelope, Handle, Inbound, Message, MessageKind,
+    ReplyTo, Response, Server, Undelivered,
+    mailbox::envelope::{Body, HandlerFuture, QueuedMessage, no_deadline},
 };
 
 /// A message that can be sent between nodes. Implemented for every message that is serializable and
@@ -76,15 +76,15 @@ impl Inbound {
             Ok((message, [])) => {
                 let bytes = message.bytes();
                 let (trace, deadline) = (self.trace.take().map(Box::new), self.deadline);
-                let told: Box<dyn Told<S>> = match self {
+                let queued: Box<dyn QueuedMessage<S>> = match self {
                     // Plain casts are by far the most common, so they use a smaller type.
                     Self { reply: None, deadline: None, consumed, .. } => {
                         Box::new(ReceivedCast { message, consumed })
                     }
-                    inbound => Box::new(Received { message, inbound }),
+                    inbound => Box::new(ReceivedMessage { message, inbound }),
                 };
-                let deadline = deadline.unwrap_or_else(far);
-                Ok(Envelope { body: Body::Cast(told), bytes, deadline, trace })
+                let deadline = deadline.unwrap_or_else(no_deadline);
+                Ok(Envelope { body: Body::Cast(queued), bytes, deadline, trace })
             }
             Ok((_, rest)) => {
                 Err(self.undecodable(M::KIND, format!("{} bytes are left over", rest.len())))
@@ -94,13 +94,13 @@ impl Inbound {
     }
 
     fn undecodable(self, kind: MessageKind, reason: String) -> Undelivered {
-        Undelivered(Box::new((self, DecodeError::Undecodable { kind, reason })))
+        Undelivered::new(self, DecodeError::Undecodable { kind, reason })
     }
 
     /// Returns the error for a message kind that `S` does not handle.
     #[must_use]
     pub fn unknown<S: Server>(self, kind: MessageKind) -> Undelivered {
-        Undelivered(Box::new((self, DecodeError::UnknownMessage { kind, server: S::KIND })))
+        Undelivered::new(self, DecodeError::UnknownMessage { kind, server: S::KIND })
     }
 }
 
@@ -110,12 +110,12 @@ struct ReceivedCast<M> {
     consumed: Option<Consumed>,
 }
 
-impl<S: Handle<M>, M: Message> Told<S> for ReceivedCast<M> {
+impl<S: Handle<M>, M: Message> QueuedMessage<S> for ReceivedCast<M> {
     fn handle<'a>(
         self: Box<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>> {
+    ) -> Option<HandlerFuture<'a>> {
         let Self { message, consumed } = *self;
         drop(consumed);
         let message = server.handle_now(message, ctx).err()?;
@@ -132,34 +132,34 @@ impl<S: Handle<M>, M: Message> Told<S> for ReceivedCast<M> {
 }
 
 /// A message from another node, waiting in a mailbox.
-struct Received<M> {
+struct ReceivedMessage<M> {
     message: M,
     inbound: Inbound,
 }
 
-impl<S: Handle<M>, M: RemoteMessage> Told<S> for Received<M> {
+impl<S: Handle<M>, M: RemoteMessage> QueuedMessage<S> for ReceivedMessage<M> {
     fn handle<'a>(
         self: Box<Self>,
         server: &'a mut S,
         ctx: &'a mut Context<S>,
-    ) -> Option<Handling<'a>> {
+    ) -> Option<HandlerFuture<'a>> {
         let Self { message, inbound: Inbound { reply, consumed, deadline, .. } } = *self;
         drop(consumed);
         if deadline.is_some_and(|deadline| deadline <= ctx.now()) {
             // The caller has already timed out. Only its node knows the timeout, so report zero.
             if let Some(reply) = reply {
-                reply.answer(Answer::Failed(&CallError::Expired(Duration::ZERO)));
+                reply.answer(Response::Failed(&CallError::Expired(Duration::ZERO)));
             }
             return None;
         }
         match server.handle_now(message, ctx) {
             Ok(value) => {
                 if let Some(reply) = reply {
-                    reply.answer(Answer::Reply(&value));
+                    reply.answer(Response::Reply(&value));
                 }
                 None
             }
-            Err(message) => Some(Box::pin(answer(server, ctx, message, reply))),
+            Err(message) => Some(Box::pin(handle_and_reply(server, ctx, message, reply))),
         }
     }
 
@@ -172,7 +172,7 @@ impl<S: Handle<M>, M: RemoteMessage> Told<S> for Received<M> {
     }
 }
 
-async fn answer<S: Handle<M>, M: RemoteMessage>(
+async fn handle_and_reply<S: Handle<M>, M: RemoteMessage>(
     server: &mut S,
     ctx: &mut Context<S>,
     message: M,
@@ -180,6 +180,6 @@ async fn answer<S: Handle<M>, M: RemoteMessage>(
 ) {
     let value = server.handle(message, ctx).await;
     if let Some(reply) = reply {
-        reply.answer(Answer::Reply(&value));
+        reply.answer(Response::Reply(&value));
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use crate::{
     AnyProcess, CastError, Context, ExitReason, Handle, Info, Message, ProcessId, ProcessRef,
     Processes, Server, SpawnError,
-    process::startup::{Birth, ChildStarted, Ready},
+    process::startup::{ChildStarted, StartListener, Startup},
     supervisor::{
         ChildSpec, ChildState, Restart, Shutdown, SupervisorSpec,
         lifecycle::{ChildNumber, Input, Lifecycle, Output, Refusal},
@@ -44,10 +44,10 @@ pub enum ChildError {
     #[error("the child did not start: {0}")]
     NotStarted(ExitReason),
     /// A concurrent request stopped the child, or the supervisor is shutting down.
-    #[error("the child was taken down meanwhile")]
+    #[error("the child was stopped before the request completed")]
     TakenDown,
     /// The supervisor has ended, or its mailbox is full.
-    #[error("the supervisor cannot be asked: {0}")]
+    #[error("the supervisor is unavailable: {0}")]
     Unreachable(String),
 }
 
@@ -60,7 +60,7 @@ impl From<CastError> for ChildError {
 type Waiter<T> = oneshot::Sender<Result<T, ChildError>>;
 
 /// A caller that waits for a child to start or stop.
-enum Waiting {
+enum PendingRequest {
     Up(Waiter<AnyProcess>),
     Down(Waiter<()>),
 }
@@ -71,9 +71,9 @@ pub struct Supervisor {
     specs: BTreeMap<ChildNumber, ChildSpec>,
     running: BTreeMap<ChildNumber, AnyProcess>,
     children: BTreeMap<ProcessId, ChildNumber>,
-    waiting: BTreeMap<ChildNumber, Vec<Waiting>>,
+    waiting: BTreeMap<ChildNumber, Vec<PendingRequest>>,
     /// The exits of the children during shutdown, when the mailbox is already closed.
-    ends: FuturesUnordered<BoxFuture<'static, (ChildNumber, ExitReason)>>,
+    exits: FuturesUnordered<BoxFuture<'static, (ChildNumber, ExitReason)>>,
     restarts: u64,
     done: bool,
 }
@@ -103,12 +103,12 @@ impl Server for Supervisor {
             running: BTreeMap::new(),
             children: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            ends: FuturesUnordered::new(),
+            exits: FuturesUnordered::new(),
             restarts: 0,
             done: false,
         };
         // Report the supervisor as started only when its children are running.
-        ctx.hold_ready();
+        ctx.defer_ready();
         let mut out = Vec::new();
         supervisor.lifecycle.boot(ctx.now(), &mut out);
         supervisor.perform(out, ctx);
@@ -138,15 +138,15 @@ impl Server for Supervisor {
     async fn terminate(&mut self, _reason: &ExitReason, ctx: &mut Context<Self>) {
         for waiting in std::mem::take(&mut self.waiting).into_values().flatten() {
             match waiting {
-                Waiting::Up(waiter) => drop(waiter.send(Err(ChildError::TakenDown))),
-                Waiting::Down(waiter) => drop(waiter.send(Err(ChildError::TakenDown))),
+                PendingRequest::Up(waiter) => drop(waiter.send(Err(ChildError::TakenDown))),
+                PendingRequest::Down(waiter) => drop(waiter.send(Err(ChildError::TakenDown))),
             }
         }
         // The mailbox is closed, so observe exits through monitors. If a child has already exited
         // and its `Info` was discarded with the mailbox, the monitor fires immediately.
         for (&number, process) in &self.running {
             let process = process.clone();
-            self.ends.push(Box::pin(async move { (number, process.exited().await) }));
+            self.exits.push(Box::pin(async move { (number, process.exited().await) }));
         }
         self.step(Input::Shutdown, ctx);
         while !self.done {
@@ -154,7 +154,7 @@ impl Server for Supervisor {
                 // Exits cannot starve the timer, because there are finitely many. The timer only
                 // serves to kill slow children.
                 biased;
-                Some((child, reason)) = self.ends.next() => {
+                Some((child, reason)) = self.exits.next() => {
                     self.running.remove(&child);
                     Input::Exited(child, reason)
                 }
@@ -203,14 +203,14 @@ impl Supervisor {
         ctx: &mut Context<Self>,
     ) -> Result<(), SpawnError> {
         let me = ctx.process().clone();
-        let birth = Birth {
+        let startup = Startup {
             parent: Some(me.clone()),
             linked: true,
             restarts,
-            ready: Ready::Supervisor(me),
+            ready: StartListener::Supervisor(me),
         };
-        let spec = self.specs.get(&child).expect("every child has a spec until it is forgotten");
-        let process = spec.start(&ctx.processes(), birth)?;
+        let spec = self.specs.get(&child).expect("every child has a spec until it is removed");
+        let process = spec.start(&ctx.processes(), startup)?;
         self.children.insert(process.id(), child);
         self.running.insert(child, process);
         Ok(())
@@ -231,7 +231,7 @@ impl Supervisor {
             }
             Output::Up(child) => {
                 if let Some(process) = self.running.get(&child).cloned() {
-                    self.tell_up(child, &Ok(process));
+                    self.notify_started(child, &Ok(process));
                 }
             }
             Output::Restarting(child, after) => {
@@ -241,11 +241,11 @@ impl Supervisor {
                 tracing::warn!(supervisor = %ctx.pid(), child = id, ?after, "restarting a child");
             }
             Output::StartFailed(child, reason) => {
-                self.tell_up(child, &Err(ChildError::NotStarted(reason)));
+                self.notify_started(child, &Err(ChildError::NotStarted(reason)));
             }
             Output::Down(child) => {
-                self.tell_up(child, &Err(ChildError::TakenDown));
-                self.tell_down(child);
+                self.notify_started(child, &Err(ChildError::TakenDown));
+                self.notify_stopped(child);
             }
             Output::Quarantined(child) => {
                 let id = self.specs.get(&child).map(|spec| spec.id().to_owned());
@@ -262,34 +262,38 @@ impl Supervisor {
             Output::Forgotten(child) => {
                 self.specs.remove(&child);
             }
-            Output::Ready => ctx.tell_ready(),
+            Output::Ready => ctx.notify_ready(),
             Output::GiveUp(reason) => ctx.stop(reason),
             Output::Done => self.done = true,
             Output::WakeAt(at) => ctx.timer_at(WAKE, at),
         }
     }
 
-    fn tell_up(&mut self, child: ChildNumber, outcome: &Result<AnyProcess, ChildError>) {
-        self.tell(child, |waiting| match waiting {
-            Waiting::Up(waiter) => {
+    fn notify_started(&mut self, child: ChildNumber, outcome: &Result<AnyProcess, ChildError>) {
+        self.notify(child, |waiting| match waiting {
+            PendingRequest::Up(waiter) => {
                 drop(waiter.send(outcome.clone()));
                 None
             }
-            Waiting::Down(_) => Some(waiting),
+            PendingRequest::Down(_) => Some(waiting),
         });
     }
 
-    fn tell_down(&mut self, child: ChildNumber) {
-        self.tell(child, |waiting| match waiting {
-            Waiting::Down(waiter) => {
+    fn notify_stopped(&mut self, child: ChildNumber) {
+        self.notify(child, |waiting| match waiting {
+            PendingRequest::Down(waiter) => {
                 drop(waiter.send(Ok(())));
                 None
             }
-            Waiting::Up(_) => Some(waiting),
+            PendingRequest::Up(_) => Some(waiting),
         });
     }
 
-    fn tell(&mut self, child: ChildNumber, each: impl FnMut(Waiting) -> Option<Waiting>) {
+    fn notify(
+        &mut self,
+        child: ChildNumber,
+        each: impl FnMut(PendingRequest) -> Option<PendingRequest>,
+    ) {
         if let Some(waiting) = self.waiting.remove(&child) {
             let left: Vec<_> = waiting.into_iter().filter_map(each).collect();
             if !left.is_empty() {
@@ -298,7 +302,7 @@ impl Supervisor {
         }
     }
 
-    fn wait(&mut self, child: ChildNumber, waiting: Waiting) {
+    fn wait(&mut self, child: ChildNumber, waiting: PendingRequest) {
         self.waiting.entry(child).or_default().push(waiting);
     }
 }
@@ -326,21 +330,21 @@ impl Handle<Request> for Supervisor {
                 match self.lifecycle.add(now, spec.rule.clone(), &mut out) {
                     Ok(child) => {
                         self.specs.insert(child, *spec);
-                        self.wait(child, Waiting::Up(waiter));
+                        self.wait(child, PendingRequest::Up(waiter));
                     }
                     Err(refusal) => drop(waiter.send(Err(refusal.into()))),
                 }
             }
             Request::Restart(id, waiter) => match self.lifecycle.restart(now, &id, &mut out) {
-                Ok(child) => self.wait(child, Waiting::Up(waiter)),
+                Ok(child) => self.wait(child, PendingRequest::Up(waiter)),
                 Err(refusal) => drop(waiter.send(Err(refusal.into()))),
             },
             Request::Stop(id, waiter) => match self.lifecycle.stop(now, &id, &mut out) {
-                Ok(child) => self.wait(child, Waiting::Down(waiter)),
+                Ok(child) => self.wait(child, PendingRequest::Down(waiter)),
                 Err(refusal) => drop(waiter.send(Err(refusal.into()))),
             },
             Request::Remove(id, waiter) => match self.lifecycle.remove(now, &id, &mut out) {
-                Ok(child) => self.wait(child, Waiting::Down(waiter)),
+                Ok(child) => self.wait(child, PendingRequest::Down(waiter)),
                 Err(refusal) => drop(waiter.send(Err(refusal.into()))),
             },
         }
@@ -390,7 +394,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// Dropping the future does not cancel the request. The supervisor still manages the child.
     pub async fn start_child(&self, spec: ChildSpec) -> Result<AnyProcess, ChildError> {
-        self.ask(|waiter| Request::Add(Box::new(spec), waiter)).await
+        self.request(|waiter| Request::Add(Box::new(spec), waiter)).await
     }
 
     /// Adds a child and gives back its typed reference; see [`SupervisorRef::start_child`].
@@ -413,7 +417,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// Dropping the future does not cancel the request. The supervisor still manages the child.
     pub async fn restart_child(&self, id: &str) -> Result<AnyProcess, ChildError> {
-        self.ask(|waiter| Request::Restart(id.into(), waiter)).await
+        self.request(|waiter| Request::Restart(id.into(), waiter)).await
     }
 
     /// Stops a child and waits for it to exit. The supervisor keeps it, so it can be restarted.
@@ -424,7 +428,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// Dropping the future does not cancel the request.
     pub async fn stop_child(&self, id: &str) -> Result<(), ChildError> {
-        self.ask(|waiter| Request::Stop(id.into(), waiter)).await
+        self.request(|waiter| Request::Stop(id.into(), waiter)).await
     }
 
     /// Stops a child, waits for it to exit, and removes it from the supervisor.
@@ -435,7 +439,7 @@ impl SupervisorRef {
     /// # Cancel safety
     /// Dropping the future does not stop the removal.
     pub async fn remove_child(&self, id: &str) -> Result<(), ChildError> {
-        self.ask(|waiter| Request::Remove(id.into(), waiter)).await
+        self.request(|waiter| Request::Remove(id.into(), waiter)).await
     }
 
     /// Lists all children in start order.
@@ -470,10 +474,13 @@ impl SupervisorRef {
         self.0.exited().await
     }
 
-    async fn ask<T>(&self, request: impl FnOnce(Waiter<T>) -> Request) -> Result<T, ChildError> {
-        let (tell, told) = oneshot::channel();
-        self.0.cast(request(tell)).await?;
-        told.await.unwrap_or_else(|_| Err(ChildError::Unreachable("it has ended".to_owned())))
+    async fn request<T>(
+        &self,
+        request: impl FnOnce(Waiter<T>) -> Request,
+    ) -> Result<T, ChildError> {
+        let (sender, receiver) = oneshot::channel();
+        self.0.cast(request(sender)).await?;
+        receiver.await.unwrap_or_else(|_| Err(ChildError::Unreachable("it has exited".to_owned())))
     }
 }
 

@@ -110,7 +110,7 @@ pub enum ChildState {
 enum Goal {
     Up,
     Down,
-    Gone,
+    Removed,
 }
 
 #[derive(Debug)]
@@ -119,12 +119,12 @@ struct Child {
     state: ChildState,
     goal: Goal,
     /// Whether the child must be stopped and then started again.
-    bounce: bool,
+    must_restart: bool,
     /// Whether a caller requested this start and must be notified if it fails.
-    asked_for: bool,
+    is_start_requested: bool,
     restarts: u32,
     /// The number of consecutive failures. Reset after a run longer than the maximum backoff.
-    in_a_row: u32,
+    consecutive_failures: u32,
     up_since: Instant,
     failures: VecDeque<Instant>,
     /// While stopping, the deadline for killing the child. After the kill, for abandoning it.
@@ -142,7 +142,7 @@ impl Child {
 
     fn must_stop(&self) -> bool {
         matches!(self.state, ChildState::Starting | ChildState::Running)
-            && (self.bounce || self.goal != Goal::Up)
+            && (self.must_restart || self.goal != Goal::Up)
     }
 }
 
@@ -162,7 +162,7 @@ enum Phase {
 #[non_exhaustive]
 pub enum Refusal {
     /// A child with this id already exists.
-    #[error("child {0:?} exists already")]
+    #[error("child {0:?} already exists")]
     Duplicate(Arc<str>),
     /// No child has this id.
     #[error("no child {0:?}")]
@@ -240,7 +240,7 @@ impl Lifecycle {
                 Some(child)
             }
             Input::Woke => {
-                self.woke(now, out);
+                self.fire_timers(now, out);
                 None
             }
             Input::Shutdown => {
@@ -248,14 +248,14 @@ impl Lifecycle {
                 None
             }
         };
-        self.settle(now, touched, out);
-        self.wake_up_call(out);
+        self.reconcile(now, touched, out);
+        self.schedule_wake(out);
     }
 
     /// Starts the initial children. Call it once, before any input.
     pub fn boot(&mut self, now: Instant, out: &mut Vec<Output>) {
-        self.settle(now, None, out);
-        self.wake_up_call(out);
+        self.reconcile(now, None, out);
+        self.schedule_wake(out);
     }
 
     /// Adds a child after the others and starts it.
@@ -270,9 +270,9 @@ impl Lifecycle {
     ) -> Result<ChildNumber, Refusal> {
         self.admit()?;
         let number = self.insert(rule)?;
-        self.child(number).asked_for = true;
-        self.settle(now, Some(number), out);
-        self.wake_up_call(out);
+        self.child(number).is_start_requested = true;
+        self.reconcile(now, Some(number), out);
+        self.schedule_wake(out);
         Ok(number)
     }
 
@@ -286,7 +286,7 @@ impl Lifecycle {
         id: &str,
         out: &mut Vec<Output>,
     ) -> Result<ChildNumber, Refusal> {
-        self.aim(now, id, Goal::Down, out)
+        self.set_goal(now, id, Goal::Down, out)
     }
 
     /// Stops a child and removes it.
@@ -299,7 +299,7 @@ impl Lifecycle {
         id: &str,
         out: &mut Vec<Output>,
     ) -> Result<ChildNumber, Refusal> {
-        self.aim(now, id, Goal::Gone, out)
+        self.set_goal(now, id, Goal::Removed, out)
     }
 
     /// Starts a stopped or quarantined child, or stops and restarts a running one. Does not count
@@ -317,10 +317,10 @@ impl Lifecycle {
         let number = self.find(id)?;
         let child = self.child(number);
         child.goal = Goal::Up;
-        child.asked_for = true;
+        child.is_start_requested = true;
         child.failures.clear();
         match child.state {
-            ChildState::Running | ChildState::Starting => child.bounce = true,
+            ChildState::Running | ChildState::Starting => child.must_restart = true,
             ChildState::Waiting(until) => {
                 child.state = ChildState::Down;
                 self.timers.remove(&(until, number));
@@ -328,8 +328,8 @@ impl Lifecycle {
             ChildState::Quarantined => child.state = ChildState::Down,
             ChildState::Down | ChildState::Stopping => {}
         }
-        self.settle(now, Some(number), out);
-        self.wake_up_call(out);
+        self.reconcile(now, Some(number), out);
+        self.schedule_wake(out);
         Ok(number)
     }
 
@@ -384,10 +384,10 @@ impl Lifecycle {
                 rule,
                 state: ChildState::Down,
                 goal: Goal::Up,
-                bounce: false,
-                asked_for: false,
+                must_restart: false,
+                is_start_requested: false,
                 restarts: 0,
-                in_a_row: 0,
+                consecutive_failures: 0,
                 up_since: Instant::ZERO,
                 failures: VecDeque::new(),
                 stop_until: None,
@@ -397,7 +397,7 @@ impl Lifecycle {
         Ok(number)
     }
 
-    fn aim(
+    fn set_goal(
         &mut self,
         now: Instant,
         id: &str,
@@ -408,15 +408,15 @@ impl Lifecycle {
         let number = self.find(id)?;
         let child = self.child(number);
         child.goal = goal;
-        child.bounce = false;
+        child.must_restart = false;
         if !child.is_alive() {
             if let ChildState::Waiting(until) = child.state {
                 self.timers.remove(&(until, number));
             }
-            self.rest(number, out);
+            self.mark_stopped(number, out);
         }
-        self.settle(now, Some(number), out);
-        self.wake_up_call(out);
+        self.reconcile(now, Some(number), out);
+        self.schedule_wake(out);
         Ok(number)
     }
 
@@ -424,7 +424,7 @@ impl Lifecycle {
         let Some(child) = self.children.get_mut(&number) else { return };
         if child.state == ChildState::Starting {
             child.state = ChildState::Running;
-            child.asked_for = false;
+            child.is_start_requested = false;
             child.up_since = now;
             out.push(Output::Up(number));
         }
@@ -447,26 +447,26 @@ impl Lifecycle {
         if let Some(until) = child.stop_until.take() {
             self.timers.remove(&(until, number));
         }
-        if was == ChildState::Stopping || child.bounce || child.goal != Goal::Up {
+        if was == ChildState::Stopping || child.must_restart || child.goal != Goal::Up {
             // Not a failure: the child was being stopped or was about to be.
-            child.bounce = false;
+            child.must_restart = false;
             if child.goal != Goal::Up {
-                self.rest(number, out);
+                self.mark_stopped(number, out);
             }
             return;
         }
         if !matches!(self.phase, Phase::Booting | Phase::Up) {
             return;
         }
-        if was == ChildState::Starting && child.asked_for {
-            child.asked_for = false;
+        if was == ChildState::Starting && child.is_start_requested {
+            child.is_start_requested = false;
             child.goal = if child.restarts == 0 && child.up_since == Instant::ZERO {
-                Goal::Gone
+                Goal::Removed
             } else {
                 Goal::Down
             };
             out.push(Output::StartFailed(number, reason.clone()));
-            self.rest(number, out);
+            self.mark_stopped(number, out);
             return;
         }
         if was == ChildState::Starting && self.phase == Phase::Booting {
@@ -475,18 +475,18 @@ impl Lifecycle {
             self.give_up(format!("child {id:?} did not start: {reason}"), out);
             return;
         }
-        let again = match child.rule.restart {
+        let should_restart = match child.rule.restart {
             Restart::Permanent => true,
             Restart::Transient => !reason.is_normal(),
             Restart::Temporary => false,
         };
-        if again {
+        if should_restart {
             self.failed(now, number, reason, out);
         } else {
             let forget =
                 child.rule.restart == Restart::Temporary || self.strategy == Strategy::Dynamic;
-            child.goal = if forget { Goal::Gone } else { Goal::Down };
-            self.rest(number, out);
+            child.goal = if forget { Goal::Removed } else { Goal::Down };
+            self.mark_stopped(number, out);
         }
     }
 
@@ -514,7 +514,8 @@ impl Lifecycle {
             let Intensity { restarts_max, within } = intensity;
             self.give_up(
                 format!(
-                    "more than {restarts_max} restarts in {within:?}; last, child {id:?}: {reason}"
+                    "more than {restarts_max} restarts in {within:?}; the last failure was child \
+                     {id:?}: {reason}"
                 ),
                 out,
             );
@@ -524,9 +525,10 @@ impl Lifecycle {
         child.restarts = child.restarts.saturating_add(1);
         let mut delay = Duration::ZERO;
         if let Some(backoff) = child.rule.backoff {
-            let lived_long = now - child.up_since > backoff.most;
-            child.in_a_row = if lived_long { 1 } else { child.in_a_row.saturating_add(1) };
-            delay = backoff.after(child.in_a_row);
+            let ran_long = now - child.up_since > backoff.most;
+            child.consecutive_failures =
+                if ran_long { 1 } else { child.consecutive_failures.saturating_add(1) };
+            delay = backoff.after(child.consecutive_failures);
         }
         if !delay.is_zero() {
             child.state = ChildState::Waiting(now + delay);
@@ -537,11 +539,11 @@ impl Lifecycle {
             Strategy::OneForOne | Strategy::Dynamic => {}
             Strategy::OneForAll => {
                 let others = self.children.iter_mut().filter(|(other, _)| **other != number);
-                others.for_each(|(_, child)| drag_down(child));
+                others.for_each(|(_, child)| stop_with_sibling(child));
             }
             Strategy::RestForOne => {
                 let after = (std::ops::Bound::Excluded(number), std::ops::Bound::Unbounded);
-                self.children.range_mut(after).for_each(|(_, child)| drag_down(child));
+                self.children.range_mut(after).for_each(|(_, child)| stop_with_sibling(child));
             }
         }
     }
@@ -554,12 +556,12 @@ impl Lifecycle {
     }
 
     /// Marks a child as stopped, and removes it if that is its goal.
-    fn rest(&mut self, number: ChildNumber, out: &mut Vec<Output>) {
+    fn mark_stopped(&mut self, number: ChildNumber, out: &mut Vec<Output>) {
         let child = self.child(number);
         child.state = ChildState::Down;
-        child.asked_for = false;
+        child.is_start_requested = false;
         out.push(Output::Down(number));
-        if child.goal == Goal::Gone {
+        if child.goal == Goal::Removed {
             let id = Arc::clone(&child.rule.id);
             self.children.remove(&number);
             self.by_id.remove(&id);
@@ -575,7 +577,7 @@ impl Lifecycle {
         let mut to_stop = Vec::new();
         for (&number, child) in &mut self.children {
             child.goal = Goal::Down;
-            child.bounce = false;
+            child.must_restart = false;
             if let ChildState::Waiting(until) = child.state {
                 child.state = ChildState::Down;
                 self.timers.remove(&(until, number));
@@ -589,7 +591,7 @@ impl Lifecycle {
         }
     }
 
-    fn woke(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn fire_timers(&mut self, now: Instant, out: &mut Vec<Output>) {
         while let Some(&(at, number)) = self.timers.first()
             && at <= now
         {
@@ -614,7 +616,7 @@ impl Lifecycle {
                 | ChildState::Quarantined => {}
             }
             if self.is_independent() {
-                self.settle_alone(now, number, out);
+                self.reconcile_child(now, number, out);
             }
         }
     }
@@ -627,7 +629,7 @@ impl Lifecycle {
 
     /// Takes the next steps towards the goals. `touched` is the child that the input concerned. If
     /// children are independent, only that child is examined, however many there are.
-    fn settle(&mut self, now: Instant, touched: Option<ChildNumber>, out: &mut Vec<Output>) {
+    fn reconcile(&mut self, now: Instant, touched: Option<ChildNumber>, out: &mut Vec<Output>) {
         match self.phase {
             Phase::Done | Phase::GivingUp => {}
             Phase::ShuttingDown => {
@@ -642,7 +644,7 @@ impl Lifecycle {
             }
             Phase::Up if self.is_independent() => {
                 if let Some(number) = touched {
-                    self.settle_alone(now, number, out);
+                    self.reconcile_child(now, number, out);
                 }
             }
             Phase::Up | Phase::Booting => {
@@ -658,7 +660,7 @@ impl Lifecycle {
         }
     }
 
-    fn settle_alone(&mut self, now: Instant, number: ChildNumber, out: &mut Vec<Output>) {
+    fn reconcile_child(&mut self, now: Instant, number: ChildNumber, out: &mut Vec<Output>) {
         let Some(child) = self.children.get(&number) else { return };
         if child.must_stop() {
             self.begin_stop(now, number, out);
@@ -706,7 +708,7 @@ impl Lifecycle {
         }
         let was = std::mem::replace(&mut child.state, ChildState::Starting);
         child.killed = false;
-        child.bounce = false;
+        child.must_restart = false;
         out.push(Output::Start { child: number, restarts: child.restarts });
         if let ChildState::Waiting(until) = was {
             self.timers.remove(&(until, number));
@@ -718,32 +720,32 @@ impl Lifecycle {
         let child = self.child(number);
         child.state = ChildState::Stopping;
         child.killed = child.rule.shutdown == Shutdown::Kill;
-        let patience = match child.rule.shutdown {
-            Shutdown::Within(patience) => Some(patience),
+        let timeout = match child.rule.shutdown {
+            Shutdown::Within(timeout) => Some(timeout),
             Shutdown::Kill => Some(KILL_GRACE),
             Shutdown::Unbounded => None,
         };
-        child.stop_until = patience.map(|patience| now + patience);
+        child.stop_until = timeout.map(|timeout| now + timeout);
         out.push(if child.killed { Output::Kill(number) } else { Output::Stop(number) });
         if let Some(until) = child.stop_until {
             self.timers.insert((until, number));
         }
     }
 
-    fn wake_up_call(&self, out: &mut Vec<Output>) {
+    fn schedule_wake(&self, out: &mut Vec<Output>) {
         out.extend(self.timers.first().map(|&(at, _)| Output::WakeAt(at)));
     }
 }
 
 /// Marks a child to be stopped because a sibling failed.
-fn drag_down(child: &mut Child) {
+fn stop_with_sibling(child: &mut Child) {
     if child.goal != Goal::Up {
         return;
     }
     if child.rule.restart == Restart::Temporary {
-        child.goal = Goal::Gone;
+        child.goal = Goal::Removed;
     } else if matches!(child.state, ChildState::Starting | ChildState::Running) {
-        child.bounce = true;
+        child.must_restart = true;
     }
 }
 

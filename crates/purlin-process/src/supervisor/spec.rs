@@ -4,13 +4,13 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
     AnyProcess, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
-    process::{startup::Birth, typed::Decode},
+    process::{startup::Startup, typed::Decode},
 };
 
 pub use super::policy::{Backoff, Intensity, Restart, Shutdown, Strategy};
 
 type Start =
-    dyn Fn(&Processes, SpawnOptions, Birth) -> Result<AnyProcess, SpawnError> + Send + Sync;
+    dyn Fn(&Processes, SpawnOptions, Startup) -> Result<AnyProcess, SpawnError> + Send + Sync;
 
 /// How to start, restart and stop one child.
 #[derive(Clone)]
@@ -52,12 +52,12 @@ impl ChildSpec {
         args: impl Fn() -> S::Args + Send + Sync + 'static,
         decode: Option<Decode<S>>,
     ) -> Self {
-        let start = move |processes: &Processes, options, birth| {
+        let start = move |processes: &Processes, options, startup| {
             // `args` is user code. A panic in it must fail the child, not the supervisor.
             let args = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&args));
             let args =
                 args.map_err(|panic| SpawnError::Init(crate::ExitReason::from_panic(&*panic)))?;
-            processes.launch::<S>(args, options, birth, decode).map(|process| process.untyped())
+            processes.launch::<S>(args, options, startup, decode).map(|process| process.untyped())
         };
         Self {
             rule: super::lifecycle::Rule {
@@ -118,9 +118,9 @@ impl ChildSpec {
     pub(crate) fn start(
         &self,
         processes: &Processes,
-        birth: Birth,
+        startup: Startup,
     ) -> Result<AnyProcess, SpawnError> {
-        (self.start)(processes, self.options.clone(), birth)
+        (self.start)(processes, self.options.clone(), startup)
     }
 }
 

@@ -28,12 +28,12 @@ fn crash() -> ExitReason {
 }
 
 /// A lifecycle with the outputs of its last step.
-struct Watched {
+struct Harness {
     lifecycle: Lifecycle,
     out: Vec<Output>,
 }
 
-impl Watched {
+impl Harness {
     fn new(strategy: Strategy, rules: Vec<Rule>) -> Self {
         let lifecycle = Lifecycle::new(strategy, Intensity::default(), 10, rules).unwrap();
         Self { lifecycle, out: Vec::new() }
@@ -42,13 +42,13 @@ impl Watched {
     /// Booted, with all children up.
     fn up(strategy: Strategy, rules: Vec<Rule>) -> Self {
         let children = rules.len() as u64;
-        let mut watched = Self::new(strategy, rules);
-        watched.lifecycle.boot(at(0), &mut watched.out);
+        let mut harness = Self::new(strategy, rules);
+        harness.lifecycle.boot(at(0), &mut harness.out);
         for number in 1..=children {
-            watched.step(0, Input::Started(ChildNumber(number)));
+            harness.step(0, Input::Started(ChildNumber(number)));
         }
-        assert!(watched.out.contains(&Output::Ready), "{:?}", watched.out);
-        watched
+        assert!(harness.out.contains(&Output::Ready), "{:?}", harness.out);
+        harness
     }
 
     fn step(&mut self, ms: u64, input: Input) -> &[Output] {
@@ -63,211 +63,214 @@ fn start(child: ChildNumber, restarts: u32) -> Output {
 }
 
 #[test]
-fn children_come_up_in_order_each_once_the_one_before_is_up() {
-    let mut watched = Watched::new(Strategy::OneForOne, vec![rule("a"), rule("b")]);
-    watched.lifecycle.boot(at(0), &mut watched.out);
-    assert_eq!(watched.out, [start(A, 0)]);
-    assert_eq!(watched.step(1, Input::Started(A)), [Output::Up(A), start(B, 0)]);
-    assert_eq!(watched.step(2, Input::Started(B)), [Output::Up(B), Output::Ready]);
+fn each_child_starts_after_the_previous_one_is_running() {
+    let mut harness = Harness::new(Strategy::OneForOne, vec![rule("a"), rule("b")]);
+    harness.lifecycle.boot(at(0), &mut harness.out);
+    assert_eq!(harness.out, [start(A, 0)]);
+    assert_eq!(harness.step(1, Input::Started(A)), [Output::Up(A), start(B, 0)]);
+    assert_eq!(harness.step(2, Input::Started(B)), [Output::Up(B), Output::Ready]);
 }
 
 #[test]
-fn a_first_child_that_does_not_start_ends_the_boot_and_takes_the_others_down() {
-    let mut watched = Watched::new(Strategy::OneForOne, vec![rule("a"), rule("b")]);
-    watched.lifecycle.boot(at(0), &mut watched.out);
-    watched.step(1, Input::Started(A));
-    let out = watched.step(2, Input::Exited(B, crash()));
+fn an_initial_child_that_fails_to_start_shuts_the_supervisor_down() {
+    let mut harness = Harness::new(Strategy::OneForOne, vec![rule("a"), rule("b")]);
+    harness.lifecycle.boot(at(0), &mut harness.out);
+    harness.step(1, Input::Started(A));
+    let out = harness.step(2, Input::Exited(B, crash()));
     assert!(matches!(out, [Output::StartFailed(B, _), Output::GiveUp(_)]), "{out:?}");
-    assert_eq!(watched.step(3, Input::Shutdown), [Output::Stop(A), Output::WakeAt(at(5_003))]);
+    assert_eq!(harness.step(3, Input::Shutdown), [Output::Stop(A), Output::WakeAt(at(5_003))]);
     assert_eq!(
-        watched.step(4, Input::Exited(A, ExitReason::Shutdown)),
+        harness.step(4, Input::Exited(A, ExitReason::Shutdown)),
         [Output::Down(A), Output::Done]
     );
 }
 
 #[test]
 fn one_for_one_restarts_only_the_child_that_failed() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a"), rule("b")]);
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a"), rule("b")]);
     assert_eq!(
-        watched.step(1, Input::Exited(A, crash())),
+        harness.step(1, Input::Exited(A, crash())),
         [Output::Restarting(A, Duration::ZERO), start(A, 1)]
     );
-    assert_eq!(watched.step(2, Input::Started(A)), [Output::Up(A)]);
+    assert_eq!(harness.step(2, Input::Started(A)), [Output::Up(A)]);
 }
 
 #[test]
-fn one_for_all_stops_the_others_backwards_and_starts_all_forwards() {
-    let mut watched = Watched::up(Strategy::OneForAll, vec![rule("a"), rule("b"), rule("c")]);
+fn one_for_all_restarts_all_children_in_dependency_order() {
+    let mut harness = Harness::up(Strategy::OneForAll, vec![rule("a"), rule("b"), rule("c")]);
     let stop_at = Output::WakeAt(at(5_001));
     assert_eq!(
-        watched.step(1, Input::Exited(B, crash())),
+        harness.step(1, Input::Exited(B, crash())),
         [Output::Restarting(B, Duration::ZERO), Output::Stop(C), stop_at.clone()]
     );
-    assert_eq!(watched.step(1, Input::Exited(C, ExitReason::Shutdown)), [Output::Stop(A), stop_at]);
-    assert_eq!(watched.step(2, Input::Exited(A, ExitReason::Shutdown)), [start(A, 0)]);
-    assert_eq!(watched.step(2, Input::Started(A)), [Output::Up(A), start(B, 1)]);
-    assert_eq!(watched.step(2, Input::Started(B)), [Output::Up(B), start(C, 0)]);
-    assert_eq!(watched.step(2, Input::Started(C)), [Output::Up(C)]);
+    assert_eq!(harness.step(1, Input::Exited(C, ExitReason::Shutdown)), [Output::Stop(A), stop_at]);
+    assert_eq!(harness.step(2, Input::Exited(A, ExitReason::Shutdown)), [start(A, 0)]);
+    assert_eq!(harness.step(2, Input::Started(A)), [Output::Up(A), start(B, 1)]);
+    assert_eq!(harness.step(2, Input::Started(B)), [Output::Up(B), start(C, 0)]);
+    assert_eq!(harness.step(2, Input::Started(C)), [Output::Up(C)]);
 }
 
 #[test]
-fn rest_for_one_leaves_those_started_before_alone() {
-    let mut watched = Watched::up(Strategy::RestForOne, vec![rule("a"), rule("b"), rule("c")]);
-    watched.step(1, Input::Exited(B, crash()));
-    assert!(watched.out.contains(&Output::Stop(C)) && !watched.out.contains(&Output::Stop(A)));
-    assert_eq!(watched.step(2, Input::Exited(C, ExitReason::Shutdown)), [start(B, 1)]);
-    assert_eq!(watched.step(2, Input::Started(B)), [Output::Up(B), start(C, 0)]);
+fn rest_for_one_does_not_restart_earlier_children() {
+    let mut harness = Harness::up(Strategy::RestForOne, vec![rule("a"), rule("b"), rule("c")]);
+    harness.step(1, Input::Exited(B, crash()));
+    assert!(harness.out.contains(&Output::Stop(C)) && !harness.out.contains(&Output::Stop(A)));
+    assert_eq!(harness.step(2, Input::Exited(C, ExitReason::Shutdown)), [start(B, 1)]);
+    assert_eq!(harness.step(2, Input::Started(B)), [Output::Up(B), start(C, 0)]);
 }
 
 #[test]
 fn a_second_crash_in_the_middle_of_a_restart_changes_nothing_about_its_order() {
-    let mut watched = Watched::up(Strategy::OneForAll, vec![rule("a"), rule("b"), rule("c")]);
-    watched.step(1, Input::Exited(C, crash()));
-    assert!(watched.out.contains(&Output::Stop(B)));
+    let mut harness = Harness::up(Strategy::OneForAll, vec![rule("a"), rule("b"), rule("c")]);
+    harness.step(1, Input::Exited(C, crash()));
+    assert!(harness.out.contains(&Output::Stop(B)));
     // Child A crashes before it is stopped. It was due to stop, so this is not a second failure.
-    assert_eq!(watched.step(1, Input::Exited(A, crash())), [Output::WakeAt(at(5_001))]);
-    assert_eq!(watched.step(1, Input::Exited(B, ExitReason::Shutdown)), [start(A, 0)]);
+    assert_eq!(harness.step(1, Input::Exited(A, crash())), [Output::WakeAt(at(5_001))]);
+    assert_eq!(harness.step(1, Input::Exited(B, ExitReason::Shutdown)), [start(A, 0)]);
 }
 
 #[test]
-fn the_fourth_failure_within_the_window_is_one_too_many() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a")]);
+fn the_fourth_failure_within_the_window_exceeds_the_intensity() {
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a")]);
     for ms in [0, 1_000, 2_000] {
-        watched.step(ms, Input::Exited(A, crash()));
-        assert!(watched.out.contains(&Output::Restarting(A, Duration::ZERO)), "{:?}", watched.out);
-        watched.step(ms, Input::Started(A));
+        harness.step(ms, Input::Exited(A, crash()));
+        assert!(harness.out.contains(&Output::Restarting(A, Duration::ZERO)), "{:?}", harness.out);
+        harness.step(ms, Input::Started(A));
     }
-    let out = watched.step(5_000, Input::Exited(A, crash()));
+    let out = harness.step(5_000, Input::Exited(A, crash()));
     let [Output::GiveUp(ExitReason::Failed(why))] = out else { panic!("{out:?}") };
-    assert_eq!(&**why, "more than 3 restarts in 5s; last, child \"a\": failed: boom");
+    assert_eq!(
+        &**why,
+        "more than 3 restarts in 5s; the last failure was child \"a\": failed: boom"
+    );
 }
 
 #[test]
 fn a_failure_that_left_the_window_no_longer_counts() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a")]);
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a")]);
     for ms in [0, 1_000, 2_000, 5_001, 6_001, 7_001] {
-        watched.step(ms, Input::Exited(A, crash()));
-        assert!(watched.out.contains(&Output::Restarting(A, Duration::ZERO)), "at {ms} ms");
-        watched.step(ms, Input::Started(A));
+        harness.step(ms, Input::Exited(A, crash()));
+        assert!(harness.out.contains(&Output::Restarting(A, Duration::ZERO)), "at {ms} ms");
+        harness.step(ms, Input::Started(A));
     }
 }
 
 #[test]
-fn transient_children_stay_down_after_a_normal_exit_and_temporary_ones_are_forgotten() {
+fn the_restart_policy_decides_whether_an_exited_child_is_kept() {
     let transient = Rule { restart: Restart::Transient, ..rule("a") };
     let temporary = Rule { restart: Restart::Temporary, ..rule("b") };
-    let mut watched = Watched::up(Strategy::OneForOne, vec![transient, temporary]);
-    assert_eq!(watched.step(1, Input::Exited(A, ExitReason::Normal)), [Output::Down(A)]);
-    assert_eq!(watched.step(1, Input::Exited(B, crash())), [Output::Down(B), Output::Forgotten(B)]);
-    assert_eq!(watched.lifecycle.len(), 1);
+    let mut harness = Harness::up(Strategy::OneForOne, vec![transient, temporary]);
+    assert_eq!(harness.step(1, Input::Exited(A, ExitReason::Normal)), [Output::Down(A)]);
+    assert_eq!(harness.step(1, Input::Exited(B, crash())), [Output::Down(B), Output::Forgotten(B)]);
+    assert_eq!(harness.lifecycle.len(), 1);
 }
 
 #[test]
-fn backoff_doubles_with_failures_in_a_row_and_starts_over_after_a_long_life() {
+fn backoff_doubles_only_with_consecutive_failures() {
     let backoff = Backoff { first: Duration::from_secs(2), most: Duration::from_secs(6) };
     let rules = vec![Rule { backoff: Some(backoff), ..rule("a") }];
-    let mut watched = Watched::up(Strategy::OneForOne, rules);
+    let mut harness = Harness::up(Strategy::OneForOne, rules);
     let mut now = 0;
     for wait in [2_000, 4_000, 6_000, 6_000] {
         now += 1;
         assert_eq!(
-            watched.step(now, Input::Exited(A, crash())),
+            harness.step(now, Input::Exited(A, crash())),
             [Output::Restarting(A, Duration::from_millis(wait)), Output::WakeAt(at(now + wait))]
         );
-        assert_eq!(watched.step(now + wait - 1, Input::Woke), [Output::WakeAt(at(now + wait))]);
+        assert_eq!(harness.step(now + wait - 1, Input::Woke), [Output::WakeAt(at(now + wait))]);
         now += wait;
-        watched.step(now, Input::Woke);
-        assert!(matches!(watched.out[..], [Output::Start { .. }]), "{:?}", watched.out);
-        watched.step(now, Input::Started(A));
+        harness.step(now, Input::Woke);
+        assert!(matches!(harness.out[..], [Output::Start { .. }]), "{:?}", harness.out);
+        harness.step(now, Input::Started(A));
     }
-    watched.step(now + 6_001, Input::Exited(A, crash()));
-    assert_eq!(watched.out[0], Output::Restarting(A, Duration::from_secs(2)));
+    harness.step(now + 6_001, Input::Exited(A, crash()));
+    assert_eq!(harness.out[0], Output::Restarting(A, Duration::from_secs(2)));
 }
 
 #[test]
-fn a_child_in_quarantine_costs_the_supervisor_nothing_and_comes_back_when_asked_for() {
+fn a_quarantined_child_restarts_only_on_request() {
     let limit = Intensity { restarts_max: 1, within: Duration::from_secs(60) };
     let poisonous = Rule { quarantine: Some(limit), ..rule("a") };
-    let mut watched = Watched::up(Strategy::OneForOne, vec![poisonous, rule("b")]);
-    watched.step(1, Input::Exited(A, crash()));
-    watched.step(1, Input::Started(A));
-    assert_eq!(watched.step(2, Input::Exited(A, crash())), [Output::Quarantined(A)]);
-    watched.out.clear();
-    watched.lifecycle.restart(at(3), "a", &mut watched.out).unwrap();
-    assert_eq!(watched.out, [start(A, 1)]);
+    let mut harness = Harness::up(Strategy::OneForOne, vec![poisonous, rule("b")]);
+    harness.step(1, Input::Exited(A, crash()));
+    harness.step(1, Input::Started(A));
+    assert_eq!(harness.step(2, Input::Exited(A, crash())), [Output::Quarantined(A)]);
+    harness.out.clear();
+    harness.lifecycle.restart(at(3), "a", &mut harness.out).unwrap();
+    assert_eq!(harness.out, [start(A, 1)]);
 }
 
 #[test]
-fn a_child_that_does_not_end_in_time_is_killed_and_then_given_up() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a")]);
-    assert_eq!(watched.step(0, Input::Shutdown), [Output::Stop(A), Output::WakeAt(at(5_000))]);
-    assert_eq!(watched.step(5_000, Input::Woke), [Output::Kill(A), Output::WakeAt(at(10_000))]);
+fn a_child_that_survives_a_kill_is_abandoned() {
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a")]);
+    assert_eq!(harness.step(0, Input::Shutdown), [Output::Stop(A), Output::WakeAt(at(5_000))]);
+    assert_eq!(harness.step(5_000, Input::Woke), [Output::Kill(A), Output::WakeAt(at(10_000))]);
     assert_eq!(
-        watched.step(10_000, Input::Woke),
+        harness.step(10_000, Input::Woke),
         [Output::Abandoned(A), Output::Down(A), Output::Done]
     );
     // The late exit of an abandoned child is ignored.
-    assert_eq!(watched.step(11_000, Input::Exited(A, ExitReason::Killed)), []);
+    assert_eq!(harness.step(11_000, Input::Exited(A, ExitReason::Killed)), []);
 }
 
 #[test]
-fn a_brutal_kill_does_not_ask() {
+fn the_kill_policy_skips_the_graceful_stop() {
     let rules = vec![Rule { shutdown: Shutdown::Kill, ..rule("a") }];
-    let mut watched = Watched::up(Strategy::OneForOne, rules);
-    assert_eq!(watched.step(0, Input::Shutdown)[0], Output::Kill(A));
+    let mut harness = Harness::up(Strategy::OneForOne, rules);
+    assert_eq!(harness.step(0, Input::Shutdown)[0], Output::Kill(A));
 }
 
 #[test]
 fn dynamic_children_are_stopped_all_at_once() {
-    let mut watched = Watched::up(Strategy::Dynamic, vec![rule("a"), rule("b")]);
+    let mut harness = Harness::up(Strategy::Dynamic, vec![rule("a"), rule("b")]);
     assert_eq!(
-        watched.step(0, Input::Shutdown),
+        harness.step(0, Input::Shutdown),
         [Output::Stop(A), Output::Stop(B), Output::WakeAt(at(5_000))]
     );
 }
 
 #[test]
-fn an_added_child_that_does_not_start_is_forgotten_and_its_name_is_free() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a")]);
-    watched.out.clear();
-    let added = watched.lifecycle.add(at(1), rule("b"), &mut watched.out).unwrap();
-    assert_eq!(watched.out, [start(added, 0)]);
-    let refused = watched.lifecycle.add(at(1), rule("b"), &mut Vec::new());
+fn an_added_child_that_fails_to_start_is_removed() {
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a")]);
+    harness.out.clear();
+    let added = harness.lifecycle.add(at(1), rule("b"), &mut harness.out).unwrap();
+    assert_eq!(harness.out, [start(added, 0)]);
+    let refused = harness.lifecycle.add(at(1), rule("b"), &mut Vec::new());
     assert_eq!(refused, Err(Refusal::Duplicate("b".into())));
     assert_eq!(
-        watched.step(2, Input::Exited(added, crash())),
+        harness.step(2, Input::Exited(added, crash())),
         [Output::StartFailed(added, crash()), Output::Down(added), Output::Forgotten(added)]
     );
-    assert!(watched.lifecycle.add(at(3), rule("b"), &mut Vec::new()).is_ok());
+    assert!(harness.lifecycle.add(at(3), rule("b"), &mut Vec::new()).is_ok());
 }
 
 #[test]
-fn stop_restart_and_remove_do_what_they_say() {
-    let mut watched = Watched::up(Strategy::OneForOne, vec![rule("a"), rule("b")]);
+fn explicit_requests_move_a_child_to_the_requested_state() {
+    let mut harness = Harness::up(Strategy::OneForOne, vec![rule("a"), rule("b")]);
     let out = &mut Vec::new();
-    watched.lifecycle.stop(at(1), "a", out).unwrap();
+    harness.lifecycle.stop(at(1), "a", out).unwrap();
     assert_eq!(out[..], [Output::Stop(A), Output::WakeAt(at(5_001))]);
-    assert_eq!(watched.step(2, Input::Exited(A, ExitReason::Shutdown)), [Output::Down(A)]);
+    assert_eq!(harness.step(2, Input::Exited(A, ExitReason::Shutdown)), [Output::Down(A)]);
     out.clear();
-    watched.lifecycle.restart(at(3), "a", out).unwrap();
+    harness.lifecycle.restart(at(3), "a", out).unwrap();
     assert_eq!(out[..], [start(A, 0)]);
-    watched.step(3, Input::Started(A));
+    harness.step(3, Input::Started(A));
     out.clear();
-    watched.lifecycle.restart(at(4), "a", out).unwrap();
+    harness.lifecycle.restart(at(4), "a", out).unwrap();
     assert_eq!(out[..], [Output::Stop(A), Output::WakeAt(at(5_004))]);
-    assert_eq!(watched.step(5, Input::Exited(A, ExitReason::Shutdown)), [start(A, 0)]);
-    watched.step(5, Input::Started(A));
+    assert_eq!(harness.step(5, Input::Exited(A, ExitReason::Shutdown)), [start(A, 0)]);
+    harness.step(5, Input::Started(A));
     out.clear();
-    watched.lifecycle.remove(at(6), "a", out).unwrap();
+    harness.lifecycle.remove(at(6), "a", out).unwrap();
     assert_eq!(
-        watched.step(7, Input::Exited(A, ExitReason::Shutdown)),
+        harness.step(7, Input::Exited(A, ExitReason::Shutdown)),
         [Output::Down(A), Output::Forgotten(A)]
     );
-    assert_eq!(watched.lifecycle.stop(at(8), "a", out), Err(Refusal::Unknown("a".into())));
+    assert_eq!(harness.lifecycle.stop(at(8), "a", out), Err(Refusal::Unknown("a".into())));
 }
 
 #[test]
-fn the_bound_on_children_is_told_with_its_numbers() {
+fn exceeding_the_child_limit_reports_the_limit() {
     let mut lifecycle =
         Lifecycle::new(Strategy::Dynamic, Intensity::default(), 1, [rule("a")]).unwrap();
     assert_eq!(
@@ -345,13 +348,13 @@ impl World {
             match output {
                 Output::Start { child, .. } => {
                     let before = self.alive.insert(child, false);
-                    assert_eq!(before, None, "{child:?} was started beside itself");
+                    assert_eq!(before, None, "{child:?} was started while it was running");
                     assert!(!self.gave_up, "{child:?} was started after giving up");
                 }
                 Output::Stop(child) | Output::Kill(child) => {
                     assert!(
                         self.alive.contains_key(&child),
-                        "{child:?} is not there to be stopped"
+                        "{child:?} was stopped while it was not running"
                     );
                     if self.stopping.insert(child) {
                         self.stops.push(child);
@@ -395,7 +398,7 @@ impl World {
         (!all.is_empty()).then(|| all[at % all.len()])
     }
 
-    fn happens(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         let mut out = Vec::new();
         match *event {
             Event::Starts(n) => {
@@ -478,7 +481,7 @@ impl World {
         assert_eq!(self.done, 1, "{:?}", self.lifecycle);
         if self.strategy != Strategy::Dynamic {
             let stops: Vec<_> = self.stops.iter().filter(|child| !before.contains(child)).collect();
-            assert!(stops.is_sorted_by(|a, b| a > b), "not backwards: {stops:?}");
+            assert!(stops.is_sorted_by(|a, b| a > b), "not in reverse order: {stops:?}");
         }
     }
 }
@@ -487,7 +490,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn whatever_happens_intensity_order_and_uniqueness_hold(
+    fn supervisor_invariants_hold_under_random_events(
         strategy in prop_oneof![
             Just(Strategy::OneForOne), Just(Strategy::OneForAll),
             Just(Strategy::RestForOne), Just(Strategy::Dynamic)
@@ -513,34 +516,34 @@ proptest! {
         world.lifecycle.boot(at(0), &mut out);
         world.apply(out);
         for event in &events {
-            world.happens(event);
+            world.apply_event(event);
         }
         world.shut_down();
     }
 
     #[test]
-    fn with_children_that_behave_everything_that_should_be_up_comes_up(
+    fn all_children_run_again_after_a_few_crashes(
         strategy in prop_oneof![
             Just(Strategy::OneForOne), Just(Strategy::OneForAll), Just(Strategy::RestForOne)
         ],
         crashes in proptest::collection::vec(0..4_usize, 0..3),
     ) {
         let rules: Vec<_> = (0..4).map(|number| rule(&number.to_string())).collect();
-        let mut watched = Watched::up(strategy, rules);
+        let mut harness = Harness::up(strategy, rules);
         let mut pending: VecDeque<Output> = VecDeque::new();
         for (turn, crash_at) in crashes.into_iter().enumerate() {
             let child = ChildNumber(crash_at as u64 + 1);
             let now = turn as u64;
-            pending.extend(watched.step(now, Input::Exited(child, crash())).iter().cloned());
+            pending.extend(harness.step(now, Input::Exited(child, crash())).iter().cloned());
             while let Some(output) = pending.pop_front() {
                 let reaction = match output {
                     Output::Start { child, .. } => Input::Started(child),
                     Output::Stop(child) => Input::Exited(child, ExitReason::Shutdown),
                     _ => continue,
                 };
-                pending.extend(watched.step(now, reaction).iter().cloned());
+                pending.extend(harness.step(now, reaction).iter().cloned());
             }
-            let down: Vec<_> = watched
+            let down: Vec<_> = harness
                 .lifecycle
                 .children()
                 .filter(|(.., state, _)| *state != ChildState::Running)

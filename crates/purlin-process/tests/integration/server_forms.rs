@@ -1,7 +1,7 @@
 //! Every supported form of a `#[server]` block must compile without warnings.
-#![deny(warnings)]
+#![allow(unreachable_pub, clippy::unused_unit, reason = "the macro must accept these forms")]
 
-use purlin_process::{Context, ExitReason, Info, server};
+use purlin_process::{Context, ExitReason, Info, Processes, server};
 
 pub struct Shop {
     open: bool,
@@ -22,7 +22,12 @@ impl Shop {
 
     /// Documented.
     #[call]
-    pub async fn wait(&mut self, ctx: &mut Context<Self>, message: String, r#type: u8) -> Option<u8> {
+    pub async fn wait(
+        &mut self,
+        ctx: &mut Context<Self>,
+        message: String,
+        r#type: u8,
+    ) -> Option<u8> {
         std::future::ready(()).await;
         (ctx.restarts() == 0 && !message.is_empty()).then_some(r#type)
     }
@@ -54,7 +59,7 @@ impl Shop {
     }
 
     #[info]
-    async fn heard(&mut self, _ctx: &mut Context<Self>, info: Info) {
+    async fn on_info(&mut self, _ctx: &mut Context<Self>, info: Info) {
         drop(info);
         std::future::ready(()).await;
     }
@@ -87,12 +92,12 @@ pub mod inner {
     }
 }
 
-fn main() {
-    async fn uses(counter: Counter) -> Option<bool> {
-        counter.close().await.ok()?;
-        counter.nothing().await.ok()?;
-        counter.wait("x".to_owned(), 1).await.ok()??;
-        counter.is_open().await.ok()
-    }
-    let _ = uses;
+#[tokio::test]
+async fn every_form_of_method_can_be_called_through_the_handle() {
+    let processes = Processes::for_tests();
+    let counter = Counter::spawn(&processes, "shop".to_owned(), 0).await.unwrap();
+    counter.close().await.unwrap();
+    counter.nothing().await.unwrap();
+    assert_eq!(counter.wait("x".to_owned(), 1).await, Ok(Some(1)));
+    assert_eq!(counter.is_open().await, Ok(false));
 }

@@ -1,7 +1,5 @@
 //! Tests servers written with `#[server]` and their generated handles.
 
-#![allow(missing_docs, reason = "a test has no readers of its docs")]
-
 use std::time::Duration;
 
 use purlin_process::{
@@ -82,7 +80,7 @@ impl Cart {
     }
 
     #[summary]
-    fn in_a_word(&self) -> String {
+    fn describe(&self) -> String {
         format!("{} items of {}", self.total(), self.owner)
     }
 
@@ -134,7 +132,7 @@ async fn methods_become_calls_with_typed_replies() {
 }
 
 #[tokio::test]
-async fn an_init_that_fails_says_why() {
+async fn a_failed_init_reports_its_error() {
     let processes = Processes::for_tests();
     let error = CartHandle::spawn(&processes, String::new(), vec![]).await.unwrap_err();
     assert_eq!(error, SpawnError::Init(ExitReason::failed("a cart needs an owner")));
@@ -142,7 +140,7 @@ async fn an_init_that_fails_says_why() {
 }
 
 #[tokio::test]
-async fn timers_and_infos_reach_their_methods() {
+async fn notifications_reach_their_annotated_methods() {
     let processes = Processes::for_tests();
     let options = SpawnOptions::named("cart");
     let cart = CartHandle::spawn_with(&processes, options, "ada".into(), vec![]).await.unwrap();
@@ -157,16 +155,16 @@ async fn timers_and_infos_reach_their_methods() {
 async fn a_handle_keeps_its_own_deadline() {
     let processes = Processes::for_tests();
     let cart = CartHandle::spawn(&processes, "ada".into(), vec![]).await.unwrap();
-    let hasty = cart.within(Duration::ZERO);
+    let zero_timeout = cart.within(Duration::ZERO);
     assert!(matches!(
-        hasty.owner().await,
+        zero_timeout.owner().await,
         Err(CallError::Expired(_) | CallError::NoReply(_)) | Ok(_)
     ));
     assert_eq!(cart.owner().await.unwrap(), "ada");
 }
 
 #[tokio::test]
-async fn a_local_server_may_pass_what_cannot_travel() {
+async fn a_local_server_accepts_arguments_that_are_not_serializable() {
     let processes = Processes::for_tests();
     let inbox = InboxClient::spawn(&processes).await.unwrap();
     let (to, mut values) = mpsc::unbounded_channel();
@@ -180,7 +178,7 @@ async fn a_local_server_may_pass_what_cannot_travel() {
 }
 
 #[test]
-fn a_message_counts_the_text_and_bytes_it_owns() {
+fn the_size_of_a_message_includes_its_heap_bytes() {
     let message = CartAddItem { sku: "x".repeat(1_000), count: 1 };
     assert_eq!(message.bytes(), size_of::<CartAddItem>() + 1_000);
     let opened = size_of::<(String, u32)>();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// A map that does not allocate for its first entry. A B-tree node has capacity for eleven entries,
 /// but nearly every process has at most one link and one monitor.
 #[derive(Debug, Default)]
-pub(crate) enum Few<K, V> {
+pub(crate) enum SmallMap<K, V> {
     #[default]
     None,
     One(K, V),
@@ -13,7 +13,7 @@ pub(crate) enum Few<K, V> {
     Many(BTreeMap<K, V>),
 }
 
-impl<K: Ord, V> Few<K, V> {
+impl<K: Ord, V> SmallMap<K, V> {
     /// Inserts `value`, dropping any previous value of `key`.
     pub(crate) fn insert(&mut self, key: K, value: V) {
         *self = match std::mem::take(self) {
@@ -66,18 +66,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(steps in prop::collection::vec((any::<bool>(), 0_u8..4, any::<u8>()), 0..40)) {
-            let (mut few, mut model) = (Few::default(), BTreeMap::new());
+        fn a_small_map_behaves_like_a_btree_map(steps in prop::collection::vec((any::<bool>(), 0_u8..4, any::<u8>()), 0..40)) {
+            let (mut small_map, mut model) = (SmallMap::default(), BTreeMap::new());
             for (insert, key, value) in steps {
                 if insert {
-                    few.insert(key, value);
+                    small_map.insert(key, value);
                     model.insert(key, value);
                 } else {
-                    prop_assert_eq!(few.remove(&key), model.remove(&key));
+                    prop_assert_eq!(small_map.remove(&key), model.remove(&key));
                 }
-                prop_assert_eq!(few.len(), model.len());
+                prop_assert_eq!(small_map.len(), model.len());
             }
-            prop_assert!(few.into_entries().eq(model));
+            prop_assert!(small_map.into_entries().eq(model));
         }
     }
 }
