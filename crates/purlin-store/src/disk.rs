@@ -130,12 +130,12 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// # Source
 /// Pillai et al. 2014: write a temporary file, flush it, rename it, flush the directory.
 pub fn replace(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let file = disk.open(&beside, true)?;
+    let temporary = path.with_extension("new");
+    let file = disk.open(&temporary, true)?;
     file.set_len(contents.len() as u64)?;
     file.write_all_at(contents, 0)?;
     file.sync_data()?;
-    disk.rename(&beside, path)?;
+    disk.rename(&temporary, path)?;
     disk.sync_dir(&parent(path))
 }
 
@@ -262,7 +262,7 @@ impl Disk for RealDisk {
 }
 
 #[derive(Debug)]
-struct RealLock(#[expect(dead_code, reason = "held for the lock on it")] File);
+struct RealLock(#[expect(dead_code, reason = "the open file holds the lock")] File);
 
 impl DiskLock for RealLock {}
 

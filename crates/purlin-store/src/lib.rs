@@ -15,6 +15,7 @@
 //! Pillai et al. 2014 (file system states after a crash); Rebello et al. 2020 (a failed flush
 //! cannot be retried); Alagappan et al. 2018 (distinguishing corruption from a torn tail).
 
+mod deprecated;
 pub mod disk;
 pub mod log;
 pub mod record;

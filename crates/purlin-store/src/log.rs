@@ -31,7 +31,7 @@ use crate::{
         error::io_error,
         files::{SPARE, Spare},
         recovery::Recovery,
-        state::{Ack, Done, Halt, Shared, Waiting, Wake},
+        state::{Callback, PendingAppend, Shared, StopReason, WriteQueue, WriterSignal},
         writer::{Writer, run_task},
     },
     record::{self, Lsn, RECORD_BYTES_MAX},
@@ -44,17 +44,21 @@ mod state;
 mod writer;
 
 pub use error::{AppendError, OpenError};
-pub(crate) use files::first_of;
-pub use files::{Place, segment_path};
+pub(crate) use files::first_lsn_of;
+pub use files::{RecordLocation, segment_path};
 pub use recovery::Recovered;
 pub use state::LogConfig;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Place;
 
 /// The number of bytes written to the spare segment per flush. This bounds how long a flush of the
 /// log can be delayed by those writes.
 const SPARE_STEP_BYTES: u64 = 1 << 20;
 
 /// The thread or task that runs the writer.
-enum Work {
+enum WriterHandle {
     Thread(Option<thread::JoinHandle<()>>),
     Task(Arc<Mutex<Writer>>),
 }
@@ -72,7 +76,7 @@ pub struct Log {
 
 struct Handle {
     shared: Arc<Shared>,
-    work: Work,
+    work: WriterHandle,
 }
 
 impl fmt::Debug for Log {
@@ -84,11 +88,11 @@ impl fmt::Debug for Log {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.waiting.lock().halt.get_or_insert(Halt::Closed);
-        self.shared.wake.ring();
+        self.shared.waiting.lock().stop_reason.get_or_insert(StopReason::Closed);
+        self.shared.wake.notify();
         match &mut self.work {
             // Ignore the join result: there is nothing left to do, even if the writer panicked.
-            Work::Thread(thread) => {
+            WriterHandle::Thread(thread) => {
                 // A callback may drop the last handle on the writer thread, which must not join
                 // itself.
                 let other = thread.take().filter(|it| it.thread().id() != thread::current().id());
@@ -96,14 +100,14 @@ impl Drop for Handle {
             }
             // Write the queued records synchronously, so that the log is complete when it is
             // reopened.
-            Work::Task(writer) => {
-                let mut answers = writer.lock().finish();
-                answers.give();
+            WriterHandle::Task(writer) => {
+                let mut completions = writer.lock().flush_batch();
+                completions.run();
                 loop {
-                    let Some(refused) = writer.lock().begin() else { break };
-                    refused.give();
-                    answers = writer.lock().finish();
-                    answers.give();
+                    let Some(refused) = writer.lock().write_batch() else { break };
+                    refused.run();
+                    completions = writer.lock().flush_batch();
+                    completions.run();
                 }
             }
         }
@@ -137,7 +141,13 @@ impl Log {
         config: LogConfig,
         mut each: impl FnMut(Lsn, &[u8]),
     ) -> Result<(Self, Recovered), OpenError> {
-        Self::open_with(disk, dir, config, |_, _| None, |place, payload| each(place.lsn, payload))
+        Self::open_with(
+            disk,
+            dir,
+            config,
+            |_, _| None,
+            |location, payload| each(location.lsn, payload),
+        )
     }
 
     /// Like [`Log::open`], but can skip segments. `skip` is called for every segment except the
@@ -148,7 +158,7 @@ impl Log {
         dir: &Path,
         config: LogConfig,
         mut skip: impl FnMut(&Path, Lsn) -> Option<Lsn>,
-        mut each: impl FnMut(Place, &[u8]),
+        mut each: impl FnMut(RecordLocation, &[u8]),
     ) -> Result<(Self, Recovered), OpenError> {
         let recovery = Recovery::run(&*disk, dir, &mut skip, &mut each)?;
         let recovered = recovery.report();
@@ -165,17 +175,17 @@ impl Log {
         let first = recovery.report().first;
         let Recovery { segments, tail, next, .. } = recovery;
         let shared = Arc::new(Shared {
-            waiting: Mutex::new(Waiting {
+            waiting: Mutex::new(WriteQueue {
                 bytes: Vec::new(),
                 acks: Vec::new(),
                 next,
                 keep_from: first,
                 refusals: 0,
-                halt: None,
+                stop_reason: None,
             }),
             wake: match disk.pace() {
-                Pace::Blocks => Wake::Thread(Condvar::new()),
-                Pace::Sleeps(_) => Wake::Task(Notify::new()),
+                Pace::Blocks => WriterSignal::Thread(Condvar::new()),
+                Pace::Sleeps(_) => WriterSignal::Task(Notify::new()),
             },
             config,
             disk,
@@ -185,15 +195,15 @@ impl Log {
         });
         let mut writer = Writer::new(Arc::clone(&shared), tail);
         let work = match &shared.wake {
-            Wake::Thread(_) => {
+            WriterSignal::Thread(_) => {
                 let thread = thread::Builder::new().name("purlin-log".to_owned());
                 let thread = thread.spawn(move || writer.run_thread()).map_err(io_error(dir))?;
-                Work::Thread(Some(thread))
+                WriterHandle::Thread(Some(thread))
             }
-            Wake::Task(_) => {
+            WriterSignal::Task(_) => {
                 let writer = Arc::new(Mutex::new(writer));
                 tokio::spawn(run_task(Arc::clone(&writer), Arc::clone(&shared)));
-                Work::Task(writer)
+                WriterHandle::Task(writer)
             }
         };
         Ok(Self { handle: Arc::new(Handle { shared, work }) })
@@ -220,7 +230,7 @@ impl Log {
         payload: Vec<u8>,
     ) -> Result<oneshot::Receiver<Result<Lsn, AppendError>>, AppendError> {
         let (sender, done) = oneshot::channel();
-        self.append_with(&payload, None, told(sender)).map_err(|(error, _)| error)?;
+        self.append_with(&payload, None, send_result(sender)).map_err(|(error, _)| error)?;
         Ok(done)
     }
 
@@ -235,7 +245,8 @@ impl Log {
         refusals: u64,
     ) -> Result<oneshot::Receiver<Result<Lsn, AppendError>>, AppendError> {
         let (sender, done) = oneshot::channel();
-        self.append_with(&payload, Some(refusals), told(sender)).map_err(|(error, _)| error)?;
+        self.append_with(&payload, Some(refusals), send_result(sender))
+            .map_err(|(error, _)| error)?;
         Ok(done)
     }
 
@@ -257,20 +268,22 @@ impl Log {
         &self,
         payload: &[u8],
         refusals: Option<u64>,
-        done: Done,
-    ) -> Result<u64, (AppendError, Done)> {
+        done: Callback,
+    ) -> Result<u64, (AppendError, Callback)> {
         if payload.is_empty() || payload.len() > RECORD_BYTES_MAX {
             return Err((AppendError::Size(payload.len()), done));
         }
         let shared = &self.handle.shared;
         let mut waiting = shared.waiting.lock();
-        match &waiting.halt {
-            Some(Halt::Closed) => return Err((AppendError::Closed, done)),
-            Some(Halt::Flush(error)) => return Err((AppendError::Flush(error.clone()), done)),
+        match &waiting.stop_reason {
+            Some(StopReason::Closed) => return Err((AppendError::Closed, done)),
+            Some(StopReason::Flush(error)) => {
+                return Err((AppendError::Flush(error.clone()), done));
+            }
             None => {}
         }
         if refusals.is_some_and(|refusals| refusals != waiting.refusals) {
-            let error = AppendError::Write("a record before it was refused".to_owned());
+            let error = AppendError::Write("an earlier record was refused".to_owned());
             return Err((error, done));
         }
         let max = shared.config.waiting_bytes_max;
@@ -282,11 +295,11 @@ impl Log {
         waiting.next = lsn.next();
         // All earlier batches are flushed before this batch is written.
         let flushed = waiting.acks.first().map_or(lsn, |first| first.lsn);
-        waiting.acks.push(Ack { lsn, at: held, done });
+        waiting.acks.push(PendingAppend { lsn, at: held, done });
         record::append(&mut waiting.bytes, lsn, flushed, payload);
         let refusals = waiting.refusals;
         drop(waiting);
-        shared.wake.ring();
+        shared.wake.notify();
         Ok(refusals)
     }
 
@@ -343,20 +356,20 @@ impl Log {
         let mut waiting = self.handle.shared.waiting.lock();
         waiting.keep_from = waiting.keep_from.max(first);
         drop(waiting);
-        self.handle.shared.wake.ring();
+        self.handle.shared.wake.notify();
     }
 
     /// Like [`Log::forget_before`], but removes the segments on the calling thread, so that slow
     /// removals do not stall the writer. Returns the number of segments removed.
     pub(crate) fn remove_before(&self, first: Lsn) -> usize {
-        self.handle.shared.forget(first)
+        self.handle.shared.remove_obsolete_segments(first)
     }
 }
 
 /// Returns a callback that sends the result of an append to `sender`.
-fn told(sender: oneshot::Sender<Result<Lsn, AppendError>>) -> Done {
+fn send_result(sender: oneshot::Sender<Result<Lsn, AppendError>>) -> Callback {
     // The receiver may have been dropped, which does not undo the append.
-    Box::new(|result| drop(sender.send(result.map(|place| place.lsn))))
+    Box::new(|result| drop(sender.send(result.map(|location| location.lsn))))
 }
 
 #[cfg(test)]
@@ -370,7 +383,7 @@ mod tests {
     #[derive(Debug)]
     struct SlowToRename {
         renaming: mpsc::SyncSender<()>,
-        go_on: Mutex<mpsc::Receiver<()>>,
+        resume: Mutex<mpsc::Receiver<()>>,
     }
 
     impl Disk for SlowToRename {
@@ -393,7 +406,7 @@ mod tests {
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
             self.renaming.send(()).map_err(io::Error::other)?;
             // The timeout prevents a deadlock: the test may be blocked on this rename.
-            let _answer = self.go_on.lock().recv_timeout(Duration::from_millis(100));
+            let _resumed = self.resume.lock().recv_timeout(Duration::from_millis(100));
             RealDisk.rename(from, to)
         }
 
@@ -407,21 +420,21 @@ mod tests {
     }
 
     #[test]
-    fn the_next_spare_is_not_made_of_the_one_that_is_being_taken() {
+    fn preparing_a_spare_does_not_overwrite_the_spare_being_renamed() {
         let dir = tempfile::tempdir().unwrap();
         let (renaming, seen) = mpsc::sync_channel(1);
-        let (answer, go_on) = mpsc::channel();
-        let disk = Arc::new(SlowToRename { renaming, go_on: Mutex::new(go_on) });
+        let (resume_sender, resume) = mpsc::channel();
+        let disk = Arc::new(SlowToRename { renaming, resume: Mutex::new(resume) });
         let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
         let (log, _) = Log::open(disk, dir.path(), config.clone(), |_, _| {}).unwrap();
         assert!(log.prepare().unwrap());
-        let (done, landed) = mpsc::channel();
-        let done = Box::new(move |result: Result<Place, _>| done.send(result).unwrap());
+        let (done, on_flushed) = mpsc::channel();
+        let done = Box::new(move |result: Result<RecordLocation, _>| done.send(result).unwrap());
         assert!(log.append_with(b"acknowledged", None, done).is_ok());
         seen.recv().unwrap();
         assert!(log.prepare().unwrap());
-        let _late = answer.send(());
-        landed.recv().unwrap().unwrap();
+        let _late = resume_sender.send(());
+        on_flushed.recv().unwrap().unwrap();
         drop(log);
         let mut found = Vec::new();
         let each = |_, payload: &[u8]| found.push(payload.to_vec());

@@ -47,10 +47,10 @@ pub enum End {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     /// The header is truncated or invalid, as after a crash during the segment's creation.
-    #[error("its header is not whole")]
+    #[error("the segment header is incomplete or corrupt")]
     Unfinished,
     /// The segment has the format version of another release.
-    #[error("it has format {found}; this release reads format {FORMAT}")]
+    #[error("the segment has format {found}; this release reads format {FORMAT}")]
     Format {
         /// The format found.
         found: u32,
@@ -106,7 +106,7 @@ pub fn scan(
                 return (offset, expected, End::Clean);
             }
             Found::End | Found::Broken | Found::Record { .. } => {
-                return (offset, expected, judge(bytes, offset, expected));
+                return (offset, expected, classify_invalid(bytes, offset, expected));
             }
         }
     }
@@ -121,7 +121,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 
 /// Classifies the invalid data at `offset`. It is corruption if a later intact record was written
 /// after `expected` was flushed, and a torn tail otherwise.
-pub(crate) fn judge(bytes: &[u8], offset: usize, expected: Lsn) -> End {
+pub(crate) fn classify_invalid(bytes: &[u8], offset: usize, expected: Lsn) -> End {
     let mut at = offset.next_multiple_of(8);
     while at + HEADER_BYTES <= bytes.len() {
         if let Found::Record { lsn, flushed, .. } = record::read(&bytes[at..])
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_an_older_life_of_the_file_is_not_read() {
+    fn a_stale_record_in_a_reused_file_is_not_read() {
         let (mut bytes, starts) = segment(10, &[vec![1], vec![2]], 1, 64);
         let mut old = Vec::new();
         record::append(&mut old, Lsn(3), Lsn(3), &[9]);
@@ -207,7 +207,7 @@ mod tests {
         }
 
         #[test]
-        fn an_unflushed_batch_torn_anywhere_is_no_damage_and_what_was_flushed_before_it_stays(
+        fn a_torn_unflushed_batch_is_not_reported_as_damage(
             payloads in prop::collection::vec(prop::collection::vec(1..=255_u8, 1..50), 2..20),
             flushed: prop::sample::Index,
             lost: prop::sample::Index,

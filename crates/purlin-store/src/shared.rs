@@ -12,7 +12,7 @@
 //! - `reader`: reads entries from the segments
 //! - `summary`: summaries of finished segments, so that opening need not read those segments
 //! - `verify`: finds and repairs corruption in a log that does not open
-//! - `upkeep`: preallocates the next segment and removes old segments
+//! - `maintenance`: preallocates the next segment and removes old segments
 //! - `group`: one group's view of the log, including unflushed changes and their rollback after a
 //!   failed write
 //!
@@ -28,69 +28,52 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::{
+    disk::Disk,
+    log::{AppendError, Log, LogConfig, OpenError, RecordLocation, Recovered, segment_path},
+    record::Lsn,
+    shared::{
+        group::{Group, handle::Handle},
+        health::LogState,
+        index::{Index, IndexChange, Indexes},
+        inner::Inner,
+        maintenance::MaintenanceHandle,
+        reader::Reader,
+        summary::Summary,
+    },
+};
+
+mod config;
 mod group;
+mod health;
 mod index;
+mod inner;
+mod maintenance;
 mod op;
 mod reader;
 mod summary;
-mod upkeep;
 mod verify;
+mod wakeup;
 
-pub use group::GroupLog;
+pub use config::SharedLogConfig;
+pub use group::handle::GroupLog;
+pub use health::LogHealth;
 pub use op::{GroupId, OpError};
 pub use reader::ReadError;
 pub use verify::{Damage, FoundGroup, REPAIRED, Verified, VerifyError, repair, verify};
 
-use crate::{
-    disk::Disk,
-    log::{AppendError, Log, LogConfig, OpenError, Place, Recovered, segment_path},
-    record::{self, Lsn},
-};
-use group::{Common, Group};
-use index::{Fact, Index, Run};
-use op::{Notes, Op};
-use reader::Reader;
-use summary::Summary;
-use upkeep::Keeper;
-
-/// The bounds of a shared log.
-#[derive(Debug, Clone)]
-pub struct SharedLogConfig {
-    /// The size of a segment, and the unit in which disk space is freed. One spare segment is
-    /// filled with zeros in advance, so that a flush allocates no blocks. The log therefore uses at
-    /// least twice this size. Recommended: 1 MiB to 1 GiB. Default 16 MiB.
-    pub segment_bytes: u64,
-    /// The limit on bytes queued for writing, across all groups. Appends beyond it are refused with
-    /// [`AppendError::Busy`]. Default 16 MiB.
-    pub waiting_bytes_max: usize,
-    /// The size in bytes of the cache of recent entries, across all groups. A group that stops
-    /// writing may keep its share, so the cache can reach twice this size. Default 32 MiB.
-    pub cached_bytes_max: usize,
-    /// The rate limit for copying live entries out of old segments so that those can be removed. If
-    /// it is too low for the rate of appends and purges, the log grows. Default 32 MiB.
-    pub carried_bytes_per_second: u64,
-}
-
-impl Default for SharedLogConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 16 << 20,
-            waiting_bytes_max: 16 << 20,
-            cached_bytes_max: 32 << 20,
-            carried_bytes_per_second: 32 << 20,
-        }
-    }
-}
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Room;
 
 /// Why a shared log could not be opened. No valid record was changed on disk.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SharedOpenError {
     /// The underlying log could not be opened.
-    #[error("{error}; `purlin raft log verify {dir}` lists what is hurt")]
+    #[error("{error}; `purlin raft log verify {dir}` lists the damage")]
     Log {
         /// The directory of the log.
         dir: PathBuf,
@@ -110,8 +93,8 @@ pub enum SharedOpenError {
     /// Entries of a group are missing.
     #[error(
         "{dir}: entries {from} to {last} of group {group} are missing; restore the directory; \
-         `purlin raft log verify {dir}` lists what is hurt, and `purlin raft log repair {dir}` says \
-         how to go on"
+         `purlin raft log verify {dir}` lists the damage, and `purlin raft log repair {dir}` \
+         explains how to recover"
     )]
     Hole {
         /// The directory of the log.
@@ -136,49 +119,6 @@ pub enum SharedOpenError {
 #[derive(Clone)]
 pub struct SharedLog {
     handle: Arc<Handle>,
-}
-
-struct Inner {
-    log: Log,
-    reader: Reader,
-    groups: Arc<Mutex<BTreeMap<GroupId, Arc<Group>>>>,
-    config: SharedLogConfig,
-    common: Arc<Common>,
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    recovered: Recovered,
-}
-
-/// Reports whether a log can accept more writes, without keeping it open. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct Room(Arc<Common>);
-
-impl Room {
-    /// As [`SharedLog::has_room`].
-    #[must_use]
-    pub fn is_there(&self) -> bool {
-        self.0.has_room()
-    }
-
-    /// Whether a flush has failed. If so, the log refuses all writes until the node is restarted.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        self.0.has_failed()
-    }
-}
-
-/// Shared by all users of the log. Dropping it closes the log.
-struct Handle {
-    /// Declared first, so that background maintenance stops before the log closes.
-    #[expect(dead_code, reason = "it ends when it is dropped")]
-    keeper: Keeper,
-    inner: Arc<Inner>,
-}
-
-impl Inner {
-    fn groups(&self) -> Vec<Arc<Group>> {
-        self.groups.lock().values().cloned().collect()
-    }
 }
 
 impl fmt::Debug for SharedLog {
@@ -210,19 +150,22 @@ impl SharedLog {
             waiting_bytes_max: config.waiting_bytes_max,
         };
         let indexes = RefCell::new(Indexes::default());
-        let mut wrong = None;
-        let each = |place: Place, payload: &[u8]| match Fact::read(place, payload) {
-            Ok((group, fact)) => indexes.borrow_mut().apply(place.segment, group, &fact),
-            Err(error) => _ = wrong.get_or_insert((place, error)),
-        };
+        let mut undecodable = None;
+        let each =
+            |location: RecordLocation, payload: &[u8]| match IndexChange::read(location, payload) {
+                Ok((group, index_change)) => {
+                    indexes.borrow_mut().apply(location.segment, group, &index_change)
+                }
+                Err(error) => _ = undecodable.get_or_insert((location, error)),
+            };
         let mut summarized = BTreeSet::new();
         let skip = |path: &Path, first: Lsn| {
             let summary = Summary::load(&*disk, path, first)?;
-            if !summary.is_all(&*disk, path) {
+            if !summary.covers_segment(&*disk, path) {
                 return None;
             }
-            for (group, fact) in &summary.facts {
-                indexes.borrow_mut().apply(first, *group, fact);
+            for (group, index_change) in &summary.changes {
+                indexes.borrow_mut().apply(first, *group, index_change);
             }
             summarized.insert(first);
             Some(summary.next)
@@ -231,22 +174,22 @@ impl SharedLog {
         let reader = Reader::new(Arc::clone(&disk), dir);
         let (log, recovered) = Log::open_with(Arc::clone(&disk), dir, log_config, skip, each)
             .map_err(|error| SharedOpenError::Log { dir: dir.to_owned(), error })?;
-        if let Some((place, error)) = wrong {
-            let path = segment_path(dir, place.segment);
-            return Err(SharedOpenError::Op { path, offset: place.offset, error });
+        if let Some((location, error)) = undecodable {
+            let path = segment_path(dir, location.segment);
+            return Err(SharedOpenError::Op { path, offset: location.offset, error });
         }
-        tidy(&*disk, dir).map_err(|error| {
+        remove_orphaned_summaries(&*disk, dir).map_err(|error| {
             let (dir, path) = (dir.to_owned(), dir.to_owned());
             SharedOpenError::Log { dir, error: OpenError::Io { path, error } }
         })?;
-        let common = Arc::new(Common::new(log.segments().last().copied().unwrap_or_default()));
+        let log_state = Arc::new(LogState::new(log.segments().last().copied().unwrap_or_default()));
         let mut groups = BTreeMap::new();
         for (id, index) in indexes.into_inner().0 {
             if let Some(hole) = index.hole() {
                 let (dir, last) = (dir.to_owned(), hole.end - 1);
                 return Err(SharedOpenError::Hole { dir, group: id, from: hole.start, last });
             }
-            groups.insert(id, Arc::new(Group::new(id, index, Arc::clone(&common))));
+            groups.insert(id, Arc::new(Group::new(id, index, Arc::clone(&log_state))));
         }
         let groups = Arc::new(Mutex::new(groups));
         let inner = Arc::new(Inner {
@@ -254,7 +197,7 @@ impl SharedLog {
             reader,
             groups,
             config,
-            common,
+            log_state,
             disk,
             dir: dir.to_owned(),
             recovered,
@@ -263,12 +206,12 @@ impl SharedLog {
             // Preallocate the first segment too. If the disk is full, a later attempt reports it.
             drop(inner.log.prepare());
         }
-        let keeper = Keeper::start(&inner, pace, summarized).map_err(|error| {
+        let maintenance = MaintenanceHandle::start(&inner, pace, summarized).map_err(|error| {
             let (dir, path) = (dir.to_owned(), dir.to_owned());
             SharedOpenError::Log { dir, error: OpenError::Io { path, error } }
         })?;
-        inner.common.bell.ring();
-        Ok(Self { handle: Arc::new(Handle { keeper, inner }) })
+        inner.log_state.wakeup.notify();
+        Ok(Self { handle: Arc::new(Handle { maintenance, inner }) })
     }
 
     /// Whether the disk has space for another segment. If not, callers should start refusing new
@@ -279,14 +222,14 @@ impl SharedLog {
     /// a snapshot or clone of the directory. There, a full disk may also fail writes in flight, but
     /// acknowledged writes are never lost. Keep space free with a quota or a reservation.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.handle.inner.common.has_room()
+    pub fn has_space(&self) -> bool {
+        self.handle.inner.log_state.has_space()
     }
 
     /// Returns a handle for checking later or repeatedly whether the disk has space.
     #[must_use]
-    pub fn room(&self) -> Room {
-        Room(Arc::clone(&self.handle.inner.common))
+    pub fn health(&self) -> LogHealth {
+        LogHealth(Arc::clone(&self.handle.inner.log_state))
     }
 
     /// Returns the result of recovery when the log was opened.
@@ -306,7 +249,7 @@ impl SharedLog {
     pub fn group(&self, id: GroupId) -> GroupLog {
         let mut groups = self.handle.inner.groups.lock();
         let group = groups.entry(id).or_insert_with(|| {
-            Arc::new(Group::new(id, Index::default(), Arc::clone(&self.handle.inner.common)))
+            Arc::new(Group::new(id, Index::default(), Arc::clone(&self.handle.inner.log_state)))
         });
         GroupLog { handle: Arc::clone(&self.handle), group: Arc::clone(group) }
     }
@@ -321,15 +264,15 @@ impl SharedLog {
         let Some(group) = group else { return done(Ok(())) };
         let groups = Arc::clone(&self.handle.inner.groups);
         group.remove(&self.handle.inner.log, move |result| {
-            let gone = result.is_ok().then(|| groups.lock().remove(&id));
-            drop(gone);
+            let is_removed = result.is_ok().then(|| groups.lock().remove(&id));
+            drop(is_removed);
             done(result);
         });
     }
 }
 
 /// Removes the orphaned and partly written summaries that a crash can leave.
-fn tidy(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+fn remove_orphaned_summaries(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
     let mut segments: Vec<&String> = names.iter().filter(|name| name.ends_with(".seg")).collect();
     // The last segment can still grow, so remove any summary that it had before a crash.
@@ -343,77 +286,4 @@ fn tidy(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// The index of each group, built by replaying the records.
-#[derive(Debug, Default)]
-struct Indexes(BTreeMap<GroupId, Index>);
-
-impl Indexes {
-    fn apply(&mut self, segment: Lsn, group: GroupId, fact: &Fact) {
-        match fact {
-            Fact::Removed => drop(self.0.remove(&group)),
-            Fact::Blank => {}
-            Fact::Entries(..)
-            | Fact::Carried(_)
-            | Fact::Truncated { .. }
-            | Fact::Purged { .. }
-            | Fact::Noted(_) => self.0.entry(group).or_default().apply(segment, fact),
-        }
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        for group in self.groups.lock().values() {
-            group.write_noted(&self.log);
-        }
-    }
-}
-
-impl Op {
-    /// Returns the record's effect on the index, without entry data. [`Fact::at`] adds the
-    /// location.
-    fn fact(&self, span: u64) -> Fact {
-        let run = |first: u64, entries: &[Bytes], carried| Run {
-            first,
-            next: first + entries.len() as u64,
-            segment: Lsn(0),
-            offset: 0,
-            span,
-            bytes: entries.iter().map(|entry| entry.len() as u64 + 4).sum(),
-            carried,
-        };
-        match self {
-            Self::Entries { first, notes, entries } => {
-                Fact::Entries(run(*first, entries, false), notes.clone())
-            }
-            Self::Carried { first, entries } => Fact::Carried(run(*first, entries, true)),
-            Self::Truncated { from } => Fact::Truncated { from: *from },
-            Self::Purged { first, mark } => {
-                Fact::Purged { first: *first, mark: Some(mark.clone()), notes: Notes::new() }
-            }
-            Self::Noted(notes) => Fact::Noted(notes.clone()),
-            Self::State { first, mark, notes } => {
-                Fact::Purged { first: *first, mark: mark.clone(), notes: notes.clone() }
-            }
-            Self::Removed => Fact::Removed,
-            Self::Blank => Fact::Blank,
-        }
-    }
-}
-
-impl Fact {
-    fn at(mut self, place: Place) -> Self {
-        if let Self::Entries(run, _) | Self::Carried(run) = &mut self {
-            (run.segment, run.offset) = (place.segment, place.offset);
-        }
-        self
-    }
-
-    /// Decodes the record at `place` into its group and its effect on the index.
-    fn read(place: Place, payload: &[u8]) -> Result<(GroupId, Self), OpError> {
-        let (group, op) = Op::decode(Bytes::copy_from_slice(payload))?;
-        Ok((group, op.fact(record::size_of(payload.len()) as u64).at(place)))
-    }
 }

@@ -54,19 +54,19 @@ pub struct DiskFaults {
 pub struct FaultyDisk {
     shared: Arc<Mutex<State>>,
     /// The incarnation in which this handle was mounted. With `None`, it stays valid after crashes.
-    life: Option<u64>,
+    incarnation: Option<u64>,
 }
 
 #[derive(Debug)]
 struct State {
-    files: BTreeMap<PathBuf, Shared>,
+    files: BTreeMap<PathBuf, SharedContents>,
     /// The directory entries that survive a crash, as of the last flush of each directory.
-    flushed_names: BTreeMap<PathBuf, Shared>,
+    flushed_names: BTreeMap<PathBuf, SharedContents>,
     /// Unflushed directory changes, in order.
     pending_names: Vec<NameChange>,
     locks: BTreeMap<PathBuf, u64>,
     next_lock: u64,
-    life: u64,
+    incarnation: u64,
     rng: Rng,
     bytes_max: u64,
     flush_takes: Duration,
@@ -81,11 +81,11 @@ struct State {
     interrupted: Option<Step>,
 }
 
-type Shared = Arc<Mutex<Contents>>;
+type SharedContents = Arc<Mutex<Contents>>;
 
 #[derive(Debug)]
 enum NameChange {
-    Made(PathBuf, Shared),
+    Created(PathBuf, SharedContents),
     Removed(PathBuf),
     Renamed { from: PathBuf, to: PathBuf },
 }
@@ -114,8 +114,8 @@ enum Change {
 #[derive(Debug)]
 struct FaultyFile {
     shared: Arc<Mutex<State>>,
-    life: u64,
-    contents: Shared,
+    incarnation: u64,
+    contents: SharedContents,
 }
 
 #[derive(Debug)]
@@ -135,7 +135,7 @@ impl FaultyDisk {
             pending_names: Vec::new(),
             locks: BTreeMap::new(),
             next_lock: 0,
-            life: 0,
+            incarnation: 0,
             rng: Rng::from_seed(seed),
             bytes_max: u64::MAX,
             flush_takes: Duration::ZERO,
@@ -147,15 +147,15 @@ impl FaultyDisk {
             planned: None,
             interrupted: None,
         };
-        Self { shared: Arc::new(Mutex::new(state)), life: None }
+        Self { shared: Arc::new(Mutex::new(state)), incarnation: None }
     }
 
     /// Returns a handle for the current incarnation. After the next crash all operations on it
     /// fail, so that leftover tasks of the old incarnation cannot affect the new one.
     #[must_use]
     pub fn mount(&self) -> Arc<dyn Disk> {
-        let life = self.shared.lock().life;
-        Arc::new(Self { shared: Arc::clone(&self.shared), life: Some(life) })
+        let incarnation = self.shared.lock().incarnation;
+        Arc::new(Self { shared: Arc::clone(&self.shared), incarnation: Some(incarnation) })
     }
 
     /// Limits the disk's capacity to `bytes_max` bytes. A write that exceeds it stores the bytes
@@ -188,7 +188,7 @@ impl FaultyDisk {
     /// Plans a crash, as with [`FaultyDisk::crash`], right after a background job next completes
     /// the given step. Disk operations of code that is still running then fail. `None` cancels the
     /// plan.
-    pub fn interrupt_behind(&self, planned: Option<(Step, CrashStyle)>) {
+    pub fn crash_after(&self, planned: Option<(Step, CrashStyle)>) {
         self.shared.lock().planned = planned;
     }
 
@@ -232,7 +232,7 @@ impl FaultyDisk {
     /// Operations on previously opened files and mounted handles fail from now on.
     pub fn crash(&self, style: CrashStyle) {
         let mut state = self.shared.lock();
-        state.life += 1;
+        state.incarnation += 1;
         state.planned = None;
         state.interrupted = None;
         state.locks.clear();
@@ -244,10 +244,10 @@ impl FaultyDisk {
     }
 
     /// Locks the state. Fails if the disk has crashed since this handle was mounted.
-    fn live(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn mounted_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.shared.lock();
-        match self.life {
-            Some(life) if life != state.life => Err(dead()),
+        match self.incarnation {
+            Some(incarnation) if incarnation != state.incarnation => Err(crashed_error()),
             _ => Ok(state),
         }
     }
@@ -288,7 +288,7 @@ impl State {
                 continue;
             }
             match change {
-                NameChange::Made(path, contents) => {
+                NameChange::Created(path, contents) => {
                     self.flushed_names.insert(path, contents);
                 }
                 NameChange::Removed(path) => drop(self.flushed_names.remove(&path)),
@@ -311,8 +311,8 @@ impl State {
                 continue;
             }
             for change in pending.drain(..) {
-                let fate = if style == CrashStyle::Torn { rng.below(4) } else { 0 };
-                match (change, fate) {
+                let outcome = if style == CrashStyle::Torn { rng.below(4) } else { 0 };
+                match (change, outcome) {
                     (_, 0) => faults.writes_lost += 1,
                     (change, 1) => flushed.apply(&change),
                     (Change::Len(len), _) => flushed.set_len(len),
@@ -339,7 +339,7 @@ impl State {
 
 impl NameChange {
     fn dir(&self) -> &Path {
-        let (Self::Made(path, _) | Self::Removed(path) | Self::Renamed { to: path, .. }) = self;
+        let (Self::Created(path, _) | Self::Removed(path) | Self::Renamed { to: path, .. }) = self;
         path.parent().unwrap_or(path)
     }
 }
@@ -373,10 +373,10 @@ impl Image {
         if offset.checked_add(into.len()).is_none_or(|end| end > self.len) {
             return Err(ErrorKind::UnexpectedEof.into());
         }
-        let there = self.written.get(offset..).unwrap_or_default();
-        let there = &there[..there.len().min(into.len())];
-        into[..there.len()].copy_from_slice(there);
-        into[there.len()..].fill(0);
+        let stored = self.written.get(offset..).unwrap_or_default();
+        let stored = &stored[..stored.len().min(into.len())];
+        into[..stored.len()].copy_from_slice(stored);
+        into[stored.len()..].fill(0);
         Ok(())
     }
 }
@@ -392,50 +392,50 @@ fn missing(path: &Path) -> io::Error {
     io::Error::new(ErrorKind::NotFound, format!("{} does not exist", path.display()))
 }
 
-fn dead() -> io::Error {
-    io::Error::other("the machine has crashed since")
+fn crashed_error() -> io::Error {
+    io::Error::other("the disk crashed after this handle was opened")
 }
 
 fn full() -> io::Error {
     io::Error::new(ErrorKind::StorageFull, "no space left on device")
 }
 
-fn place(offset: u64) -> io::Result<usize> {
+fn to_usize(offset: u64) -> io::Result<usize> {
     usize::try_from(offset).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))
 }
 
 impl Disk for FaultyDisk {
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn DiskFile>> {
-        let mut state = self.live()?;
+        let mut state = self.mounted_state()?;
         let contents = match state.files.get(path) {
             Some(contents) => Arc::clone(contents),
             None if create => {
-                let contents = Shared::default();
+                let contents = SharedContents::default();
                 state.changes += 1;
                 state.files.insert(path.to_owned(), Arc::clone(&contents));
-                let change = NameChange::Made(path.to_owned(), Arc::clone(&contents));
+                let change = NameChange::Created(path.to_owned(), Arc::clone(&contents));
                 state.pending_names.push(change);
                 contents
             }
             None => return Err(missing(path)),
         };
         let shared = Arc::clone(&self.shared);
-        Ok(Box::new(FaultyFile { shared, life: state.life, contents }))
+        Ok(Box::new(FaultyFile { shared, incarnation: state.incarnation, contents }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.live()?;
+        let state = self.mounted_state()?;
         let inside = state.files.keys().filter(|path| path.parent() == Some(dir));
         let name = |path: &PathBuf| path.file_name()?.to_str().map(str::to_owned);
         Ok(inside.filter_map(name).collect())
     }
 
     fn create_dir(&self, _dir: &Path) -> io::Result<()> {
-        self.live().map(drop)
+        self.mounted_state().map(drop)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut state = self.live()?;
+        let mut state = self.mounted_state()?;
         state.files.remove(path).ok_or_else(|| missing(path))?;
         state.changes += 1;
         state.pending_names.push(NameChange::Removed(path.to_owned()));
@@ -443,7 +443,7 @@ impl Disk for FaultyDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut state = self.live()?;
+        let mut state = self.mounted_state()?;
         let contents = state.files.remove(from).ok_or_else(|| missing(from))?;
         state.changes += 1;
         state.files.insert(to.to_owned(), contents);
@@ -453,12 +453,12 @@ impl Disk for FaultyDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.live()?.flush_names(|change| change.dir() == dir);
+        self.mounted_state()?.flush_names(|change| change.dir() == dir);
         Ok(())
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let mut state = self.live()?;
+        let mut state = self.mounted_state()?;
         if state.locks.contains_key(path) {
             return Err(LockError::Held { holder: None });
         }
@@ -474,7 +474,7 @@ impl Disk for FaultyDisk {
     }
 
     fn reached(&self, step: Step) {
-        let Ok(mut state) = self.live() else { return };
+        let Ok(mut state) = self.mounted_state() else { return };
         let planned = state.planned.take_if(|(planned, _)| *planned == step);
         let count = state.steps.entry(step).or_default();
         count.reached += 1;
@@ -500,25 +500,26 @@ impl Drop for FaultyLock {
 }
 
 impl FaultyFile {
-    fn live(&self) -> io::Result<MutexGuard<'_, State>> {
+    fn mounted_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.shared.lock();
-        if state.life == self.life { Ok(state) } else { Err(dead()) }
+        if state.incarnation == self.incarnation { Ok(state) } else { Err(crashed_error()) }
     }
 }
 
 impl DiskFile for FaultyFile {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
-        let _state = self.live()?;
-        self.contents.lock().now.read(into, place(offset)?)
+        let _state = self.mounted_state()?;
+        self.contents.lock().now.read(into, to_usize(offset)?)
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut state = self.live()?;
-        let offset = place(offset)?;
-        let room = place(state.bytes_max.saturating_sub(state.bytes()))?;
+        let mut state = self.mounted_state()?;
+        let offset = to_usize(offset)?;
+        let free_bytes = to_usize(state.bytes_max.saturating_sub(state.bytes()))?;
         let mut contents = self.contents.lock();
         let held = contents.now.written.len();
-        let mut fits = bytes.len().min((held + room.min(usize::MAX - held)).saturating_sub(offset));
+        let mut fits =
+            bytes.len().min((held + free_bytes.min(usize::MAX - held)).saturating_sub(offset));
         if state.fail_writes > 0 {
             state.fail_writes -= 1;
             fits = fits.min(bytes.len() / 2);
@@ -534,7 +535,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.live()?;
+        let mut state = self.mounted_state()?;
         let Contents { flushed, pending, .. } = &mut *self.contents.lock();
         if state.fail_syncs > 0 {
             state.fail_syncs -= 1;
@@ -550,13 +551,13 @@ impl DiskFile for FaultyFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.live()?.changes += 1;
-        self.contents.lock().change(Change::Len(place(len)?));
+        self.mounted_state()?.changes += 1;
+        self.contents.lock().change(Change::Len(to_usize(len)?));
         Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {
-        let _state = self.live()?;
+        let _state = self.mounted_state()?;
         Ok(self.contents.lock().now.len as u64)
     }
 }

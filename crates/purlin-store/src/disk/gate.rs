@@ -20,7 +20,7 @@ pub struct Gate {
 
 /// The error inside the [`io::Error`] that a closed [`Gate`] returns for a modifying operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the node has ended and writes nothing more")]
+#[error("the node has stopped, so its disk is read-only")]
 pub struct Closed;
 
 impl Closed {
@@ -144,7 +144,7 @@ mod tests {
     use crate::disk::{FaultyDisk, read, replace};
 
     #[test]
-    fn nothing_is_changed_behind_a_closed_gate_and_all_can_still_be_read() {
+    fn a_closed_gate_makes_the_disk_read_only() {
         let gate = Gate::new(FaultyDisk::new(1).mount());
         let path = Path::new("/data/number");
         replace(&gate, path, b"7").unwrap();

@@ -20,7 +20,7 @@ pub enum AppendError {
     #[error("record of {0} bytes is outside 1 to {RECORD_BYTES_MAX}")]
     Size(usize),
     /// The write queue is full. Nothing was written. Retry at a lower rate.
-    #[error("{waiting} bytes wait for the disk, limit {max}")]
+    #[error("the write queue is full: {waiting} bytes are queued, limit {max}")]
     Busy {
         /// The number of bytes queued.
         waiting: usize,
@@ -36,7 +36,9 @@ pub enum AppendError {
     #[error("flush failed, the log is stopped: {0}")]
     Flush(String),
     /// The entry index is out of sequence or already purged. Nothing was written.
-    #[error("entry {index} does not fit a log from entry {first} on whose next entry is {next}")]
+    #[error(
+        "entry {index} is out of sequence: the log starts at {first} and its next entry is {next}"
+    )]
     Index {
         /// The rejected index.
         index: u64,
@@ -91,8 +93,8 @@ pub enum OpenError {
     /// Acknowledged records are corrupt. Restore the file from a backup or from another node. To
     /// discard everything after the corruption instead, truncate the file there manually.
     #[error(
-        "{path} is damaged at byte {offset}: record {expected} does not check but record {next} \
-         behind it does; restore the file, or remove the directory to start without it"
+        "{path} is damaged at byte {offset}: record {expected} is corrupt but the later record \
+         {next} is intact; restore the file, or remove the directory to start without it"
     )]
     Damaged {
         /// The segment.
@@ -106,7 +108,8 @@ pub enum OpenError {
     },
     /// Records are missing between two segments.
     #[error(
-        "{path} begins with record {found}, but record {expected} is the next: a segment is missing"
+        "{path} begins with record {found}, but record {expected} was expected: a segment is \
+         missing"
     )]
     Hole {
         /// The later segment.

@@ -6,7 +6,7 @@ use crate::{disk::DiskFile, record::Lsn};
 
 /// The location of a record on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct RecordLocation {
     /// The record's LSN.
     pub lsn: Lsn,
     /// The first LSN of the record's segment, which also names the file.
@@ -22,7 +22,7 @@ pub fn segment_path(dir: &Path, first: Lsn) -> PathBuf {
 }
 
 /// Parses a segment's first LSN from its file name.
-pub(crate) fn first_of(path: &Path) -> Option<Lsn> {
+pub(crate) fn first_lsn_of(path: &Path) -> Option<Lsn> {
     path.file_stem()?.to_str()?.parse().ok().map(Lsn)
 }
 

@@ -9,7 +9,7 @@ use crate::{
     disk::{Disk, DiskFile},
     log::{
         error::{OpenError, io_error},
-        files::{Place, SPARE, Segment, Tail, first_of},
+        files::{RecordLocation, SPARE, Segment, Tail, first_lsn_of},
     },
     record::Lsn,
     segment::{self, End, HeaderError, SEGMENT_HEADER_BYTES},
@@ -42,7 +42,7 @@ impl Recovery {
         disk: &dyn Disk,
         dir: &Path,
         skip: &mut dyn FnMut(&Path, Lsn) -> Option<Lsn>,
-        each: &mut dyn FnMut(Place, &[u8]),
+        each: &mut dyn FnMut(RecordLocation, &[u8]),
     ) -> Result<Self, OpenError> {
         disk.create_dir(dir).map_err(io_error(dir))?;
         disk.overwrite_in_place(dir);
@@ -99,7 +99,7 @@ impl Recovery {
         file: Box<dyn DiskFile>,
         len: u64,
         is_last: bool,
-        each: &mut dyn FnMut(Place, &[u8]),
+        each: &mut dyn FnMut(RecordLocation, &[u8]),
     ) -> Result<(), OpenError> {
         let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
         file.read_exact_at(&mut bytes, 0).map_err(io_error(path))?;
@@ -108,8 +108,8 @@ impl Recovery {
             // If a crash interrupted the creation of this segment, it holds no acknowledged
             // records.
             Err(HeaderError::Unfinished) if is_last => {
-                let named = first_of(path).unwrap_or(self.next);
-                if let End::Damaged { offset, next } = segment::judge(&bytes, 0, named) {
+                let named = first_lsn_of(path).unwrap_or(self.next);
+                if let End::Damaged { offset, next } = segment::classify_invalid(&bytes, 0, named) {
                     let (path, expected) = (path.to_owned(), named);
                     return Err(OpenError::Damaged { path, offset, expected, next });
                 }
@@ -121,7 +121,7 @@ impl Recovery {
         };
         self.push_segment(path, first)?;
         let (offset, after, end) = segment::scan(&bytes, first, |lsn, offset, payload| {
-            each(Place { lsn, segment: first, offset: offset as u64 }, payload);
+            each(RecordLocation { lsn, segment: first, offset: offset as u64 }, payload);
         });
         self.next = after;
         match end {

@@ -9,7 +9,7 @@ use crate::{
     disk::{Closed, Disk, Step},
     log::{
         error::AppendError,
-        files::{Place, Segment, Spare},
+        files::{RecordLocation, Segment, Spare},
     },
     record::Lsn,
 };
@@ -33,38 +33,38 @@ impl Default for LogConfig {
 
 /// Why the log stopped accepting records.
 #[derive(Debug, Clone)]
-pub(super) enum Halt {
+pub(super) enum StopReason {
     Closed,
     Flush(String),
 }
 
 /// A callback that receives the result of an append.
-pub(crate) type Done = Box<dyn FnOnce(Result<Place, AppendError>) + Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<RecordLocation, AppendError>) + Send>;
 
-pub(super) struct Ack {
+pub(super) struct PendingAppend {
     pub(super) lsn: Lsn,
     /// The record's byte offset within its batch.
     pub(super) at: usize,
-    pub(super) done: Done,
+    pub(super) done: Callback,
 }
 
-pub(super) type Acks = Vec<Ack>;
+pub(super) type PendingAppends = Vec<PendingAppend>;
 
-pub(super) struct Waiting {
+pub(super) struct WriteQueue {
     pub(super) bytes: Vec<u8>,
-    pub(super) acks: Acks,
+    pub(super) acks: PendingAppends,
     /// The number of the next record to be appended.
     pub(super) next: Lsn,
     /// Segments whose records are all below this are to be removed.
     pub(super) keep_from: Lsn,
     /// The number of failed writes that caused queued records to be refused.
     pub(super) refusals: u64,
-    pub(super) halt: Option<Halt>,
+    pub(super) stop_reason: Option<StopReason>,
 }
 
 pub(super) struct Shared {
-    pub(super) waiting: Mutex<Waiting>,
-    pub(super) wake: Wake,
+    pub(super) waiting: Mutex<WriteQueue>,
+    pub(super) wake: WriterSignal,
     pub(super) config: LogConfig,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
@@ -73,13 +73,13 @@ pub(super) struct Shared {
 }
 
 /// Wakes the writer when there is work.
-pub(super) enum Wake {
+pub(super) enum WriterSignal {
     Thread(Condvar),
     Task(Notify),
 }
 
-impl Wake {
-    pub(super) fn ring(&self) {
+impl WriterSignal {
+    pub(super) fn notify(&self) {
         match self {
             Self::Thread(condvar) => drop(condvar.notify_one()),
             Self::Task(notify) => notify.notify_one(),
@@ -88,19 +88,19 @@ impl Wake {
 }
 
 impl Shared {
-    pub(super) fn can_forget(&self, keep_from: Lsn) -> bool {
+    pub(super) fn has_obsolete_segment(&self, keep_from: Lsn) -> bool {
         self.segments.lock().get(1).is_some_and(|second| second.first <= keep_from)
     }
 
-    pub(super) fn forget(&self, keep_from: Lsn) -> usize {
-        let mut gone = Vec::new();
+    pub(super) fn remove_obsolete_segments(&self, keep_from: Lsn) -> usize {
+        let mut obsolete = Vec::new();
         {
             let mut segments = self.segments.lock();
             while segments.get(1).is_some_and(|second| second.first <= keep_from) {
-                gone.push(segments.remove(0));
+                obsolete.push(segments.remove(0));
             }
         }
-        for oldest in &gone {
+        for oldest in &obsolete {
             if let Err(error) = self.disk.remove(&oldest.path)
                 && !Closed::is(&error)
             {
@@ -108,6 +108,6 @@ impl Shared {
             }
             self.disk.reached(Step::SegmentRemoved);
         }
-        gone.len()
+        obsolete.len()
     }
 }

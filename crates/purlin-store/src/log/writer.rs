@@ -8,8 +8,8 @@ use crate::{
     disk::{Closed, DiskFile, Pace, Step},
     log::{
         error::AppendError,
-        files::{Place, SPARE, Segment, Spare, Tail, segment_path},
-        state::{Ack, Acks, Done, Halt, Shared, Wake},
+        files::{RecordLocation, SPARE, Segment, Spare, Tail, segment_path},
+        state::{Callback, PendingAppend, PendingAppends, Shared, StopReason, WriterSignal},
     },
     record::Lsn,
     segment::{self, SEGMENT_HEADER_BYTES},
@@ -21,28 +21,28 @@ const BUFFER_BYTES_KEPT: usize = 1 << 20;
 pub(super) struct Writer {
     tail: Option<Tail>,
     shared: Arc<Shared>,
-    under_way: Option<Batch>,
+    in_flight: Option<Batch>,
 }
 
 /// Records that are written but not yet flushed.
 struct Batch {
-    acks: Acks,
+    acks: PendingAppends,
     bytes: Vec<u8>,
 }
 
 /// Callbacks and their results, to be run after all locks are released.
-#[must_use = "somebody waits for it"]
+#[must_use = "callers wait for these callbacks"]
 #[derive(Default)]
-pub(super) struct Answers(Vec<(Done, Result<Place, AppendError>)>);
+pub(super) struct Completions(Vec<(Callback, Result<RecordLocation, AppendError>)>);
 
-impl Answers {
-    pub(super) fn give(self) {
+impl Completions {
+    pub(super) fn run(self) {
         for (done, result) in self.0 {
             done(result);
         }
     }
 
-    fn refuse(&mut self, acks: Acks, error: &AppendError) {
+    fn refuse(&mut self, acks: PendingAppends, error: &AppendError) {
         self.0.extend(acks.into_iter().map(|ack| (ack.done, Err(error.clone()))));
     }
 }
@@ -55,12 +55,12 @@ enum WriteFailure {
 }
 
 /// Closes the log when the writer exits for any reason, including a panic in a callback.
-struct Ending(Arc<Shared>);
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for Ending {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let mut waiting = self.0.waiting.lock();
-        waiting.halt.get_or_insert(Halt::Closed);
+        waiting.stop_reason.get_or_insert(StopReason::Closed);
         let acks = std::mem::take(&mut waiting.acks);
         drop(waiting);
         drop(acks);
@@ -69,33 +69,33 @@ impl Drop for Ending {
 
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, tail: Option<Tail>) -> Self {
-        Self { tail, shared, under_way: None }
+        Self { tail, shared, in_flight: None }
     }
 
     pub(super) fn run_thread(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let _ending = Ending(Arc::clone(&shared));
-        let Wake::Thread(wake) = &shared.wake else { return };
+        let _close = CloseOnDrop(Arc::clone(&shared));
+        let WriterSignal::Thread(wake) = &shared.wake else { return };
         loop {
             {
                 let mut waiting = shared.waiting.lock();
                 while waiting.acks.is_empty()
-                    && waiting.halt.is_none()
-                    && !shared.can_forget(waiting.keep_from)
+                    && waiting.stop_reason.is_none()
+                    && !shared.has_obsolete_segment(waiting.keep_from)
                 {
                     wake.wait(&mut waiting);
                 }
-                if waiting.acks.is_empty() && waiting.halt.is_some() {
+                if waiting.acks.is_empty() && waiting.stop_reason.is_some() {
                     return;
                 }
             }
-            self.begin().unwrap_or_default().give();
-            self.finish().give();
+            self.write_batch().unwrap_or_default().run();
+            self.flush_batch().run();
         }
     }
 
     /// Writes the queued records without flushing them. Returns `None` if the queue is empty.
-    pub(super) fn begin(&mut self) -> Option<Answers> {
+    pub(super) fn write_batch(&mut self) -> Option<Completions> {
         let (bytes, acks) = {
             let mut waiting = self.shared.waiting.lock();
             (std::mem::take(&mut waiting.bytes), std::mem::take(&mut waiting.acks))
@@ -103,35 +103,38 @@ impl Writer {
         let first = acks.first()?.lsn;
         match self.write(&bytes, first) {
             Ok(()) => {
-                self.under_way = Some(Batch { acks, bytes });
-                Some(Answers::default())
+                self.in_flight = Some(Batch { acks, bytes });
+                Some(Completions::default())
             }
             Err(failure) => Some(self.refuse(first, acks, failure)),
         }
     }
 
     /// Flushes the written batch, removes obsolete segments, and returns the callbacks to run.
-    pub(super) fn finish(&mut self) -> Answers {
-        let mut answers = Answers::default();
-        if let Some(Batch { acks, bytes }) = self.under_way.take() {
-            let tail = self.tail.as_mut().expect("what is under way is in the tail");
+    pub(super) fn flush_batch(&mut self) -> Completions {
+        let mut completions = Completions::default();
+        if let Some(Batch { acks, bytes }) = self.in_flight.take() {
+            let tail =
+                self.tail.as_mut().expect("a batch in flight was written to the tail segment");
             match tail.file.sync_data() {
                 Ok(()) => {
                     let (segment, base) = (tail.first, tail.offset);
                     tail.offset += bytes.len() as u64;
                     self.reuse(bytes);
-                    answers.0.extend(acks.into_iter().map(|Ack { lsn, at, done }| {
-                        (done, Ok(Place { lsn, segment, offset: base + at as u64 }))
-                    }));
+                    completions.0.extend(acks.into_iter().map(
+                        |PendingAppend { lsn, at, done }| {
+                            (done, Ok(RecordLocation { lsn, segment, offset: base + at as u64 }))
+                        },
+                    ));
                 }
                 Err(error) => {
-                    answers = self.refuse(acks[0].lsn, acks, WriteFailure::Flush(error));
+                    completions = self.refuse(acks[0].lsn, acks, WriteFailure::Flush(error));
                 }
             }
         }
         let keep_from = self.shared.waiting.lock().keep_from;
-        self.shared.forget(keep_from);
-        answers
+        self.shared.remove_obsolete_segments(keep_from);
+        completions
     }
 
     /// Recycles a buffer, so that the next batch need not allocate one.
@@ -147,7 +150,7 @@ impl Writer {
     }
 
     /// Fails `acks`, which begin at LSN `first`, and all records queued after them.
-    fn refuse(&self, first: Lsn, acks: Acks, failure: WriteFailure) -> Answers {
+    fn refuse(&self, first: Lsn, acks: PendingAppends, failure: WriteFailure) -> Completions {
         let mut waiting = self.shared.waiting.lock();
         waiting.bytes.clear();
         let error = match failure {
@@ -159,20 +162,20 @@ impl Writer {
                 AppendError::Write(error.to_string())
             }
             WriteFailure::Flush(error) => {
-                if waiting.halt.is_none() && !Closed::is(&error) {
+                if waiting.stop_reason.is_none() && !Closed::is(&error) {
                     let dir = self.shared.dir.display();
                     tracing::error!(%dir, %error, "flush failed, the log is stopped");
                 }
-                waiting.halt = Some(Halt::Flush(error.to_string()));
+                waiting.stop_reason = Some(StopReason::Flush(error.to_string()));
                 AppendError::Flush(error.to_string())
             }
         };
         let later = std::mem::take(&mut waiting.acks);
         drop(waiting);
-        let mut answers = Answers::default();
-        answers.refuse(acks, &error);
-        answers.refuse(later, &error);
-        answers
+        let mut completions = Completions::default();
+        completions.refuse(acks, &error);
+        completions.refuse(later, &error);
+        completions
     }
 
     /// Writes `bytes` at the end of the log, without flushing.
@@ -254,24 +257,24 @@ impl Writer {
 
 /// Runs the writer as a task, for a disk whose flushes take virtual time.
 pub(super) async fn run_task(writer: Arc<Mutex<Writer>>, shared: Arc<Shared>) {
-    let Wake::Task(wake) = &shared.wake else { return };
+    let WriterSignal::Task(wake) = &shared.wake else { return };
     loop {
         wake.notified().await;
         loop {
-            let Some(refused) = writer.lock().begin() else { break };
-            refused.give();
+            let Some(refused) = writer.lock().write_batch() else { break };
+            refused.run();
             let pace = shared.disk.pace();
             if let Pace::Sleeps(flush_takes) = pace
                 && !flush_takes.is_zero()
             {
                 tokio::time::sleep(flush_takes).await;
             }
-            let answers = writer.lock().finish();
-            answers.give();
+            let completions = writer.lock().flush_batch();
+            completions.run();
         }
-        let answers = writer.lock().finish();
-        answers.give();
-        if shared.waiting.lock().halt.is_some() {
+        let completions = writer.lock().flush_batch();
+        completions.run();
+        if shared.waiting.lock().stop_reason.is_some() {
             return;
         }
     }

@@ -9,8 +9,11 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 
-use super::op::Notes;
-use crate::record::Lsn;
+use crate::{
+    log::RecordLocation,
+    record::{self, Lsn},
+    shared::op::{GroupId, Metadata, Op, OpError},
+};
 
 /// The bounds on a [`Run`]: its span in the file and, below, the size of its entries. They trade
 /// the extra bytes read for a single entry against index memory. A segment has at most one run per
@@ -48,24 +51,24 @@ impl Run {
     /// did.
     pub(super) fn extend(&mut self, later: &Self) -> bool {
         let end = later.offset + later.span;
-        let goes_on = later.first == self.next
+        let is_contiguous = later.first == self.next
             && (later.segment, later.carried) == (self.segment, self.carried)
             && later.offset >= self.offset + self.span
             && end - self.offset <= RUN_SPAN_BYTES
             && self.bytes + later.bytes <= RUN_ENTRIES_BYTES;
-        if goes_on {
+        if is_contiguous {
             self.next = later.next;
             self.span = end - self.offset;
             self.bytes += later.bytes;
         }
-        goes_on
+        is_contiguous
     }
 }
 
 /// A record's effect on the index, without the entry data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fact {
-    Entries(Run, Notes),
+pub(crate) enum IndexChange {
+    Entries(Run, Metadata),
     Carried(Run),
     Truncated {
         from: u64,
@@ -73,9 +76,9 @@ pub(crate) enum Fact {
     Purged {
         first: u64,
         mark: Option<Bytes>,
-        notes: Notes,
+        metadata: Metadata,
     },
-    Noted(Notes),
+    MetadataSet(Metadata),
     Removed,
     /// A no-op record that belongs to no group.
     Blank,
@@ -83,13 +86,13 @@ pub(crate) enum Fact {
 
 /// A value and the segment with its newest copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Kept<T> {
+struct Stored<T> {
     value: T,
     segment: Lsn,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Live {
+struct SegmentUsage {
     runs: u64,
     bytes: u64,
 }
@@ -100,33 +103,33 @@ pub(crate) struct Index {
     /// Non-overlapping runs, keyed by their first index.
     runs: BTreeMap<u64, Run>,
     /// How many runs are in a segment, and their bytes.
-    live: BTreeMap<Lsn, Live>,
+    live: BTreeMap<Lsn, SegmentUsage>,
     first: u64,
-    mark: Option<Kept<Option<Bytes>>>,
-    notes: BTreeMap<u8, Kept<Bytes>>,
+    mark: Option<Stored<Option<Bytes>>>,
+    metadata: BTreeMap<u8, Stored<Bytes>>,
 }
 
 impl Index {
     /// Applies a record that is stored in `segment`.
-    pub(crate) fn apply(&mut self, segment: Lsn, fact: &Fact) {
-        match fact {
-            Fact::Entries(run, notes) => {
+    pub(crate) fn apply(&mut self, segment: Lsn, index_change: &IndexChange) {
+        match index_change {
+            IndexChange::Entries(run, metadata) => {
                 self.truncate(run.first);
                 self.push(run);
-                self.note(segment, notes);
+                self.set_metadata(segment, metadata);
             }
-            Fact::Carried(run) => self.replace(run),
-            Fact::Truncated { from } => self.truncate(*from),
-            Fact::Purged { first, mark, notes } => {
+            IndexChange::Carried(run) => self.replace(run),
+            IndexChange::Truncated { from } => self.truncate(*from),
+            IndexChange::Purged { first, mark, metadata } => {
                 if *first >= self.first {
                     self.purge(*first);
-                    self.mark = Some(Kept { value: mark.clone(), segment });
+                    self.mark = Some(Stored { value: mark.clone(), segment });
                 }
-                self.note(segment, notes);
+                self.set_metadata(segment, metadata);
             }
-            Fact::Noted(notes) => self.note(segment, notes),
-            Fact::Removed => *self = Self::default(),
-            Fact::Blank => {}
+            IndexChange::MetadataSet(metadata) => self.set_metadata(segment, metadata),
+            IndexChange::Removed => *self = Self::default(),
+            IndexChange::Blank => {}
         }
     }
 
@@ -146,8 +149,8 @@ impl Index {
     }
 
     /// The metadata values, by key.
-    pub(crate) fn notes(&self) -> impl Iterator<Item = (u8, &Bytes)> {
-        self.notes.iter().map(|(key, kept)| (*key, &kept.value))
+    pub(crate) fn metadata(&self) -> impl Iterator<Item = (u8, &Bytes)> {
+        self.metadata.iter().map(|(key, stored)| (*key, &stored.value))
     }
 
     /// The runs that hold the entries of `range`.
@@ -163,8 +166,8 @@ impl Index {
 
     /// Whether the mark or any metadata value is stored only in segments before `from`.
     pub(crate) fn has_state_before(&self, from: Lsn) -> bool {
-        self.mark.as_ref().is_some_and(|kept| kept.segment < from)
-            || self.notes.values().any(|kept| kept.segment < from)
+        self.mark.as_ref().is_some_and(|stored| stored.segment < from)
+            || self.metadata.values().any(|stored| stored.segment < from)
     }
 
     /// Returns the first range of missing indexes, if any. Entries below `first` also count as a
@@ -180,18 +183,18 @@ impl Index {
         None
     }
 
-    fn note(&mut self, segment: Lsn, notes: &Notes) {
-        for (key, value) in notes {
-            self.notes.insert(*key, Kept { value: value.clone(), segment });
+    fn set_metadata(&mut self, segment: Lsn, metadata: &Metadata) {
+        for (key, value) in metadata {
+            self.metadata.insert(*key, Stored { value: value.clone(), segment });
         }
     }
 
     /// The oldest segment that is needed.
     pub(crate) fn oldest(&self) -> Option<Lsn> {
         let entries = self.live.first_key_value().map(|(segment, _)| *segment);
-        let mark = self.mark.as_ref().map(|kept| kept.segment);
-        let notes = self.notes.values().map(|kept| kept.segment).min();
-        [entries, mark, notes].into_iter().flatten().min()
+        let mark = self.mark.as_ref().map(|stored| stored.segment);
+        let metadata = self.metadata.values().map(|stored| stored.segment).min();
+        [entries, mark, metadata].into_iter().flatten().min()
     }
 
     /// The total size of all entries, including their length prefixes.
@@ -243,7 +246,7 @@ impl Index {
         while let Some((&first, last)) = self.runs.last_key_value()
             && last.next > from
         {
-            let run = self.remove(first).expect("it was just found there");
+            let run = self.remove(first).expect("the entry was found above");
             if first < from {
                 self.insert(run.part(first..from));
             }
@@ -255,7 +258,7 @@ impl Index {
         while let Some((&first, _)) = self.runs.first_key_value()
             && first < to
         {
-            let run = self.remove(first).expect("it was just found there");
+            let run = self.remove(first).expect("the entry was found above");
             if run.next > to {
                 self.insert(run.part(to..run.next));
             }
@@ -266,7 +269,7 @@ impl Index {
     fn replace(&mut self, run: &Run) {
         let touched: Vec<u64> = self.runs_of(&(run.first..run.next)).map(|run| run.first).collect();
         for first in touched {
-            let old = self.remove(first).expect("it was just found there");
+            let old = self.remove(first).expect("the entry was found above");
             if old.first < run.first {
                 self.insert(old.part(old.first..run.first));
             }
@@ -276,5 +279,79 @@ impl Index {
         }
         let before = self.runs.range(..run.first).next_back().map(|(first, _)| *first);
         self.add(before, run);
+    }
+}
+
+/// The index of each group, built by replaying the records.
+#[derive(Debug, Default)]
+pub(super) struct Indexes(pub(super) BTreeMap<GroupId, Index>);
+
+impl Indexes {
+    pub(super) fn apply(&mut self, segment: Lsn, group: GroupId, index_change: &IndexChange) {
+        match index_change {
+            IndexChange::Removed => drop(self.0.remove(&group)),
+            IndexChange::Blank => {}
+            IndexChange::Entries(..)
+            | IndexChange::Carried(_)
+            | IndexChange::Truncated { .. }
+            | IndexChange::Purged { .. }
+            | IndexChange::MetadataSet(_) => {
+                self.0.entry(group).or_default().apply(segment, index_change)
+            }
+        }
+    }
+}
+
+impl Op {
+    /// Returns the record's effect on the index, without entry data. [`IndexChange::at`] adds the
+    /// location.
+    pub(super) fn index_change(&self, span: u64) -> IndexChange {
+        let run = |first: u64, entries: &[Bytes], carried| Run {
+            first,
+            next: first + entries.len() as u64,
+            segment: Lsn(0),
+            offset: 0,
+            span,
+            bytes: entries.iter().map(|entry| entry.len() as u64 + 4).sum(),
+            carried,
+        };
+        match self {
+            Self::Entries { first, metadata, entries } => {
+                IndexChange::Entries(run(*first, entries, false), metadata.clone())
+            }
+            Self::Carried { first, entries } => IndexChange::Carried(run(*first, entries, true)),
+            Self::Truncated { from } => IndexChange::Truncated { from: *from },
+            Self::Purged { first, mark } => IndexChange::Purged {
+                first: *first,
+                mark: Some(mark.clone()),
+                metadata: Metadata::new(),
+            },
+            Self::MetadataSet(metadata) => IndexChange::MetadataSet(metadata.clone()),
+            Self::State { first, mark, metadata } => IndexChange::Purged {
+                first: *first,
+                mark: mark.clone(),
+                metadata: metadata.clone(),
+            },
+            Self::Removed => IndexChange::Removed,
+            Self::Blank => IndexChange::Blank,
+        }
+    }
+}
+
+impl IndexChange {
+    pub(super) fn at(mut self, location: RecordLocation) -> Self {
+        if let Self::Entries(run, _) | Self::Carried(run) = &mut self {
+            (run.segment, run.offset) = (location.segment, location.offset);
+        }
+        self
+    }
+
+    /// Decodes the record at `location` into its group and its effect on the index.
+    pub(super) fn read(
+        location: RecordLocation,
+        payload: &[u8],
+    ) -> Result<(GroupId, Self), OpError> {
+        let (group, op) = Op::decode(Bytes::copy_from_slice(payload))?;
+        Ok((group, op.index_change(record::size_of(payload.len()) as u64).at(location)))
     }
 }

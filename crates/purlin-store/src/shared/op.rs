@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0      1         9
-//! | kind | group   | what the kind says ...
+//! | kind | group   | fields of that kind ...
 //! ```
 //! Integers are little endian. An unknown kind means that a later release wrote the record. The log
 //! then refuses to open, because skipping the record could skip a truncation.
@@ -22,14 +22,14 @@ impl fmt::Display for GroupId {
 }
 
 /// A few small metadata values by key, such as the vote and the commit index.
-pub(crate) type Notes = Vec<(u8, Bytes)>;
+pub(crate) type Metadata = Vec<(u8, Bytes)>;
 
 /// An operation on a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Op {
     /// Entries were appended at `first`, replacing all entries from that index on, and metadata
     /// values were set.
-    Entries { first: u64, notes: Notes, entries: Vec<Bytes> },
+    Entries { first: u64, metadata: Metadata, entries: Vec<Bytes> },
     /// Existing entries, starting at `first`, were copied so that their old segment can be removed.
     Carried { first: u64, entries: Vec<Bytes> },
     /// The entries from `from` on were dropped.
@@ -37,9 +37,9 @@ pub(crate) enum Op {
     /// The entries below `first` were dropped. `mark` is the caller's description of the last one.
     Purged { first: u64, mark: Bytes },
     /// Metadata values were set.
-    Noted(Notes),
+    MetadataSet(Metadata),
     /// The first index, purge mark and metadata were copied so that an old segment can be removed.
-    State { first: u64, mark: Option<Bytes>, notes: Notes },
+    State { first: u64, mark: Option<Bytes>, metadata: Metadata },
     /// The group and all its data were removed.
     Removed,
     /// A no-op that belongs to no group. It serves as a witness, proving that earlier records were
@@ -51,7 +51,7 @@ const ENTRIES: u8 = 1;
 const CARRIED: u8 = 2;
 const TRUNCATED: u8 = 3;
 const PURGED: u8 = 4;
-const NOTED: u8 = 5;
+const METADATA_SET: u8 = 5;
 const STATE: u8 = 6;
 const REMOVED: u8 = 7;
 const BLANK: u8 = 8;
@@ -60,10 +60,10 @@ const BLANK: u8 = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OpError {
     /// The record has an unknown kind, so a later release wrote it.
-    #[error("it holds a record of kind {0}, which this release does not know")]
+    #[error("unknown record kind {0} (written by a newer release)")]
     Kind(u8),
     /// The record is truncated.
-    #[error("it holds a record that ends too soon")]
+    #[error("truncated record")]
     Short,
 }
 
@@ -71,12 +71,12 @@ fn length(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).expect("the caller keeps records below RECORD_BYTES_MAX").to_le_bytes()
 }
 
-pub(super) fn put_notes<'a>(
+pub(super) fn put_metadata<'a>(
     into: &mut Vec<u8>,
-    notes: impl ExactSizeIterator<Item = (u8, &'a Bytes)>,
+    metadata: impl ExactSizeIterator<Item = (u8, &'a Bytes)>,
 ) {
-    into.push(u8::try_from(notes.len()).expect("keys are bytes, and one is taken once at most"));
-    for (key, value) in notes {
+    into.push(u8::try_from(metadata.len()).expect("metadata keys are distinct bytes"));
+    for (key, value) in metadata {
         into.push(key);
         into.extend_from_slice(&length(value.len()));
         into.extend_from_slice(value);
@@ -89,27 +89,27 @@ fn head(into: &mut Vec<u8>, kind: u8, group: GroupId) {
 }
 
 impl Op {
-    /// How many bytes [`Op::encode`] writes for entries of `sizes`, notes left out.
+    /// How many bytes [`Op::encode`] writes for entries of `sizes`, without metadata.
     pub(crate) fn entries_bytes(sizes: impl Iterator<Item = usize>) -> usize {
         sizes.fold(1 + 8 + 8 + 1, |sum, size| sum.saturating_add(4 + size))
     }
 
     /// Appends the record to `into`.
     pub(crate) fn encode(&self, group: GroupId, into: &mut Vec<u8>) {
-        let notes_of = |notes: &Notes, into: &mut Vec<u8>| {
-            put_notes(into, notes.iter().map(|(key, value)| (*key, value)));
+        let encode_metadata = |metadata: &Metadata, into: &mut Vec<u8>| {
+            put_metadata(into, metadata.iter().map(|(key, value)| (*key, value)));
         };
         match self {
-            Self::Entries { first, notes, entries } => {
+            Self::Entries { first, metadata, entries } => {
                 head(into, ENTRIES, group);
                 into.extend_from_slice(&first.to_le_bytes());
-                notes_of(notes, into);
+                encode_metadata(metadata, into);
                 put_entries(into, entries);
             }
             Self::Carried { first, entries } => {
                 head(into, CARRIED, group);
                 into.extend_from_slice(&first.to_le_bytes());
-                notes_of(&Notes::new(), into);
+                encode_metadata(&Metadata::new(), into);
                 put_entries(into, entries);
             }
             Self::Truncated { from } => {
@@ -121,16 +121,16 @@ impl Op {
                 into.extend_from_slice(&first.to_le_bytes());
                 into.extend_from_slice(mark);
             }
-            Self::Noted(notes) => {
-                head(into, NOTED, group);
-                notes_of(notes, into);
+            Self::MetadataSet(metadata) => {
+                head(into, METADATA_SET, group);
+                encode_metadata(metadata, into);
             }
-            Self::State { first, mark, notes } => {
+            Self::State { first, mark, metadata } => {
                 head(into, STATE, group);
                 into.extend_from_slice(&first.to_le_bytes());
-                // Encode the optional mark as a list of zero or one notes with key 0.
-                put_notes(into, mark.iter().map(|mark| (0, mark)));
-                notes_of(notes, into);
+                // Encode the optional mark as a list of zero or one values with key 0.
+                put_metadata(into, mark.iter().map(|mark| (0, mark)));
+                encode_metadata(metadata, into);
             }
             Self::Removed => head(into, REMOVED, group),
             Self::Blank => head(into, BLANK, group),
@@ -145,27 +145,27 @@ impl Op {
 
     /// Reads a record.
     pub(crate) fn decode(payload: Bytes) -> Result<(GroupId, Self), OpError> {
-        let mut rest = Rest(payload);
-        let kind = rest.byte()?;
-        let group = GroupId(rest.number()?);
+        let mut decoder = Decoder(payload);
+        let kind = decoder.byte()?;
+        let group = GroupId(decoder.number()?);
         let op = match kind {
             ENTRIES => Self::Entries {
-                first: rest.number()?,
-                notes: rest.notes()?,
-                entries: rest.entries()?,
+                first: decoder.number()?,
+                metadata: decoder.metadata()?,
+                entries: decoder.entries()?,
             },
             CARRIED => {
-                let first = rest.number()?;
-                rest.notes()?;
-                Self::Carried { first, entries: rest.entries()? }
+                let first = decoder.number()?;
+                decoder.metadata()?;
+                Self::Carried { first, entries: decoder.entries()? }
             }
-            TRUNCATED => Self::Truncated { from: rest.number()? },
-            PURGED => Self::Purged { first: rest.number()?, mark: rest.0 },
-            NOTED => Self::Noted(rest.notes()?),
+            TRUNCATED => Self::Truncated { from: decoder.number()? },
+            PURGED => Self::Purged { first: decoder.number()?, mark: decoder.0 },
+            METADATA_SET => Self::MetadataSet(decoder.metadata()?),
             STATE => Self::State {
-                first: rest.number()?,
-                mark: rest.notes()?.pop().map(|(_, mark)| mark),
-                notes: rest.notes()?,
+                first: decoder.number()?,
+                mark: decoder.metadata()?.pop().map(|(_, mark)| mark),
+                metadata: decoder.metadata()?,
             },
             REMOVED => Self::Removed,
             BLANK => Self::Blank,
@@ -183,9 +183,9 @@ fn put_entries(into: &mut Vec<u8>, entries: &[Bytes]) {
 }
 
 /// The bytes that remain to be decoded.
-pub(super) struct Rest(pub(super) Bytes);
+pub(super) struct Decoder(pub(super) Bytes);
 
-impl Rest {
+impl Decoder {
     fn take(&mut self, bytes: usize) -> Result<Bytes, OpError> {
         if bytes > self.0.len() {
             return Err(OpError::Short);
@@ -208,7 +208,7 @@ impl Rest {
         self.take(usize::try_from(length).unwrap_or(usize::MAX))
     }
 
-    pub(super) fn notes(&mut self) -> Result<Notes, OpError> {
+    pub(super) fn metadata(&mut self) -> Result<Metadata, OpError> {
         (0..self.byte()?).map(|_| Ok((self.byte()?, self.sized()?))).collect()
     }
 
@@ -231,21 +231,21 @@ mod tests {
         vec(any::<u8>(), 0..40).prop_map(Bytes::from)
     }
 
-    fn notes() -> impl Strategy<Value = Notes> {
+    fn metadata() -> impl Strategy<Value = Metadata> {
         vec((any::<u8>(), bytes()), 0..4)
     }
 
     fn op() -> impl Strategy<Value = Op> {
         prop_oneof![
-            (any::<u64>(), notes(), vec(bytes(), 0..5))
-                .prop_map(|(first, notes, entries)| Op::Entries { first, notes, entries }),
+            (any::<u64>(), metadata(), vec(bytes(), 0..5))
+                .prop_map(|(first, metadata, entries)| Op::Entries { first, metadata, entries }),
             (any::<u64>(), vec(bytes(), 0..5))
                 .prop_map(|(first, entries)| Op::Carried { first, entries }),
             any::<u64>().prop_map(|from| Op::Truncated { from }),
             (any::<u64>(), bytes()).prop_map(|(first, mark)| Op::Purged { first, mark }),
-            notes().prop_map(Op::Noted),
-            (any::<u64>(), prop::option::of(bytes()), notes())
-                .prop_map(|(first, mark, notes)| Op::State { first, mark, notes }),
+            metadata().prop_map(Op::MetadataSet),
+            (any::<u64>(), prop::option::of(bytes()), metadata())
+                .prop_map(|(first, mark, metadata)| Op::State { first, mark, metadata }),
             Just(Op::Removed),
             Just(Op::Blank),
         ]

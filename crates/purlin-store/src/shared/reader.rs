@@ -40,8 +40,8 @@ pub enum ReadError {
     /// it fetch them from another member.
     #[error(
         "{path} is damaged between bytes {from} and {to}: group {group} cannot read its entry \
-         {index}; `purlin raft log verify {dir}` lists what is hurt, and `purlin raft log repair {dir}` \
-         says how to go on"
+         {index}; `purlin raft log verify {dir}` lists the damage, and `purlin raft log repair \
+         {dir}` explains how to recover"
     )]
     Damaged {
         /// The segment.
@@ -85,7 +85,7 @@ impl Reader {
     fn file(&self, segment: Lsn) -> io::Result<Arc<dyn DiskFile>> {
         let mut open = self.open.lock();
         if let Some(at) = open.iter().position(|(first, _)| *first == segment) {
-            let found = open.remove(at).expect("it was just found there");
+            let found = open.remove(at).expect("the entry was found above");
             let file = Arc::clone(&found.1);
             open.push_back(found);
             return Ok(file);
@@ -116,7 +116,7 @@ impl Reader {
             ReadError::Io { path, error }
         })?;
         let wanted = range.start.max(run.first)..range.end.min(run.next);
-        pick(group, run, &wanted, bytes).map_err(|index| ReadError::Damaged {
+        extract_entries(group, run, &wanted, bytes).map_err(|index| ReadError::Damaged {
             path: segment_path(&self.dir, run.segment),
             dir: self.dir.clone(),
             from: run.offset,
@@ -127,7 +127,7 @@ impl Reader {
     }
 
     /// Reads a whole segment.
-    pub(crate) fn whole(&self, segment: Lsn) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_segment(&self, segment: Lsn) -> io::Result<Vec<u8>> {
         let file = self.file(segment)?;
         let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, 0)?;
@@ -140,8 +140,8 @@ impl Reader {
         match file.read_exact_at(&mut bytes, run.offset) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 // A crash may have cut the file off within the padding of the last record.
-                let there = file.len()?.saturating_sub(run.offset);
-                bytes.truncate(usize::try_from(there).map_err(io::Error::other)?);
+                let available = file.len()?.saturating_sub(run.offset);
+                bytes.truncate(usize::try_from(available).map_err(io::Error::other)?);
                 file.read_exact_at(&mut bytes, run.offset)?;
             }
             read => read?,
@@ -151,7 +151,7 @@ impl Reader {
 }
 
 /// Extracts the `wanted` entries from the records in `bytes`. Fails with the first missing index.
-fn pick(
+fn extract_entries(
     group: GroupId,
     run: &Run,
     wanted: &Range<u64>,
@@ -183,7 +183,7 @@ fn pick(
             | Op::Carried { .. }
             | Op::Truncated { .. }
             | Op::Purged { .. }
-            | Op::Noted(_)
+            | Op::MetadataSet(_)
             | Op::State { .. }
             | Op::Removed
             | Op::Blank => continue,

@@ -14,12 +14,12 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    index::{Fact, Run},
-    op::{GroupId, Notes, OpError, Rest, put_notes},
+    index::{IndexChange, Run},
+    op::{Decoder, GroupId, Metadata, OpError, put_metadata},
 };
 use crate::{
     disk::{self, Disk},
-    log::Place,
+    log::RecordLocation,
     record::{HEADER_BYTES, Lsn},
     segment::{self, End},
 };
@@ -41,63 +41,63 @@ pub(super) struct Summary {
     /// The byte offset after the segment's last record.
     pub(super) end: u64,
     /// The effects, in a valid order for replay.
-    pub(super) facts: Vec<(GroupId, Fact)>,
+    pub(super) changes: Vec<(GroupId, IndexChange)>,
 }
 
 /// The combined effect of a segment's records on one group.
 #[derive(Debug, Default)]
-struct Digest {
+struct GroupChanges {
     removed: bool,
     /// Entries and truncations, in order.
-    entries: Vec<Fact>,
+    entries: Vec<IndexChange>,
     purged: Option<(u64, Option<Bytes>)>,
-    notes: BTreeMap<u8, Bytes>,
+    metadata: BTreeMap<u8, Bytes>,
 }
 
-impl Digest {
-    fn take(&mut self, fact: Fact) {
-        match fact {
-            Fact::Entries(run, notes) => {
-                self.notes.extend(notes);
-                let goes_on = match self.entries.last_mut() {
-                    Some(Fact::Entries(last, _)) => last.extend(&run),
+impl GroupChanges {
+    fn take(&mut self, index_change: IndexChange) {
+        match index_change {
+            IndexChange::Entries(run, metadata) => {
+                self.metadata.extend(metadata);
+                let is_contiguous = match self.entries.last_mut() {
+                    Some(IndexChange::Entries(last, _)) => last.extend(&run),
                     Some(_) | None => false,
                 };
-                if !goes_on {
-                    self.entries.push(Fact::Entries(run, Notes::new()));
+                if !is_contiguous {
+                    self.entries.push(IndexChange::Entries(run, Metadata::new()));
                 }
             }
-            Fact::Carried(run) => {
-                let goes_on = match self.entries.last_mut() {
-                    Some(Fact::Carried(last)) => last.extend(&run),
+            IndexChange::Carried(run) => {
+                let is_contiguous = match self.entries.last_mut() {
+                    Some(IndexChange::Carried(last)) => last.extend(&run),
                     Some(_) | None => false,
                 };
-                if !goes_on {
-                    self.entries.push(Fact::Carried(run));
+                if !is_contiguous {
+                    self.entries.push(IndexChange::Carried(run));
                 }
             }
-            Fact::Truncated { .. } => self.entries.push(fact),
-            Fact::Purged { first, mark, notes } => {
-                self.notes.extend(notes);
+            IndexChange::Truncated { .. } => self.entries.push(index_change),
+            IndexChange::Purged { first, mark, metadata } => {
+                self.metadata.extend(metadata);
                 if self.purged.as_ref().is_none_or(|(purged, _)| first >= *purged) {
                     self.purged = Some((first, mark));
                 }
             }
-            Fact::Noted(notes) => self.notes.extend(notes),
-            Fact::Removed => *self = Self { removed: true, ..Self::default() },
-            Fact::Blank => {}
+            IndexChange::MetadataSet(metadata) => self.metadata.extend(metadata),
+            IndexChange::Removed => *self = Self { removed: true, ..Self::default() },
+            IndexChange::Blank => {}
         }
     }
 
-    fn facts(self) -> impl Iterator<Item = Fact> {
-        let notes: Notes = self.notes.into_iter().collect();
-        let noted = (!notes.is_empty()).then_some(Fact::Noted(notes));
+    fn changes(self) -> impl Iterator<Item = IndexChange> {
+        let metadata: Metadata = self.metadata.into_iter().collect();
+        let pending_metadata = (!metadata.is_empty()).then_some(IndexChange::MetadataSet(metadata));
         let purged = self.purged.map(|(first, mark)| {
-            let notes = Notes::new();
-            Fact::Purged { first, mark, notes }
+            let metadata = Metadata::new();
+            IndexChange::Purged { first, mark, metadata }
         });
-        let removed = self.removed.then_some(Fact::Removed);
-        removed.into_iter().chain(self.entries).chain(purged).chain(noted)
+        let removed = self.removed.then_some(IndexChange::Removed);
+        removed.into_iter().chain(self.entries).chain(purged).chain(pending_metadata)
     }
 }
 
@@ -110,22 +110,24 @@ impl Summary {
     /// Summarizes the segment in `bytes`. Returns `None` if any part of it is invalid.
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         let first = segment::read_header(bytes).ok()?;
-        let mut digests = BTreeMap::<GroupId, Digest>::new();
-        let mut understood = true;
-        let (end, next, how) = segment::scan(bytes, first, |lsn, offset, payload| {
-            let place = Place { lsn, segment: first, offset: offset as u64 };
-            match Fact::read(place, payload) {
-                Ok((_, Fact::Blank)) => {}
-                Ok((group, fact)) => digests.entry(group).or_default().take(fact),
-                Err(_) => understood = false,
+        let mut by_group = BTreeMap::<GroupId, GroupChanges>::new();
+        let mut is_decodable = true;
+        let (end, next, ending) = segment::scan(bytes, first, |lsn, offset, payload| {
+            let location = RecordLocation { lsn, segment: first, offset: offset as u64 };
+            match IndexChange::read(location, payload) {
+                Ok((_, IndexChange::Blank)) => {}
+                Ok((group, index_change)) => by_group.entry(group).or_default().take(index_change),
+                Err(_) => is_decodable = false,
             }
         });
-        if how != End::Clean || !understood {
+        if ending != End::Clean || !is_decodable {
             return None;
         }
-        let facts = digests.into_iter();
-        let facts = facts.flat_map(|(group, digest)| digest.facts().map(move |fact| (group, fact)));
-        Some(Self { first, next, end: end as u64, facts: facts.collect() })
+        let changes = by_group.into_iter();
+        let changes = changes.flat_map(|(group, changes)| {
+            changes.changes().map(move |index_change| (group, index_change))
+        });
+        Some(Self { first, next, end: end as u64, changes: changes.collect() })
     }
 
     /// Reads the summary of the segment in `path`, whose first LSN is `first`. Returns `None` if
@@ -137,33 +139,33 @@ impl Summary {
 
     /// The groups that appear in the summary.
     pub(super) fn groups(&self) -> BTreeSet<GroupId> {
-        self.facts.iter().map(|(group, _)| *group).collect()
+        self.changes.iter().map(|(group, _)| *group).collect()
     }
 
     /// Whether the summary covers the whole segment in `path`. A summarized segment can grow: it
     /// becomes the tail again if recovery removes an unfinished segment after it.
-    pub(super) fn is_all(&self, disk: &dyn Disk, path: &Path) -> bool {
-        let look = || -> io::Result<bool> {
+    pub(super) fn covers_segment(&self, disk: &dyn Disk, path: &Path) -> bool {
+        let check = || -> io::Result<bool> {
             let file = disk.open(path, false)?;
             let len = file.len()?;
             let size = len.saturating_sub(self.end).min(HEADER_BYTES as u64);
-            let mut behind = vec![0; usize::try_from(size).map_err(io::Error::other)?];
-            file.read_exact_at(&mut behind, self.end)?;
-            Ok(len >= self.end && behind.iter().all(|&byte| byte == 0))
+            let mut trailing = vec![0; usize::try_from(size).map_err(io::Error::other)?];
+            file.read_exact_at(&mut trailing, self.end)?;
+            Ok(len >= self.end && trailing.iter().all(|&byte| byte == 0))
         };
-        look().unwrap_or(false)
+        check().unwrap_or(false)
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
-        for number in [self.first.0, self.next.0, self.end, self.facts.len() as u64] {
+        for number in [self.first.0, self.next.0, self.end, self.changes.len() as u64] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        for (group, fact) in &self.facts {
+        for (group, index_change) in &self.changes {
             bytes.extend_from_slice(&group.0.to_le_bytes());
-            put(&mut bytes, fact);
+            put(&mut bytes, index_change);
         }
         let sum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
@@ -176,21 +178,21 @@ impl Summary {
         if crc32c::crc32c(body) != u32::from_le_bytes(*sum) {
             return None;
         }
-        let mut rest = Rest(Bytes::copy_from_slice(body));
+        let mut decoder = Decoder(Bytes::copy_from_slice(body));
         let mut head = [0; 8];
         head[..4].copy_from_slice(MAGIC);
         head[4..].copy_from_slice(&FORMAT.to_le_bytes());
-        if rest.number() != Ok(u64::from_le_bytes(head)) {
+        if decoder.number() != Ok(u64::from_le_bytes(head)) {
             return None;
         }
-        Self::read(&mut rest).ok()
+        Self::read(&mut decoder).ok()
     }
 
-    fn read(rest: &mut Rest) -> Result<Self, OpError> {
-        let (first, next) = (Lsn(rest.number()?), Lsn(rest.number()?));
-        let (end, count) = (rest.number()?, rest.number()?);
-        let facts = (0..count).map(|_| Ok((GroupId(rest.number()?), get(rest, first)?)));
-        Ok(Self { first, next, end, facts: facts.collect::<Result<_, OpError>>()? })
+    fn read(decoder: &mut Decoder) -> Result<Self, OpError> {
+        let (first, next) = (Lsn(decoder.number()?), Lsn(decoder.number()?));
+        let (end, count) = (decoder.number()?, decoder.number()?);
+        let changes = (0..count).map(|_| Ok((GroupId(decoder.number()?), get(decoder, first)?)));
+        Ok(Self { first, next, end, changes: changes.collect::<Result<_, OpError>>()? })
     }
 }
 
@@ -198,7 +200,7 @@ const ENTRIES: u8 = 1;
 const CARRIED: u8 = 2;
 const TRUNCATED: u8 = 3;
 const PURGED: u8 = 4;
-const NOTED: u8 = 5;
+const METADATA_SET: u8 = 5;
 const REMOVED: u8 = 6;
 const BLANK: u8 = 7;
 
@@ -208,64 +210,64 @@ fn put_run(into: &mut Vec<u8>, run: &Run) {
     }
 }
 
-fn get_run(rest: &mut Rest, segment: Lsn, carried: bool) -> Result<Run, OpError> {
+fn get_run(decoder: &mut Decoder, segment: Lsn, carried: bool) -> Result<Run, OpError> {
     Ok(Run {
-        first: rest.number()?,
-        next: rest.number()?,
+        first: decoder.number()?,
+        next: decoder.number()?,
         segment,
-        offset: rest.number()?,
-        span: rest.number()?,
-        bytes: rest.number()?,
+        offset: decoder.number()?,
+        span: decoder.number()?,
+        bytes: decoder.number()?,
         carried,
     })
 }
 
-fn put(into: &mut Vec<u8>, fact: &Fact) {
-    let put_all = |into: &mut Vec<u8>, notes: &Notes| {
-        put_notes(into, notes.iter().map(|(key, value)| (*key, value)));
+fn put(into: &mut Vec<u8>, index_change: &IndexChange) {
+    let put_all = |into: &mut Vec<u8>, metadata: &Metadata| {
+        put_metadata(into, metadata.iter().map(|(key, value)| (*key, value)));
     };
-    match fact {
-        Fact::Entries(run, notes) => {
+    match index_change {
+        IndexChange::Entries(run, metadata) => {
             into.push(ENTRIES);
             put_run(into, run);
-            put_all(into, notes);
+            put_all(into, metadata);
         }
-        Fact::Carried(run) => {
+        IndexChange::Carried(run) => {
             into.push(CARRIED);
             put_run(into, run);
         }
-        Fact::Truncated { from } => {
+        IndexChange::Truncated { from } => {
             into.push(TRUNCATED);
             into.extend_from_slice(&from.to_le_bytes());
         }
-        Fact::Purged { first, mark, notes } => {
+        IndexChange::Purged { first, mark, metadata } => {
             into.push(PURGED);
             into.extend_from_slice(&first.to_le_bytes());
-            put_notes(into, mark.iter().map(|mark| (0, mark)));
-            put_all(into, notes);
+            put_metadata(into, mark.iter().map(|mark| (0, mark)));
+            put_all(into, metadata);
         }
-        Fact::Noted(notes) => {
-            into.push(NOTED);
-            put_all(into, notes);
+        IndexChange::MetadataSet(metadata) => {
+            into.push(METADATA_SET);
+            put_all(into, metadata);
         }
-        Fact::Removed => into.push(REMOVED),
-        Fact::Blank => into.push(BLANK),
+        IndexChange::Removed => into.push(REMOVED),
+        IndexChange::Blank => into.push(BLANK),
     }
 }
 
-fn get(rest: &mut Rest, segment: Lsn) -> Result<Fact, OpError> {
-    Ok(match rest.byte()? {
-        ENTRIES => Fact::Entries(get_run(rest, segment, false)?, rest.notes()?),
-        CARRIED => Fact::Carried(get_run(rest, segment, true)?),
-        TRUNCATED => Fact::Truncated { from: rest.number()? },
-        PURGED => Fact::Purged {
-            first: rest.number()?,
-            mark: rest.notes()?.pop().map(|(_, mark)| mark),
-            notes: rest.notes()?,
+fn get(decoder: &mut Decoder, segment: Lsn) -> Result<IndexChange, OpError> {
+    Ok(match decoder.byte()? {
+        ENTRIES => IndexChange::Entries(get_run(decoder, segment, false)?, decoder.metadata()?),
+        CARRIED => IndexChange::Carried(get_run(decoder, segment, true)?),
+        TRUNCATED => IndexChange::Truncated { from: decoder.number()? },
+        PURGED => IndexChange::Purged {
+            first: decoder.number()?,
+            mark: decoder.metadata()?.pop().map(|(_, mark)| mark),
+            metadata: decoder.metadata()?,
         },
-        NOTED => Fact::Noted(rest.notes()?),
-        REMOVED => Fact::Removed,
-        BLANK => Fact::Blank,
+        METADATA_SET => IndexChange::MetadataSet(decoder.metadata()?),
+        REMOVED => IndexChange::Removed,
+        BLANK => IndexChange::Blank,
         kind => return Err(OpError::Kind(kind)),
     })
 }
@@ -292,7 +294,7 @@ mod tests {
                     0..=3 => {
                         let op = Op::Entries {
                             first: *next,
-                            notes: vec![(1, value.clone())],
+                            metadata: vec![(1, value.clone())],
                             entries: (0..n).map(|_| value.clone()).collect(),
                         };
                         *next += n;
@@ -315,13 +317,13 @@ mod tests {
                     7 => Op::State {
                         first: *first,
                         mark: Some(value.clone()),
-                        notes: vec![(2, value)],
+                        metadata: vec![(2, value)],
                     },
                     8 if n == 0 => {
                         (*first, *next) = (0, 0);
                         Op::Removed
                     }
-                    _ => Op::Noted(vec![(u8::try_from(n).unwrap(), value)]),
+                    _ => Op::MetadataSet(vec![(u8::try_from(n).unwrap(), value)]),
                 };
                 ops.push((GroupId(group), op));
             }
@@ -339,44 +341,44 @@ mod tests {
         bytes
     }
 
-    fn whole(first: u64, ops: &[(GroupId, Op)], into: &mut BTreeMap<GroupId, Index>) {
+    fn replay(first: u64, ops: &[(GroupId, Op)], into: &mut BTreeMap<GroupId, Index>) {
         let bytes = segment(first, ops);
         segment::scan(&bytes, Lsn(first), |lsn, offset, payload| {
-            let place = Place { lsn, segment: Lsn(first), offset: offset as u64 };
-            let (group, fact) = Fact::read(place, payload).unwrap();
-            into.entry(group).or_default().apply(Lsn(first), &fact);
+            let location = RecordLocation { lsn, segment: Lsn(first), offset: offset as u64 };
+            let (group, index_change) = IndexChange::read(location, payload).unwrap();
+            into.entry(group).or_default().apply(Lsn(first), &index_change);
         });
     }
 
     proptest! {
         #[test]
-        fn a_summary_says_what_the_segment_says(before in ops(), within in ops()) {
+        fn a_summary_builds_the_same_index_as_its_segment(before in ops(), within in ops()) {
             // From the same earlier state, apply the segment once record by record and once from
             // its summary.
             let mut expected = BTreeMap::new();
-            whole(1, &before, &mut expected);
+            replay(1, &before, &mut expected);
             let mut found = expected.clone();
             let first = 1 + before.len() as u64;
-            whole(first, &within, &mut expected);
+            replay(first, &within, &mut expected);
             let summary = Summary::of(&segment(first, &within)).unwrap();
             let summary = Summary::decode(&summary.encode()).unwrap();
             prop_assert_eq!(summary.next, Lsn(first + within.len() as u64));
-            for (group, fact) in &summary.facts {
-                found.entry(*group).or_default().apply(Lsn(first), fact);
+            for (group, index_change) in &summary.changes {
+                found.entry(*group).or_default().apply(Lsn(first), index_change);
             }
             for (group, index) in expected {
                 let found = found.remove(&group).unwrap_or_default();
                 prop_assert_eq!(found.first(), index.first());
                 prop_assert_eq!(found.next(), index.next());
                 prop_assert_eq!(found.mark(), index.mark());
-                prop_assert!(found.notes().eq(index.notes()));
+                prop_assert!(found.metadata().eq(index.metadata()));
                 prop_assert_eq!(found.oldest(), index.oldest());
                 prop_assert_eq!(found.hole(), index.hole());
             }
         }
 
         #[test]
-        fn a_summary_that_was_hurt_does_not_check(ops in ops(), at: prop::sample::Index, bit in 0..8_u8) {
+        fn a_corrupt_summary_is_rejected(ops in ops(), at: prop::sample::Index, bit in 0..8_u8) {
             let mut bytes = Summary::of(&segment(1, &ops)).unwrap().encode();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;

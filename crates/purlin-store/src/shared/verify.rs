@@ -23,14 +23,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Indexes,
-    index::Fact,
+    index::{IndexChange, Indexes},
     op::{GroupId, Op, OpError},
     summary::Summary,
 };
 use crate::{
     disk::{self, Disk},
-    log::{Place, first_of, segment_path},
+    log::{RecordLocation, first_lsn_of, segment_path},
     record::{self, Found, HEADER_BYTES, Lsn, RECORD_BYTES_MAX},
     segment::{self, HeaderError, SEGMENT_HEADER_BYTES},
 };
@@ -69,7 +68,7 @@ pub enum VerifyError {
         error: OpError,
     },
     /// Two segments hold the same record: files of two logs are mixed here.
-    #[error("{path} begins with record {found}, which an earlier segment has already")]
+    #[error("{path} begins with record {found}, which an earlier segment already contains")]
     Overlap {
         /// The later segment.
         path: PathBuf,
@@ -125,7 +124,7 @@ pub struct Verified {
 impl Verified {
     /// Whether the log has no corruption and no missing entries.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.damage.is_empty() && self.groups.iter().all(|group| group.lost.is_empty())
     }
 }
@@ -136,7 +135,7 @@ impl Verified {
 /// # Errors
 /// [`VerifyError`] if the log cannot be read or was written by another release.
 pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
-    Ok(Examined::of(disk, dir)?.found)
+    Ok(Inspection::of(disk, dir)?.found)
 }
 
 /// Repairs the log in `dir` so that it opens again, discarding the data that [`verify`] reports as
@@ -147,8 +146,8 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
 /// # Errors
 /// [`VerifyError`].
 pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
-    let Examined { found, fills, wipes, torn, unfinished, next, .. } = Examined::of(disk, dir)?;
-    if found.is_whole() {
+    let Inspection { found, fills, wipes, torn, unfinished, next, .. } = Inspection::of(disk, dir)?;
+    if found.is_intact() {
         return Ok(found);
     }
     if let Some(torn) = &torn {
@@ -159,9 +158,9 @@ pub fn repair(disk: &dyn Disk, dir: &Path) -> Result<Verified, VerifyError> {
     }
     // Write the rollbacks first. Without them, the fillers would only hide the corruption.
     let path = segment_path(dir, next);
-    disk::replace(disk, &path, &cuts(&found.groups, next)).map_err(io_error(&path))?;
+    disk::replace(disk, &path, &rollbacks(&found.groups, next)).map_err(io_error(&path))?;
     for wipe in &wipes {
-        forget_summary(disk, &wipe.path).map_err(io_error(&wipe.path))?;
+        remove_summary(disk, &wipe.path).map_err(io_error(&wipe.path))?;
         wipe.write(disk)?;
     }
     for fill in &fills {
@@ -182,7 +181,7 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> VerifyError + use<> {
 pub const REPAIRED: u8 = u8::MAX;
 
 /// Builds a segment whose records roll back the affected groups.
-fn cuts(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
+fn rollbacks(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
     let mut bytes = segment::header(first).to_vec();
     let mut lsn = first;
     let mut put = |group: GroupId, op: &Op| {
@@ -201,13 +200,13 @@ fn cuts(groups: &[FoundGroup], first: Lsn) -> Vec<u8> {
         if !group.lost.is_empty() {
             put(group.id, &Op::Truncated { from: group.lost.start });
         }
-        put(group.id, &Op::Noted(vec![(REPAIRED, Bytes::from_static(&[1]))]));
+        put(group.id, &Op::MetadataSet(vec![(REPAIRED, Bytes::from_static(&[1]))]));
     }
     bytes
 }
 
 /// Removes the summary of a segment that is about to change.
-fn forget_summary(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
+fn remove_summary(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
     match disk.remove(&Summary::path(segment)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
@@ -253,11 +252,11 @@ impl Fill {
                 self.records(&mut whole, 0);
                 return disk::replace(disk, &path, &whole);
             }
-            forget_summary(disk, &path)?;
+            remove_summary(disk, &path)?;
             let file = disk.open(&path, false)?;
             let mut fillers = Vec::new();
-            let room = usize::try_from(self.bytes.end - self.bytes.start);
-            self.records(&mut fillers, room.map_err(io::Error::other)?);
+            let padded_len = usize::try_from(self.bytes.end - self.bytes.start);
+            self.records(&mut fillers, padded_len.map_err(io::Error::other)?);
             file.write_all_at(&fillers, self.bytes.start)?;
             if self.header {
                 file.write_all_at(&segment::header(self.segment), 0)?;
@@ -267,9 +266,10 @@ impl Fill {
         write().map_err(io_error(&path))
     }
 
-    /// Encodes one filler per lost record, padded to a total of `room` bytes if they need less.
-    fn records(&self, into: &mut Vec<u8>, room: usize) {
-        let end = into.len() + room;
+    /// Encodes one filler per lost record, padded to a total of `padded_len` bytes if they need
+    /// less.
+    fn records(&self, into: &mut Vec<u8>, padded_len: usize) {
+        let end = into.len() + padded_len;
         for lsn in self.records.clone() {
             let left = usize::try_from(self.records.end - lsn - 1).unwrap_or(usize::MAX);
             let rest = end.saturating_sub(into.len()).saturating_sub(left * FILLER_BYTES);
@@ -284,7 +284,7 @@ impl Fill {
 
 /// The verification result and the repair plan.
 #[derive(Debug)]
-struct Examined {
+struct Inspection {
     found: Verified,
     fills: Vec<Fill>,
     wipes: Vec<Wipe>,
@@ -294,55 +294,61 @@ struct Examined {
     unfinished: Option<PathBuf>,
     /// The range after the last record of the previously scanned segment, and that segment's
     /// summary.
-    front: Option<(Wipe, Option<Summary>)>,
+    previous_end: Option<(Wipe, Option<Summary>)>,
     /// The number of the next record.
     next: Lsn,
     indexes: Indexes,
-    doubt: Doubt,
+    untrusted: Untrusted,
 }
 
 /// For each affected group, the first index that cannot be trusted.
 #[derive(Debug, Default)]
-struct Doubt {
-    cuts: BTreeMap<GroupId, u64>,
+struct Untrusted {
+    rollbacks: BTreeMap<GroupId, u64>,
     /// Whether the corruption may affect every group.
     all: bool,
 }
 
-impl Doubt {
+impl Untrusted {
     /// Marks `groups` (all groups if `None`) as untrusted from their next index in `indexes`.
     fn begin(&mut self, groups: Option<&BTreeSet<GroupId>>, indexes: &Indexes) {
-        let doubted: Vec<GroupId> = match groups {
+        let affected: Vec<GroupId> = match groups {
             Some(groups) => groups.iter().copied().collect(),
             None => indexes.0.keys().copied().collect(),
         };
         self.all |= groups.is_none();
-        for group in doubted {
+        for group in affected {
             let next = indexes.0.get(&group).map_or(0, |index| index.next());
-            self.cuts.entry(group).and_modify(|cut| *cut = next.min(*cut)).or_insert(next);
+            self.rollbacks
+                .entry(group)
+                .and_modify(|first_untrusted| *first_untrusted = next.min(*first_untrusted))
+                .or_insert(next);
         }
     }
 
     /// Extends a group's untrusted range over a later record, which may depend on lost records.
-    fn go_on(&mut self, group: GroupId, fact: &Fact) {
+    fn extend(&mut self, group: GroupId, index_change: &IndexChange) {
         if self.all {
-            self.cuts.entry(group).or_insert(0);
+            self.rollbacks.entry(group).or_insert(0);
         }
-        let Some(cut) = self.cuts.get_mut(&group) else { return };
-        match fact {
-            Fact::Entries(run, _) => *cut = run.first.min(*cut),
-            Fact::Truncated { from } => *cut = (*from).min(*cut),
-            Fact::Removed => *cut = 0,
-            Fact::Carried(_) | Fact::Purged { .. } | Fact::Noted(_) | Fact::Blank => {}
+        let Some(first_untrusted) = self.rollbacks.get_mut(&group) else { return };
+        match index_change {
+            IndexChange::Entries(run, _) => *first_untrusted = run.first.min(*first_untrusted),
+            IndexChange::Truncated { from } => *first_untrusted = (*from).min(*first_untrusted),
+            IndexChange::Removed => *first_untrusted = 0,
+            IndexChange::Carried(_)
+            | IndexChange::Purged { .. }
+            | IndexChange::MetadataSet(_)
+            | IndexChange::Blank => {}
         }
     }
 }
 
-impl Examined {
+impl Inspection {
     fn of(disk: &dyn Disk, dir: &Path) -> Result<Self, VerifyError> {
         let mut names = disk.list(dir).map_err(io_error(dir))?;
         names.retain(|name| name.ends_with(".seg"));
-        let mut examined = Self {
+        let mut inspection = Self {
             found: Verified {
                 segments: 0,
                 bytes: 0,
@@ -355,18 +361,18 @@ impl Examined {
             wipes: Vec::new(),
             torn: None,
             unfinished: None,
-            front: None,
+            previous_end: None,
             next: Lsn(1),
             indexes: Indexes::default(),
-            doubt: Doubt::default(),
+            untrusted: Untrusted::default(),
         };
         for (n, name) in names.iter().enumerate() {
             let path = dir.join(name);
             let bytes = disk::read(disk, &path).map_err(io_error(&path))?.unwrap_or_default();
-            examined.segment(disk, dir, &path, &bytes, n + 1 == names.len())?;
+            inspection.segment(disk, dir, &path, &bytes, n + 1 == names.len())?;
         }
-        examined.groups();
-        Ok(examined)
+        inspection.groups();
+        Ok(inspection)
     }
 
     fn segment(
@@ -379,10 +385,10 @@ impl Examined {
     ) -> Result<(), VerifyError> {
         let begins = segment::read_header(bytes);
         let has_header = begins.is_ok();
-        let first = match (begins, first_of(path)) {
+        let first = match (begins, first_lsn_of(path)) {
             (Ok(first), _) => first,
             (Err(HeaderError::Unfinished), _)
-                if is_last && records_behind(bytes, 0).next().is_none() =>
+                if is_last && records_from(bytes, 0).next().is_none() =>
             {
                 self.found.torn_bytes += bytes.iter().filter(|&&byte| byte != 0).count() as u64;
                 self.unfinished = Some(path.to_owned());
@@ -395,7 +401,7 @@ impl Examined {
         self.found.segments += 1;
         self.found.bytes += bytes.len() as u64;
         let summary = Summary::load(disk, path, first);
-        self.front = None;
+        self.previous_end = None;
         if !has_header {
             self.found.damage.push(Damage {
                 path: path.to_owned(),
@@ -413,7 +419,7 @@ impl Examined {
                 Found::Record { lsn, payload, size, .. } if lsn == self.next => {
                     self.record(
                         path,
-                        Place { lsn, segment: first, offset: offset as u64 },
+                        RecordLocation { lsn, segment: first, offset: offset as u64 },
                         payload,
                     )?;
                     offset = (offset + size).min(bytes.len());
@@ -424,15 +430,15 @@ impl Examined {
                 }
                 Found::End | Found::Broken | Found::Record { .. } => {
                     let next = self.next;
-                    let mut behind =
-                        records_behind(bytes, offset).filter(move |(_, lsn, _)| *lsn > next);
-                    let Some((at, lsn, flushed)) = behind.next() else {
+                    let mut later =
+                        records_from(bytes, offset).filter(move |(_, lsn, _)| *lsn > next);
+                    let Some((at, lsn, flushed)) = later.next() else {
                         self.tail(path, bytes, offset, is_last, summary.as_ref());
                         return Ok(());
                     };
                     // In the last segment a torn write may have left whole records.
                     let was_flushed = |flushed: Lsn| !is_last || flushed > next;
-                    if !was_flushed(flushed) && !behind.any(|(.., flushed)| was_flushed(flushed)) {
+                    if !was_flushed(flushed) && !later.any(|(.., flushed)| was_flushed(flushed)) {
                         self.tail(path, bytes, offset, is_last, summary.as_ref());
                         return Ok(());
                     }
@@ -464,12 +470,12 @@ impl Examined {
             let missing = segment_path(dir, self.next);
             // The missing records were either a whole segment or the end of the previous segment.
             let own = Summary::load(disk, &missing, self.next);
-            let (wipe, front) = self.front.take().unzip();
+            let (wipe, previous_end) = self.previous_end.take().unzip();
             self.wipes.extend(wipe);
-            let mut summaries = own.into_iter().chain(front.flatten());
+            let mut summaries = own.into_iter().chain(previous_end.flatten());
             let summary = summaries.find(|summary| summary.next == first);
             let groups = summary.map(|it| it.groups());
-            self.doubt.begin(groups.as_ref(), &self.indexes);
+            self.untrusted.begin(groups.as_ref(), &self.indexes);
             let records = self.next.0..first.0;
             self.found.damage.push(Damage {
                 path: missing,
@@ -497,7 +503,7 @@ impl Examined {
         if is_last {
             self.torn = Some(wipe);
         } else {
-            self.front = Some((wipe, summary));
+            self.previous_end = Some((wipe, summary));
         }
     }
 
@@ -534,21 +540,26 @@ impl Examined {
     ) {
         // A summary lists groups, not records, so every group in this segment may be affected.
         let groups = summary.filter(|it| bytes.end <= it.end).map(Summary::groups);
-        self.doubt.begin(groups.as_ref(), &self.indexes);
+        self.untrusted.begin(groups.as_ref(), &self.indexes);
         self.found.damage.push(Damage { path: path.to_owned(), bytes, records, groups });
     }
 
-    fn record(&mut self, path: &Path, place: Place, payload: &[u8]) -> Result<(), VerifyError> {
-        let (group, fact) = Fact::read(place, payload).map_err(|error| {
+    fn record(
+        &mut self,
+        path: &Path,
+        location: RecordLocation,
+        payload: &[u8],
+    ) -> Result<(), VerifyError> {
+        let (group, index_change) = IndexChange::read(location, payload).map_err(|error| {
             let path = path.to_owned();
-            VerifyError::Op { path, offset: place.offset, error }
+            VerifyError::Op { path, offset: location.offset, error }
         })?;
-        if fact != Fact::Blank {
-            self.doubt.go_on(group, &fact);
-            self.indexes.apply(place.segment, group, &fact);
+        if index_change != IndexChange::Blank {
+            self.untrusted.extend(group, &index_change);
+            self.indexes.apply(location.segment, group, &index_change);
         }
         self.found.records += 1;
-        self.next = place.lsn.next();
+        self.next = location.lsn.next();
         Ok(())
     }
 
@@ -561,16 +572,20 @@ impl Examined {
             // The apparent torn tail held the missing data, which had been acknowledged.
             let (path, bytes) = (path.clone(), bytes.clone());
             let records = self.next.0..self.next.0;
-            self.doubt.begin(None, &self.indexes);
+            self.untrusted.begin(None, &self.indexes);
             self.found.damage.push(Damage { path, bytes, records, groups: None });
             self.found.torn_bytes = 0;
         }
         let groups = self.indexes.0.iter().map(|(&id, index)| {
             let bounds = index.first()..index.next();
             let hole = index.hole().map_or(bounds.end, |hole| hole.start);
-            let cut = self.doubt.cuts.get(&id).map_or(bounds.end, |cut| *cut);
-            let lost = hole.min(cut.max(bounds.start))..bounds.end;
-            let in_doubt = self.doubt.cuts.contains_key(&id) || !lost.is_empty();
+            let first_untrusted = self
+                .untrusted
+                .rollbacks
+                .get(&id)
+                .map_or(bounds.end, |first_untrusted| *first_untrusted);
+            let lost = hole.min(first_untrusted.max(bounds.start))..bounds.end;
+            let in_doubt = self.untrusted.rollbacks.contains_key(&id) || !lost.is_empty();
             FoundGroup { id, bounds, lost, in_doubt }
         });
         self.found.groups = groups.collect();
@@ -579,13 +594,10 @@ impl Examined {
 
 /// Finds the intact records at any aligned position from `offset` on. Yields the offset, LSN and
 /// `flushed` field of each.
-fn records_behind(
-    bytes: &[u8],
-    offset: usize,
-) -> impl Iterator<Item = (usize, Lsn, Lsn)> + use<'_> {
+fn records_from(bytes: &[u8], offset: usize) -> impl Iterator<Item = (usize, Lsn, Lsn)> + use<'_> {
     let from = offset.next_multiple_of(8).max(SEGMENT_HEADER_BYTES);
-    let places = (from..(bytes.len() + 1).saturating_sub(HEADER_BYTES)).step_by(8);
-    places.filter_map(|at| match record::read(&bytes[at..]) {
+    let offsets = (from..(bytes.len() + 1).saturating_sub(HEADER_BYTES)).step_by(8);
+    offsets.filter_map(|at| match record::read(&bytes[at..]) {
         Found::Record { lsn, flushed, .. } => Some((at, lsn, flushed)),
         Found::End | Found::Broken => None,
     })

@@ -109,7 +109,7 @@ type Results = Arc<Mutex<VecDeque<Result<(), AppendError>>>>;
 struct Group {
     flushed: Model,
     seen: Model,
-    under_way: VecDeque<Op>,
+    in_flight: VecDeque<Op>,
     results: Results,
     noted: u64,
 }
@@ -140,7 +140,7 @@ impl Group {
         let done = move |result| results.lock().unwrap().push_back(result);
         let group = log.group(id);
         self.seen.apply(&op);
-        self.under_way.push_back(op.clone());
+        self.in_flight.push_back(op.clone());
         match op {
             Op::Append(entries) => group.append(entries, done),
             Op::Truncate(from) => group.truncate_from(from, done),
@@ -151,16 +151,16 @@ impl Group {
     }
 
     /// Applies the results received so far. A refused operation must have no effect.
-    fn settle(&mut self, is_over: bool) {
+    fn settle(&mut self, has_crashed: bool) {
         let results = std::mem::take(&mut *self.results.lock().unwrap());
         for result in results {
-            let op = self.under_way.pop_front().unwrap();
+            let op = self.in_flight.pop_front().unwrap();
             match result {
                 Ok(()) => self.flushed.apply(&op),
                 // The disk crashed, so this and all later in-flight operations have an unknown
                 // outcome.
-                Err(error) if is_over && error.outcome() == Outcome::Unknown => {
-                    self.under_way.push_front(op);
+                Err(error) if has_crashed && error.outcome() == Outcome::Unknown => {
+                    self.in_flight.push_front(op);
                     return;
                 }
                 Err(error) => {
@@ -169,7 +169,7 @@ impl Group {
                 }
             }
         }
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             assert_eq!(self.seen, self.flushed);
         }
     }
@@ -178,7 +178,7 @@ impl Group {
     /// operations.
     fn recover(&mut self, found: Model, context: &str) {
         let mut expected = vec![self.flushed.clone()];
-        for op in self.under_way.drain(..) {
+        for op in self.in_flight.drain(..) {
             self.flushed.apply(&op);
             expected.push(self.flushed.clone());
         }
@@ -201,7 +201,7 @@ const STEPS: [Step; 7] = [
 ];
 
 /// Runs random operations across repeated crashes. Returns the step counts of background jobs.
-async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
+async fn crash_repeatedly(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut rng = Rng::from_seed(seed);
     let config = SharedLogConfig {
         segment_bytes: 400 + rng.next_u64() % 1_600,
@@ -212,25 +212,25 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut groups: BTreeMap<GroupId, Group> =
         (0..4).map(|id| (GroupId(id), Group::default())).collect();
     let mut unique = 0;
-    for life in 0..6 {
-        let context = format!("seed {seed} life {life}");
+    for incarnation in 0..6 {
+        let context = format!("seed {seed} incarnation {incarnation}");
         disk.slow_down(Duration::from_millis(rng.next_u64() % 3));
         disk.fail_writes(0);
         let log = SharedLog::open(disk.mount(), Path::new(DIR), config.clone());
         let log = log.unwrap_or_else(|error| panic!("{context}: {error}"));
         let styles = [CrashStyle::Killed, CrashStyle::Kept, CrashStyle::Lost, CrashStyle::Torn];
         let crashes = disk.faults().crashes;
-        let is_over = || disk.faults().crashes > crashes;
+        let has_crashed = || disk.faults().crashes > crashes;
         for (id, group) in &mut groups {
             let context = format!("{context} group {id}");
             group.recover(Model::of(&log.group(*id), &context), &context);
         }
         if rng.chance(0.5) {
             let step = STEPS[rng.below(STEPS.len())];
-            disk.interrupt_behind(Some((step, styles[rng.below(4)])));
+            disk.crash_after(Some((step, styles[rng.below(4)])));
         }
         for step in 0..rng.below(80) {
-            if is_over() {
+            if has_crashed() {
                 break;
             }
             if rng.chance(0.05) {
@@ -239,7 +239,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
             let id = GroupId(rng.next_u64() % 4);
             let group = groups.get_mut(&id).unwrap();
             group.settle(false);
-            let removing = matches!(group.under_way.back(), Some(Op::Remove));
+            let removing = matches!(group.in_flight.back(), Some(Op::Remove));
             if !removing {
                 let op = group.draw(&mut rng, &mut unique);
                 let removes = matches!(op, Op::Remove);
@@ -262,36 +262,36 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
                 _ => {}
             }
         }
-        let lingers = rng.chance(0.7).then(|| log.clone());
+        let leftover = rng.chance(0.7).then(|| log.clone());
         drop(log);
         for group in groups.values_mut() {
-            group.settle(is_over());
+            group.settle(has_crashed());
         }
-        if !is_over() {
+        if !has_crashed() {
             disk.crash(styles[rng.below(4)]);
         }
         // A handle left over from the old incarnation must not affect the new one.
-        drop(lingers);
+        drop(leftover);
     }
     disk.steps()
 }
 
 #[tokio::test(start_paused = true)]
-async fn groups_keep_what_was_acknowledged_in_order_over_crashes_and_full_disks() {
+async fn acknowledged_changes_of_all_groups_survive_disk_faults() {
     let (mut interrupted, seeds) = (BTreeMap::new(), seeds(300));
     let is_sweep = seeds.end - seeds.start >= 300;
     for seed in seeds {
-        for (step, count) in lives(seed).await {
+        for (step, count) in crash_repeatedly(seed).await {
             *interrupted.entry(step).or_insert(0) += count.interrupted;
         }
     }
-    println!("crashes behind steps: {interrupted:?}");
+    println!("crashes after steps: {interrupted:?}");
     let is_covered = STEPS.iter().all(|step| interrupted.get(step) > Some(&0));
     assert!(is_covered || !is_sweep, "{interrupted:?}");
 }
 
 /// Passes a callback to `call` and waits for the value that the callback receives.
-async fn told<F>(call: impl FnOnce(Box<dyn FnOnce(F) + Send>)) -> F
+async fn await_callback<F>(call: impl FnOnce(Box<dyn FnOnce(F) + Send>)) -> F
 where
     F: Send + 'static,
 {
@@ -306,15 +306,17 @@ async fn append(group: &GroupLog, sizes: &[usize]) -> Result<(), AppendError> {
     let entries =
         entries.map(|(index, size)| (index, Bytes::from(vec![index.to_le_bytes()[0]; *size])));
     let entries = entries.collect();
-    told(|done| group.append(entries, done)).await
+    await_callback(|done| group.append(entries, done)).await
 }
 
 async fn purge(group: &GroupLog, through: u64) {
-    told(|done| group.purge_through(through, Bytes::from_static(b"mark"), done)).await.unwrap();
+    await_callback(|done| group.purge_through(through, Bytes::from_static(b"mark"), done))
+        .await
+        .unwrap();
 }
 
 /// Sleeps in virtual time until background maintenance has finished.
-async fn upkeep() {
+async fn maintenance() {
     tokio::time::sleep(Duration::from_secs(60)).await;
 }
 
@@ -395,7 +397,7 @@ impl DiskFile for CountingFile {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_on_a_big_log_reads_summaries_and_one_segment() {
+async fn opening_a_large_log_reads_only_one_whole_segment() {
     let disk = FaultyDisk::new(1);
     let config = SharedLogConfig { segment_bytes: 64 << 10, ..small() };
     let path = Path::new(DIR);
@@ -404,7 +406,7 @@ async fn a_restart_on_a_big_log_reads_summaries_and_one_segment() {
     for _ in 0..1_000 {
         append(&group, &[3_000]).await.unwrap();
     }
-    upkeep().await;
+    maintenance().await;
     drop((log, group));
     disk.crash(CrashStyle::Lost);
     let names = segments(&disk);
@@ -433,14 +435,14 @@ async fn a_slow_group_does_not_keep_the_log_of_a_fast_one() {
     let log = open(&disk).unwrap();
     let (slow, fast) = (log.group(GroupId(1)), log.group(GroupId(2)));
     append(&slow, &[50; 5]).await.unwrap();
-    told(|done| slow.put_meta(VOTE, Bytes::from_static(b"vote"), done)).await.unwrap();
+    await_callback(|done| slow.put_meta(VOTE, Bytes::from_static(b"vote"), done)).await.unwrap();
     purge(&slow, 1).await;
     for n in 0..300 {
         append(&fast, &[100]).await.unwrap();
         purge(&fast, n).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    upkeep().await;
+    maintenance().await;
     let names = segments(&disk);
     assert!(names.len() <= 6, "{names:?}");
     drop((slow, fast, log));
@@ -491,19 +493,19 @@ async fn a_crash_loop_does_not_fill_the_disk() {
     append(&log.group(GroupId(1)), &[100; 10]).await.unwrap();
     drop(log);
     let mut most = 0;
-    for life in 0..100_u64 {
+    for incarnation in 0..100_u64 {
         let log = open(&disk).unwrap();
         let group = log.group(GroupId(2));
         // Each incarnation writes a vote and one entry, then crashes at some point during
         // maintenance.
-        let vote = Bytes::from(life.to_le_bytes().to_vec());
-        told(|done| group.put_meta(VOTE, vote, done)).await.unwrap();
+        let vote = Bytes::from(incarnation.to_le_bytes().to_vec());
+        await_callback(|done| group.put_meta(VOTE, vote, done)).await.unwrap();
         append(&group, &[60]).await.unwrap();
-        if life > 2 {
-            purge(&group, life - 2).await;
+        if incarnation > 2 {
+            purge(&group, incarnation - 2).await;
         }
-        tokio::time::sleep(Duration::from_millis(life)).await;
-        disk.crash([CrashStyle::Killed, CrashStyle::Torn][usize::from(life % 2 == 0)]);
+        tokio::time::sleep(Duration::from_millis(incarnation)).await;
+        disk.crash([CrashStyle::Killed, CrashStyle::Torn][usize::from(incarnation % 2 == 0)]);
         drop((group, log));
         most = most.max(disk.bytes());
     }
@@ -514,13 +516,13 @@ async fn a_crash_loop_does_not_fill_the_disk() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_refuses_whole_appends_and_the_log_goes_on_when_there_is_room() {
+async fn group_appends_resume_when_disk_space_is_freed() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     let group = log.group(GroupId(1));
     append(&group, &[50; 3]).await.unwrap();
-    upkeep().await;
-    assert!(log.has_room());
+    maintenance().await;
+    assert!(log.has_space());
     disk.limit(disk.bytes() + 100);
     let mut kept = 3;
     let error = loop {
@@ -532,13 +534,13 @@ async fn a_full_disk_refuses_whole_appends_and_the_log_goes_on_when_there_is_roo
     };
     assert!(matches!(error, AppendError::Write(_)), "{error}");
     assert_eq!((error.outcome(), group.bounds()), (Outcome::NotDone, 0..kept));
-    assert!(kept > 10, "{kept} entries fitted into what was set aside");
+    assert!(kept > 10, "{kept} entries fitted into the preallocated space");
     assert_eq!(group.read(0..kept, usize::MAX).unwrap().len() as u64, kept);
-    upkeep().await;
-    assert!(!log.has_room());
+    maintenance().await;
+    assert!(!log.has_space());
     disk.limit(u64::MAX);
-    upkeep().await;
-    assert!(log.has_room());
+    maintenance().await;
+    assert!(log.has_space());
     append(&group, &[40, 40]).await.unwrap();
     drop((group, log));
     disk.crash(CrashStyle::Lost);
@@ -546,16 +548,16 @@ async fn a_full_disk_refuses_whole_appends_and_the_log_goes_on_when_there_is_roo
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flipped_bit_in_a_finished_segment_is_never_served_and_hurts_one_group_only() {
+async fn a_flipped_bit_in_a_finished_segment_fails_reads_of_one_group_only() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
-    let (hurt, whole) = (log.group(GroupId(1)), log.group(GroupId(2)));
+    let (corrupted, intact) = (log.group(GroupId(1)), log.group(GroupId(2)));
     for _ in 0..40 {
-        append(&hurt, &[60]).await.unwrap();
-        append(&whole, &[60]).await.unwrap();
+        append(&corrupted, &[60]).await.unwrap();
+        append(&intact, &[60]).await.unwrap();
     }
-    upkeep().await;
-    drop((hurt, whole, log));
+    maintenance().await;
+    drop((corrupted, intact, log));
     let path = Path::new(DIR).join(&segments(&disk)[1]);
     // In the payload of the first record of the second segment.
     disk.flip_bit(&path, 24 + 24 + 30, 3);
@@ -570,7 +572,7 @@ async fn a_flipped_bit_in_a_finished_segment_is_never_served_and_hurts_one_group
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flipped_bit_in_front_of_flushed_records_refuses_the_start_and_names_the_command() {
+async fn the_error_for_a_corrupt_log_names_the_verify_command() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     for _ in 0..3 {
@@ -604,17 +606,21 @@ async fn a_failed_flush_is_final_until_the_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_out_of_turn_is_refused_by_name() {
+async fn an_index_out_of_sequence_is_refused() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     let group = log.group(GroupId(1));
     append(&group, &[10; 4]).await.unwrap();
-    let gap = told(|done| group.append(vec![(5, Bytes::new())], done)).await.unwrap_err();
-    assert_eq!(gap.to_string(), "entry 5 does not fit a log from entry 0 on whose next entry is 4");
+    let gap = await_callback(|done| group.append(vec![(5, Bytes::new())], done)).await.unwrap_err();
+    assert_eq!(
+        gap.to_string(),
+        "entry 5 is out of sequence: the log starts at 0 and its next entry is 4"
+    );
     purge(&group, 2).await;
-    let purged = told(|done| group.truncate_from(2, done)).await.unwrap_err();
+    let purged = await_callback(|done| group.truncate_from(2, done)).await.unwrap_err();
     assert!(matches!(purged, AppendError::Index { index: 2, first: 3, next: 4 }), "{purged}");
-    let large = told(|done| group.append(vec![(4, vec![0; 17 << 20].into())], done)).await;
+    let large =
+        await_callback(|done| group.append(vec![(4, vec![0; 17 << 20].into())], done)).await;
     assert!(matches!(large, Err(AppendError::Size(_))));
     assert_eq!(group.bounds(), 3..4);
     // Purge past the end of the log, as after installing a snapshot.
@@ -624,12 +630,12 @@ async fn what_is_out_of_turn_is_refused_by_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_removed_and_begun_anew_has_nothing_of_its_former_life() {
+async fn a_recreated_group_has_no_data_of_the_removed_group() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     let group = log.group(GroupId(1));
     append(&group, &[10; 4]).await.unwrap();
-    told(|done| log.remove(GroupId(1), done)).await.unwrap();
+    await_callback(|done| log.remove(GroupId(1), done)).await.unwrap();
     let closed = append(&group, &[10]).await.unwrap_err();
     assert!(matches!(closed, AppendError::Closed), "{closed}");
     assert_eq!(log.groups(), []);
@@ -640,7 +646,7 @@ async fn a_group_removed_and_begun_anew_has_nothing_of_its_former_life() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_noted_value_costs_no_flush_and_is_there_after_a_clean_end() {
+async fn lazily_written_metadata_survives_a_clean_close() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     let group = log.group(GroupId(1));
@@ -658,7 +664,7 @@ async fn a_noted_value_costs_no_flush_and_is_there_after_a_clean_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_groups_share_a_real_disk_and_all_is_read_back() {
+async fn entries_of_concurrent_groups_are_recovered_from_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let config = SharedLogConfig { segment_bytes: 20_000, ..SharedLogConfig::default() };
     let log = SharedLog::open(RealDisk::shared(), dir.path(), config.clone()).unwrap();
@@ -689,7 +695,7 @@ async fn many_groups_share_a_real_disk_and_all_is_read_back() {
 }
 
 /// Builds a log and corrupts it at random. Returns its disk and each group's history of states.
-async fn hurt(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
+async fn corrupted(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
     let mut rng = Rng::from_seed(seed);
     let disk = FaultyDisk::new(seed);
     let log = open(&disk).unwrap();
@@ -703,14 +709,14 @@ async fn hurt(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
         let group = groups.get_mut(&id).unwrap();
         let op = group.draw(&mut rng, &mut unique);
         group.submit(&log, id, op);
-        while !group.under_way.is_empty() {
+        while !group.in_flight.is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
             group.settle(false);
         }
         states.get_mut(&id).unwrap().push(group.flushed.clone());
     }
     if rng.chance(0.5) {
-        upkeep().await;
+        maintenance().await;
     }
     drop(log);
     let names = segments(&disk);
@@ -738,18 +744,18 @@ async fn hurt(seed: u64) -> (FaultyDisk, BTreeMap<GroupId, Vec<Model>>) {
 }
 
 async fn repaired(seed: u64) -> bool {
-    let (disk, states) = hurt(seed).await;
+    let (disk, states) = corrupted(seed).await;
     let found = verify(&disk, Path::new(DIR)).unwrap();
     let again = verify(&disk, Path::new(DIR)).unwrap();
-    assert_eq!(found, again, "seed {seed}: looking changes nothing");
-    if !found.is_whole() {
+    assert_eq!(found, again, "seed {seed}: verification is read-only");
+    if !found.is_intact() {
         disk.fail_writes(1);
         assert!(repair(&disk, Path::new(DIR)).is_err(), "seed {seed}: the disk refused");
         let interrupted = verify(&disk, Path::new(DIR)).unwrap();
-        assert!(!interrupted.is_whole(), "seed {seed}: an interrupted repair hid the damage");
+        assert!(!interrupted.is_intact(), "seed {seed}: an interrupted repair hid the damage");
         repair(&disk, Path::new(DIR)).unwrap();
         let after = verify(&disk, Path::new(DIR)).unwrap();
-        assert!(after.is_whole(), "seed {seed}: {found:#?}\n{after:#?}");
+        assert!(after.is_intact(), "seed {seed}: {found:#?}\n{after:#?}");
     }
     disk.crash(CrashStyle::Lost);
     let log = open(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}\n{found:#?}"));
@@ -769,11 +775,11 @@ async fn repaired(seed: u64) -> bool {
             now.entries.iter().all(|(index, entry)| state.entries.get(index) == Some(entry))
         });
         assert!(was, "{context}");
-        if !found.is_whole() && group.is_none_or(|group| group.in_doubt) {
+        if !found.is_intact() && group.is_none_or(|group| group.in_doubt) {
             // The group must be flagged, so that its owner can detect the possible data loss.
-            let is_told = log.group(*id).meta(REPAIRED).is_some_and(|told| *told == [1]);
-            let is_there = now.first < now.next() || group.is_some_and(|it| it.lost.is_empty());
-            assert!(is_told || !is_there, "{context}");
+            let is_flagged = log.group(*id).meta(REPAIRED).is_some_and(|flag| *flag == [1]);
+            let exists = now.first < now.next() || group.is_some_and(|it| it.lost.is_empty());
+            assert!(is_flagged || !exists, "{context}");
             continue;
         }
         // No later record proves that the last records were flushed. Those that overlap the 64
@@ -782,21 +788,21 @@ async fn repaired(seed: u64) -> bool {
         assert!(possible.any(|state| now == *state), "{context}");
     }
     append(&log.group(GroupId(9)), &[10]).await.unwrap();
-    found.is_whole()
+    found.is_intact()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repair_takes_groups_back_to_what_they_were_and_leaves_the_others_alone() {
-    let (mut whole, mut all) = (0, 0);
+async fn a_repair_rolls_back_only_the_affected_groups() {
+    let (mut intact, mut all) = (0, 0);
     for seed in seeds(400) {
-        whole += u64::from(repaired(seed).await);
+        intact += u64::from(repaired(seed).await);
         all += 1;
     }
-    assert!(all == 1 || whole * 2 < all, "{whole} of {all} logs were not hurt at all");
+    assert!(all == 1 || intact * 2 < all, "{intact} of {all} logs had no detectable damage");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_hurt_is_named_group_by_group() {
+async fn verification_reports_the_damage_of_each_group() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     for _ in 0..5 {
@@ -805,19 +811,19 @@ async fn what_is_hurt_is_named_group_by_group() {
     for _ in 0..10 {
         append(&log.group(GroupId(2)), &[60]).await.unwrap();
     }
-    upkeep().await;
+    maintenance().await;
     drop(log);
-    let whole = verify(&disk, Path::new(DIR)).unwrap();
-    assert!(whole.is_whole() && whole.records == 15 && whole.groups.len() == 2, "{whole:?}");
+    let intact = verify(&disk, Path::new(DIR)).unwrap();
+    assert!(intact.is_intact() && intact.records == 15 && intact.groups.len() == 2, "{intact:?}");
     // The third record: an entry of the first group, in a segment with nothing of the second.
     let path = Path::new(DIR).join(&segments(&disk)[0]);
     let record = 112;
     disk.flip_bit(&path, 24 + 2 * record + 40, 0);
-    let hurt = verify(&disk, Path::new(DIR)).unwrap();
-    let [damage] = &hurt.damage[..] else { panic!("{hurt:?}") };
+    let corrupted = verify(&disk, Path::new(DIR)).unwrap();
+    let [damage] = &corrupted.damage[..] else { panic!("{corrupted:?}") };
     assert_eq!((&damage.path, damage.records.clone()), (&path, 3..4));
     assert_eq!(damage.bytes, 24 + 2 * record as u64..24 + 3 * record as u64);
-    let [one, two] = &hurt.groups[..] else { panic!("{hurt:?}") };
+    let [one, two] = &corrupted.groups[..] else { panic!("{corrupted:?}") };
     assert_eq!((one.bounds.clone(), one.lost.clone(), one.in_doubt), (0..5, 2..5, true));
     assert!(!two.in_doubt || damage.groups.as_ref().unwrap().contains(&GroupId(2)));
 }
@@ -828,7 +834,7 @@ async fn a_segment_that_is_the_last_again_after_a_crash_is_read_to_its_new_end()
     let log = open(&disk).unwrap();
     let group = log.group(GroupId(1));
     append(&group, &[60, 60]).await.unwrap();
-    upkeep().await;
+    maintenance().await;
     disk.slow_down(Duration::from_secs(1));
     // Cut the power after the second segment is created and the first one is summarized.
     group.purge_through(0, Bytes::new(), drop);
@@ -858,14 +864,14 @@ async fn a_segment_that_is_the_last_again_after_a_crash_is_read_to_its_new_end()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_written_after_an_unfinished_segment_comes_behind_all_that_was_skipped() {
+async fn appends_after_an_unfinished_segment_follow_the_summarized_segments() {
     let disk = FaultyDisk::new(1);
     let log = open(&disk).unwrap();
     append(&log.group(GroupId(1)), &[60]).await.unwrap();
     for _ in 0..4 {
         append(&log.group(GroupId(2)), &[600]).await.unwrap();
     }
-    upkeep().await;
+    maintenance().await;
     drop(log);
     // The first segment has no summary, the following ones do, and the last one is unfinished.
     let names = segments(&disk);
@@ -886,7 +892,7 @@ async fn what_is_written_after_an_unfinished_segment_comes_behind_all_that_was_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_callback_that_panics_ends_the_log_and_leaves_nobody_waiting() {
+async fn a_panicking_callback_closes_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let config = SharedLogConfig { segment_bytes: 20_000, ..SharedLogConfig::default() };
     let log = SharedLog::open(RealDisk::shared(), dir.path(), config.clone()).unwrap();
@@ -896,9 +902,9 @@ async fn a_callback_that_panics_ends_the_log_and_leaves_nobody_waiting() {
     // refused.
     let closed = loop {
         let next = group.bounds().end;
-        let (sender, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         group.append(vec![(next, Bytes::new())], move |result| drop(sender.send(result)));
-        if let Ok(Err(error)) = told.await {
+        if let Ok(Err(error)) = receiver.await {
             break error;
         }
     };

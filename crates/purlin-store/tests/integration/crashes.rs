@@ -35,7 +35,7 @@ const STEPS: [Step; 3] = [Step::SegmentNamed, Step::SegmentBegun, Step::SegmentR
 
 /// Crashes and reopens a log repeatedly on one disk. Checks that acknowledged records survive,
 /// refused records never appear, and LSNs have no gaps. Returns the step counts of background jobs.
-async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
+async fn crash_repeatedly(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut rng = Rng::from_seed(seed);
     let disk = FaultyDisk::new(rng.next_u64());
     let mut acked = Records::new();
@@ -44,30 +44,37 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
     let mut forgotten = Lsn(0);
     let segment_bytes = 150 + rng.next_u64() % 1_500;
     let record_bytes = 1 + rng.below(120);
-    for life in 0..8 {
+    for incarnation in 0..8 {
         disk.slow_down(Duration::from_millis(rng.next_u64() % 3));
         disk.fail_writes(0);
         let config = LogConfig { segment_bytes, ..small() };
         let (log, recovered, records) = open_with(&disk, config).unwrap();
         for (lsn, payload) in acked.range(forgotten..) {
-            assert_eq!(records.get(lsn), Some(payload), "seed {seed} life {life}: {lsn} was lost");
+            assert_eq!(
+                records.get(lsn),
+                Some(payload),
+                "seed {seed} incarnation {incarnation}: {lsn} was lost"
+            );
         }
         for (lsn, payload) in &records {
-            assert!(!refused.contains(payload), "seed {seed} life {life}: {lsn} was refused");
+            assert!(
+                !refused.contains(payload),
+                "seed {seed} incarnation {incarnation}: {lsn} was refused"
+            );
         }
         let numbers: Vec<u64> = records.keys().map(|lsn| lsn.0).collect();
         let expected: Vec<u64> = (recovered.first.0..=recovered.last.0).collect();
-        assert_eq!(numbers, expected, "seed {seed} life {life}: gaps");
+        assert_eq!(numbers, expected, "seed {seed} incarnation {incarnation}: gaps");
         // A recovered record must survive from now on, even if its outcome was unknown.
         acked.clone_from(&records);
         let styles = [CrashStyle::Killed, CrashStyle::Kept, CrashStyle::Lost, CrashStyle::Torn];
         let crashes = disk.faults().crashes;
-        let is_over = || disk.faults().crashes > crashes;
+        let has_crashed = || disk.faults().crashes > crashes;
         if rng.chance(0.5) {
-            disk.interrupt_behind(Some((STEPS[rng.below(3)], styles[rng.below(4)])));
+            disk.crash_after(Some((STEPS[rng.below(3)], styles[rng.below(4)])));
         }
         for _ in 0..rng.below(40) {
-            if is_over() {
+            if has_crashed() {
                 break;
             }
             if rng.chance(0.1) {
@@ -94,7 +101,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
                 };
                 match sent {
                     Ok(lsn) => drop(acked.insert(lsn, bytes)),
-                    Err(error) if is_over() && error.outcome() == Outcome::Unknown => {}
+                    Err(error) if has_crashed() && error.outcome() == Outcome::Unknown => {}
                     Err(error) => {
                         assert_eq!(error.outcome(), Outcome::NotDone, "{error}");
                         refused.push(bytes);
@@ -102,7 +109,7 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
                 }
             }
         }
-        if is_over() {
+        if has_crashed() {
             continue;
         }
         // Crash while the last write is in flight.
@@ -115,11 +122,11 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
         if rng.chance(0.3) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        let lingers = rng.chance(0.7).then(|| log.clone());
+        let leftover = rng.chance(0.7).then(|| log.clone());
         drop(log);
         disk.crash(styles[rng.below(4)]);
         // A handle left over from the old incarnation must not affect the new one.
-        drop(lingers);
+        drop(leftover);
         if let Ok(Ok(lsn)) = last.try_recv() {
             acked.insert(lsn, bytes);
         }
@@ -128,18 +135,18 @@ async fn lives(seed: u64) -> BTreeMap<Step, StepCount> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_records_survive_every_crash_and_refused_ones_never_appear() {
+async fn recovery_agrees_with_every_reported_append_outcome() {
     if let Ok(seed) = std::env::var("PURLIN_STORE_SEED") {
-        drop(lives(seed.parse().unwrap()).await);
+        drop(crash_repeatedly(seed.parse().unwrap()).await);
         return;
     }
     let mut interrupted = BTreeMap::new();
     for seed in 0..300 {
-        for (step, count) in lives(seed).await {
+        for (step, count) in crash_repeatedly(seed).await {
             *interrupted.entry(step).or_insert(0) += count.interrupted;
         }
     }
-    println!("crashes behind steps: {interrupted:?}");
+    println!("crashes after steps: {interrupted:?}");
     assert!(STEPS.iter().all(|step| interrupted.get(step) > Some(&0)), "{interrupted:?}");
 }
 
@@ -160,7 +167,7 @@ async fn a_failed_flush_is_final_until_the_restart() {
 }
 
 #[tokio::test]
-async fn what_only_the_cache_held_after_a_failed_flush_does_not_become_a_hole() {
+async fn a_record_left_in_the_page_cache_by_a_failed_flush_does_not_become_a_hole() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     log.append(b"one".to_vec()).await.unwrap();
@@ -178,7 +185,7 @@ async fn what_only_the_cache_held_after_a_failed_flush_does_not_become_a_hole() 
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
+async fn appends_resume_when_disk_space_is_freed() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     disk.limit(500);
@@ -199,7 +206,7 @@ async fn a_full_disk_refuses_and_the_log_goes_on_when_there_is_room() {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_front_of_acknowledged_records_refuses_the_start() {
+async fn a_flipped_bit_before_acknowledged_records_fails_the_open() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     for n in 1..=3 {
@@ -231,7 +238,7 @@ async fn a_segment_that_lost_its_header_is_not_taken_for_an_unfinished_one() {
 }
 
 #[tokio::test]
-async fn a_missing_segment_refuses_the_start() {
+async fn a_missing_segment_fails_the_open() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     for n in 1..=30 {
@@ -245,7 +252,7 @@ async fn a_missing_segment_refuses_the_start() {
 }
 
 #[tokio::test]
-async fn old_segments_go_when_nobody_needs_them() {
+async fn obsolete_segments_are_removed() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     for n in 1..=50 {
@@ -260,7 +267,7 @@ async fn old_segments_go_when_nobody_needs_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_writers_share_a_real_disk_and_all_are_read_back() {
+async fn records_of_concurrent_writers_are_recovered_from_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (log, _) = Log::open(RealDisk::shared(), dir.path(), small(), |_, _| {}).unwrap();
     let tasks: Vec<_> = (0..200_u8)
@@ -284,7 +291,7 @@ async fn many_writers_share_a_real_disk_and_all_are_read_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_record_that_a_killed_process_left_behind_outlives_a_power_cut_once_it_was_read() {
+async fn a_recovered_record_survives_a_later_power_failure() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     log.append(b"one".to_vec()).await.unwrap();
@@ -293,14 +300,14 @@ async fn a_record_that_a_killed_process_left_behind_outlives_a_power_cut_once_it
     tokio::task::yield_now().await;
     disk.crash(CrashStyle::Killed);
     let (_log, _, records) = open(&disk).unwrap();
-    assert_eq!(records.len(), 2, "the write was under way");
+    assert_eq!(records.len(), 2, "the write was in flight");
     disk.crash(CrashStyle::Lost);
     let (.., records) = open(&disk).unwrap();
-    assert_eq!(records.len(), 2, "somebody may have acted on it");
+    assert_eq!(records.len(), 2, "a recovered record must be durable");
 }
 
 #[tokio::test]
-async fn a_segment_that_a_killed_process_just_made_keeps_its_name_in_a_power_cut() {
+async fn a_recovered_segment_survives_a_later_power_failure() {
     let disk = FaultyDisk::new(1);
     let file = disk.open(&Path::new(DIR).join(format!("{:020}.seg", 1)), true).unwrap();
     file.set_len(400).unwrap();
@@ -314,7 +321,7 @@ async fn a_segment_that_a_killed_process_just_made_keeps_its_name_in_a_power_cut
 }
 
 #[tokio::test]
-async fn a_segment_made_again_after_a_refused_write_is_not_forgotten_for_its_elder() {
+async fn a_recreated_segment_is_not_removed_as_obsolete() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     log.append(vec![1; 300]).await.unwrap();
@@ -334,7 +341,7 @@ async fn a_segment_made_again_after_a_refused_write_is_not_forgotten_for_its_eld
 }
 
 #[tokio::test]
-async fn nothing_is_written_to_a_segment_that_could_not_be_made_again() {
+async fn nothing_is_written_to_a_segment_that_could_not_be_recreated() {
     let disk = FaultyDisk::new(1);
     let (log, ..) = open(&disk).unwrap();
     log.append(vec![1; 300]).await.unwrap();
@@ -352,7 +359,7 @@ async fn nothing_is_written_to_a_segment_that_could_not_be_made_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_flush_takes_virtual_time_and_is_shared_by_all_who_wait() {
+async fn queued_appends_share_one_flush() {
     let disk = FaultyDisk::new(1);
     disk.slow_down(Duration::from_millis(100));
     let (log, ..) = open(&disk).unwrap();
@@ -387,9 +394,9 @@ fn a_file_replaced_whole_is_the_old_or_the_new_one_after_any_crash() {
                 disk::replace(&disk, path, b"newer").is_ok()
             }
             2 => {
-                let beside = disk.open(Path::new("/data/incarnation.new"), true).unwrap();
-                beside.write_all_at(b"newer", 0).unwrap();
-                beside.sync_data().unwrap();
+                let temporary = disk.open(Path::new("/data/incarnation.new"), true).unwrap();
+                temporary.write_all_at(b"newer", 0).unwrap();
+                temporary.sync_data().unwrap();
                 disk.rename(Path::new("/data/incarnation.new"), path).unwrap();
                 false
             }
@@ -407,7 +414,7 @@ fn a_file_replaced_whole_is_the_old_or_the_new_one_after_any_crash() {
 }
 
 #[test]
-fn a_real_file_is_replaced_whole_and_read_back() {
+fn a_replaced_real_file_has_only_the_new_contents() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("mark");
     let disk = RealDisk::shared();
@@ -420,7 +427,7 @@ fn a_real_file_is_replaced_whole_and_read_back() {
 }
 
 #[test]
-fn a_lock_has_one_holder_and_ends_with_the_life_of_the_machine() {
+fn a_lock_is_exclusive_until_it_is_dropped_or_the_disk_crashes() {
     let disk = FaultyDisk::new(1);
     let path = Path::new("/data/lock");
     let old = disk.mount();
@@ -429,20 +436,20 @@ fn a_lock_has_one_holder_and_ends_with_the_life_of_the_machine() {
     disk.crash(CrashStyle::Killed);
     let next = disk.mount().lock(path).unwrap();
     drop(lock);
-    assert!(matches!(disk.lock(path), Err(LockError::Held { .. })), "the next life holds it");
+    assert!(matches!(disk.lock(path), Err(LockError::Held { .. })), "the new lock is held");
     drop(next);
     drop(disk.lock(path).unwrap());
     assert!(old.lock(path).is_err() && old.list(Path::new("/data")).is_err());
 }
 
 #[test]
-fn a_disk_in_memory_tells_how_often_it_failed() {
+fn a_faulty_disk_counts_its_injected_faults() {
     let disk = FaultyDisk::new(1);
     let path = Path::new("/file");
     let file = disk.open(path, true).unwrap();
     disk.limit(5);
     file.write_all_at(b"abcdefgh", 0).unwrap_err();
-    assert_eq!(disk::read(&disk, path).unwrap().unwrap(), b"abcde", "as far as there was room");
+    assert_eq!(disk::read(&disk, path).unwrap().unwrap(), b"abcde", "a prefix was written");
     disk.limit(u64::MAX);
     disk.fail_syncs(1);
     file.sync_data().unwrap_err();
@@ -450,7 +457,7 @@ fn a_disk_in_memory_tells_how_often_it_failed() {
     disk.sync_dir(Path::new("/")).unwrap();
     file.write_all_at(b"xyz", 5).unwrap();
     disk.crash(CrashStyle::Lost);
-    assert_eq!(disk::read(&disk, path).unwrap().unwrap(), b"", "a failed flush is for good");
+    assert_eq!(disk::read(&disk, path).unwrap().unwrap(), b"", "a failed flush loses its writes");
     let faults = disk.faults();
     assert_eq!((faults.writes_refused, faults.flushes_failed), (1, 1));
     assert_eq!((faults.crashes, faults.writes_lost), (1, 1));

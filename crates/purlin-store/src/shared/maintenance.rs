@@ -5,8 +5,8 @@
 //! oldest segment is carried forward: copied to the end of the log in small, ordinary appends. This
 //! never blocks writers, but it shares the disk with them.
 //!
-//! [`Upkeep::step`] makes the decisions and never waits for the log. A thread calls it after each
-//! wake-up or pause. On a disk in virtual time, a task does so instead.
+//! [`Maintenance::step`] makes the decisions and never waits for the log. A thread calls it after
+//! each wake-up or pause. On a disk in virtual time, a task does so instead.
 //!
 //! # Source
 //! Rosenblum and Ousterhout 1991. We clean segments only in log order, so that recovery reads one
@@ -22,14 +22,18 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
-use tokio::sync::Notify;
-
-use super::{GroupId, Inner, SharedLogConfig, group::Group, op::Op, summary::Summary};
 use crate::{
     disk::{self, Closed, Pace, Step},
-    log::{AppendError, Place, segment_path},
+    log::{AppendError, RecordLocation, segment_path},
     record::Lsn,
+    shared::{
+        config::SharedLogConfig,
+        group::Group,
+        inner::Inner,
+        op::{GroupId, Op},
+        summary::Summary,
+        wakeup::{Next, Wakeup},
+    },
 };
 
 /// The number of bytes carried forward per step. This bounds the extra I/O that delays an append.
@@ -37,7 +41,7 @@ const STEP_BYTES: u64 = 64 << 10;
 
 /// The padding between a witness record and the records that it proves were flushed. It exceeds the
 /// size that a single disk fault corrupts.
-const WITNESS_AWAY_BYTES: u64 = 8 << 10;
+const WITNESS_PADDING_BYTES: u64 = 8 << 10;
 
 /// The delay before retrying when the disk is full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
@@ -45,93 +49,9 @@ const FULL_PAUSE: Duration = Duration::from_secs(1);
 /// The log may exceed twice the size of its live data by this many segments.
 const SPARE_SEGMENTS: u64 = 4;
 
-/// Wakes the maintenance thread or task.
-#[derive(Debug, Default)]
-pub(super) struct Bell {
-    state: Mutex<Rung>,
-    thread: Condvar,
-    task: Notify,
-}
-
-#[derive(Debug, Default)]
-struct Rung {
-    rung: bool,
-    stopped: bool,
-}
-
-impl Bell {
-    pub(super) fn ring(&self) {
-        self.state.lock().rung = true;
-        self.thread.notify_one();
-        self.task.notify_one();
-    }
-
-    fn stop(&self) {
-        self.state.lock().stopped = true;
-        self.thread.notify_one();
-        self.task.notify_one();
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.state.lock().stopped
-    }
-
-    /// Blocks the thread until `next` is due or maintenance is stopped.
-    fn wait(&self, next: Next) {
-        let mut state = self.state.lock();
-        match next {
-            Next::Pause(pause) => {
-                // A wake-up does not shorten the pause.
-                let mut timed_out = false;
-                while !state.stopped && !timed_out {
-                    timed_out = self.thread.wait_for(&mut state, pause).timed_out();
-                }
-            }
-            Next::Idle => {
-                while !state.stopped && !state.rung {
-                    self.thread.wait(&mut state);
-                }
-                state.rung = false;
-            }
-        }
-    }
-
-    async fn slept(&self, next: Next) {
-        match next {
-            Next::Pause(pause) => {
-                let stopped = async {
-                    while !self.is_stopped() {
-                        self.task.notified().await;
-                    }
-                };
-                // Both a timeout and a stop end the wait, so ignore the result.
-                drop(tokio::time::timeout(pause, stopped).await);
-            }
-            Next::Idle => loop {
-                {
-                    let mut state = self.state.lock();
-                    if state.stopped || std::mem::take(&mut state.rung) {
-                        return;
-                    }
-                }
-                self.task.notified().await;
-            },
-        }
-    }
-}
-
-/// When to run the next step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Next {
-    /// At the next wake-up.
-    Idle,
-    /// After this delay, regardless of wake-ups.
-    Pause(Duration),
-}
-
 /// The progress of background maintenance.
 #[derive(Debug, Default)]
-struct Upkeep {
+struct Maintenance {
     /// The segments that have a summary, or cannot have one.
     summarized: BTreeSet<Lsn>,
     /// The number of maintenance records in flight.
@@ -139,33 +59,33 @@ struct Upkeep {
     /// The number of maintenance records that failed since the last check.
     refused: Arc<AtomicUsize>,
     /// The segments before this one are removed once the witness records are flushed.
-    going: Option<Lsn>,
+    pending_removal: Option<Lsn>,
 }
 
-impl Upkeep {
+impl Maintenance {
     fn step(&mut self, inner: &Inner) -> Next {
         let full = match inner.log.prepare() {
             Ok(_) => false,
             Err(error) if Closed::is(&error) => return Next::Idle,
             Err(error) => {
-                if inner.common.set_room(false) {
-                    tracing::warn!(dir = %inner.dir.display(), %error, "no room for another segment");
+                if inner.log_state.set_has_space(false) {
+                    tracing::warn!(dir = %inner.dir.display(), %error, "no disk space for another segment");
                 }
                 true
             }
         };
         self.summarize(inner);
-        if !full && inner.common.set_room(true) {
-            tracing::info!(dir = %inner.dir.display(), "there is room for another segment again");
+        if !full && inner.log_state.set_has_space(true) {
+            tracing::info!(dir = %inner.dir.display(), "disk space for another segment is available again");
         }
         if self.carrying.load(Ordering::Acquire) > 0 {
             return Next::Idle;
         }
         if self.refused.swap(0, Ordering::AcqRel) > 0 {
-            self.going = None;
+            self.pending_removal = None;
             return Next::Pause(FULL_PAUSE);
         }
-        if self.let_go(inner) {
+        if self.remove_obsolete(inner) {
             return Next::Idle;
         }
         match self.carry(inner) {
@@ -187,9 +107,9 @@ impl Upkeep {
                 continue;
             }
             let path = segment_path(&inner.dir, segment);
-            let written = inner.reader.whole(segment).and_then(|bytes| {
+            let written = inner.reader.read_segment(segment).and_then(|bytes| {
                 let Some(summary) = Summary::of(&bytes) else {
-                    tracing::error!(path = %path.display(), "a segment just finished does not check");
+                    tracing::error!(path = %path.display(), "a finished segment failed verification");
                     return Ok(());
                 };
                 disk::replace(&*inner.disk, &Summary::path(&path), &summary.encode())?;
@@ -200,7 +120,7 @@ impl Upkeep {
                 && !Closed::is(&error)
             {
                 // The next recovery reads the segment instead.
-                tracing::warn!(path = %path.display(), %error, "cannot write down what a segment says");
+                tracing::warn!(path = %path.display(), %error, "cannot write a segment summary");
             }
         }
     }
@@ -210,8 +130,8 @@ impl Upkeep {
     /// segments. So the first step appends a witness record, a page away, which proves that the
     /// batch was flushed. The next call removes the segments. Returns whether a witness record was
     /// submitted.
-    fn let_go(&mut self, inner: &Inner) -> bool {
-        if let Some(from) = self.going.take() {
+    fn remove_obsolete(&mut self, inner: &Inner) -> bool {
+        if let Some(from) = self.pending_removal.take() {
             self.remove_before(inner, from);
         }
         let segments = inner.log.segments();
@@ -224,17 +144,19 @@ impl Upkeep {
         }
         let mut witness = Vec::new();
         Op::Blank.encode(GroupId(0), &mut witness);
-        let mut apart = witness.clone();
-        let away = inner.config.segment_bytes.min(8 * WITNESS_AWAY_BYTES) / 8;
-        apart.resize(usize::try_from(away).unwrap_or(usize::MAX), 0);
-        for payload in [apart, witness] {
-            let landed = self.landing(inner);
-            let done = Box::new(move |result: Result<Place, AppendError>| landed(result.is_err()));
+        let mut padding = witness.clone();
+        let padding_bytes = inner.config.segment_bytes.min(8 * WITNESS_PADDING_BYTES) / 8;
+        padding.resize(usize::try_from(padding_bytes).unwrap_or(usize::MAX), 0);
+        for payload in [padding, witness] {
+            let on_flushed = self.pending_record(inner);
+            let done = Box::new(move |result: Result<RecordLocation, AppendError>| {
+                on_flushed(result.is_err())
+            });
             if let Err((error, done)) = inner.log.append_with(&payload, None, done) {
                 done(Err(error));
             }
         }
-        self.going = Some(from);
+        self.pending_removal = Some(from);
         inner.disk.reached(Step::RemovalWitnessed);
         true
     }
@@ -255,14 +177,14 @@ impl Upkeep {
 
     /// Counts a record as in flight and returns its completion callback. The callback's argument is
     /// `true` if the record failed.
-    fn landing(&self, inner: &Inner) -> impl FnOnce(bool) + Send + 'static + use<> {
+    fn pending_record(&self, inner: &Inner) -> impl FnOnce(bool) + Send + 'static + use<> {
         let (carrying, refused) = (Arc::clone(&self.carrying), Arc::clone(&self.refused));
-        let common = Arc::clone(&inner.common);
+        let log_state = Arc::clone(&inner.log_state);
         carrying.fetch_add(1, Ordering::AcqRel);
         move |refusal: bool| {
             refused.fetch_add(usize::from(refusal), Ordering::AcqRel);
             carrying.fetch_sub(1, Ordering::AcqRel);
-            common.bell.ring();
+            log_state.wakeup.notify();
         }
     }
 
@@ -298,14 +220,14 @@ impl Upkeep {
         if group.lock().durable.oldest().is_none_or(|segment| segment > oldest) {
             return 0;
         }
-        let landed = || self.landing(inner);
-        let state = group.carry_state(&inner.log, next, landed);
-        let entries = group.carry_entries(&inner.log, &inner.reader, oldest, bytes_max, landed);
+        let on_flushed = || self.pending_record(inner);
+        let state = group.carry_state(&inner.log, next, on_flushed);
+        let entries = group.carry_entries(&inner.log, &inner.reader, oldest, bytes_max, on_flushed);
         match entries {
             Ok(entries) => state + entries,
             Err(error) => {
                 // The segment is kept. Readers will get the same error, so log it only once here.
-                if group.lock().damage_told() {
+                if group.lock().should_log_damage() {
                     tracing::error!(%error, "cannot carry entries forward");
                 }
                 state
@@ -321,63 +243,63 @@ fn pause_for(bytes: u64, config: &SharedLogConfig) -> Duration {
 }
 
 /// The thread or task that runs the maintenance steps.
-pub(super) enum Keeper {
-    Thread(Option<thread::JoinHandle<()>>, Arc<Bell>),
-    Task(Arc<Bell>),
+pub(super) enum MaintenanceHandle {
+    Thread(Option<thread::JoinHandle<()>>, Arc<Wakeup>),
+    Task(Arc<Wakeup>),
 }
 
-impl Keeper {
+impl MaintenanceHandle {
     pub(super) fn start(
         inner: &Arc<Inner>,
         pace: Pace,
         summarized: BTreeSet<Lsn>,
     ) -> std::io::Result<Self> {
-        let bell = Arc::clone(&inner.common.bell);
-        let upkeep = Upkeep { summarized, ..Upkeep::default() };
+        let wakeup = Arc::clone(&inner.log_state.wakeup);
+        let maintenance = Maintenance { summarized, ..Maintenance::default() };
         match pace {
             Pace::Blocks => {
                 let inner = Arc::clone(inner);
                 let thread = thread::Builder::new().name("purlin-log-keep".to_owned());
-                let thread = thread.spawn(move || run_thread(upkeep, &inner))?;
-                Ok(Self::Thread(Some(thread), bell))
+                let thread = thread.spawn(move || run_thread(maintenance, &inner))?;
+                Ok(Self::Thread(Some(thread), wakeup))
             }
             Pace::Sleeps(_) => {
-                tokio::spawn(run_task(upkeep, Arc::downgrade(inner), Arc::clone(&bell)));
-                Ok(Self::Task(bell))
+                tokio::spawn(run_task(maintenance, Arc::downgrade(inner), Arc::clone(&wakeup)));
+                Ok(Self::Task(wakeup))
             }
         }
     }
 }
 
-impl Drop for Keeper {
+impl Drop for MaintenanceHandle {
     fn drop(&mut self) {
         match self {
-            Self::Thread(thread, bell) => {
-                bell.stop();
+            Self::Thread(thread, wakeup) => {
+                wakeup.stop();
                 // A callback may drop the last handle on the maintenance thread, which must not
                 // join itself.
                 let other = thread.take().filter(|it| it.thread().id() != thread::current().id());
                 // Ignore the result: the thread has exited, even if it panicked.
                 drop(other.map(thread::JoinHandle::join));
             }
-            Self::Task(bell) => bell.stop(),
+            Self::Task(wakeup) => wakeup.stop(),
         }
     }
 }
 
-fn run_thread(mut upkeep: Upkeep, inner: &Inner) {
-    while !inner.common.bell.is_stopped() {
-        let next = upkeep.step(inner);
-        inner.common.bell.wait(next);
+fn run_thread(mut maintenance: Maintenance, inner: &Inner) {
+    while !inner.log_state.wakeup.is_stopped() {
+        let next = maintenance.step(inner);
+        inner.log_state.wakeup.wait(next);
     }
 }
 
-async fn run_task(mut upkeep: Upkeep, inner: Weak<Inner>, bell: Arc<Bell>) {
+async fn run_task(mut maintenance: Maintenance, inner: Weak<Inner>, wakeup: Arc<Wakeup>) {
     loop {
         let next = match inner.upgrade() {
-            Some(inner) if !bell.is_stopped() => upkeep.step(&inner),
+            Some(inner) if !wakeup.is_stopped() => maintenance.step(&inner),
             Some(_) | None => return,
         };
-        bell.slept(next).await;
+        wakeup.wait_async(next).await;
     }
 }

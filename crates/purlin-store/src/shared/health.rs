@@ -1,0 +1,73 @@
+//! The disk health and cache accounting that all groups of a log share.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+};
+
+use crate::{record::Lsn, shared::wakeup::Wakeup};
+
+/// Reports whether a log can accept more writes, without keeping it open. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct LogHealth(pub(super) Arc<LogState>);
+
+impl LogHealth {
+    /// As [`SharedLog::has_space`](crate::SharedLog::has_space).
+    #[must_use]
+    pub fn has_space(&self) -> bool {
+        self.0.has_space()
+    }
+
+    /// Whether a flush has failed. If so, the log refuses all writes until the node is restarted.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.0.has_failed()
+    }
+}
+
+/// State shared by all groups of a log.
+#[derive(Debug)]
+pub(super) struct LogState {
+    pub(super) cached_bytes: AtomicUsize,
+    pub(super) groups: AtomicUsize,
+    /// The segment of the most recently flushed record.
+    segment: AtomicU64,
+    /// Whether a spare segment exists or can be created.
+    has_space: AtomicBool,
+    /// Whether a flush has failed.
+    pub(super) has_failed: AtomicBool,
+    pub(super) wakeup: Arc<Wakeup>,
+}
+
+impl LogState {
+    pub(super) fn new(segment: Lsn) -> Self {
+        Self {
+            cached_bytes: AtomicUsize::new(0),
+            groups: AtomicUsize::new(0),
+            segment: AtomicU64::new(segment.0),
+            has_space: AtomicBool::new(true),
+            has_failed: AtomicBool::new(false),
+            wakeup: Arc::default(),
+        }
+    }
+
+    pub(super) fn has_space(&self) -> bool {
+        self.has_space.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the disk has space. Returns whether the value changed.
+    pub(super) fn set_has_space(&self, has_space: bool) -> bool {
+        self.has_space.swap(has_space, Ordering::Relaxed) != has_space
+    }
+
+    pub(super) fn record_segment(&self, segment: Lsn) {
+        if self.segment.load(Ordering::Relaxed) != segment.0 {
+            self.segment.store(segment.0, Ordering::Relaxed);
+            self.wakeup.notify();
+        }
+    }
+}
