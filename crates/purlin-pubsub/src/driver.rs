@@ -26,7 +26,7 @@ pub(crate) async fn announce(hub: Weak<Hub>) {
 }
 
 /// Runs periodic maintenance. Exits when the hub is shut down or dropped.
-pub(crate) async fn keep(hub: Weak<Hub>) {
+pub(crate) async fn maintain(hub: Weak<Hub>) {
     let mut quiet = false;
     let mut seen = 0;
     let Some(mut sampled_at) = hub.upgrade().map(|hub| hub.clock().now()) else { return };

@@ -1,7 +1,8 @@
 //! The shared state of one node's pubsub. Its submodules hold the operations on that state.
 //!
-//! Lock order: `announcer`, `tables`, a registry shard, a roster, an inbox. A publish with a valid
-//! cached route takes at most one shard's read lock, plus the inbox lock of each local subscriber.
+//! Lock order: `announcer`, `tables`, a registry shard, a subscriber list, an inbox. A publish with
+//! a valid cached route takes at most one shard's read lock, plus the inbox lock of each local
+//! subscriber.
 
 use std::{
     collections::BTreeMap,
@@ -16,15 +17,15 @@ use purlin_core::{Clock, Hlc, Instant, NodeId};
 use tokio::sync::Notify;
 
 use crate::{
-    inbox::{Inbox, Tally},
+    inbox::{DeliveryCounts, Inbox},
     interest::{Announcer, InterestLimits, PeerInterest},
     limits::Limits,
     pattern::PatternTree,
-    peer::{Destination, Expected, PeerLink},
-    registry::{Registry, Route, Slot},
-    roster::Roster,
+    peer::{Destination, ExpectedPeers, PeerLink},
+    registry::{Registry, Route, TopicSlot},
+    subscribers::SubscriberList,
     topic::Topic,
-    window::{Intake, SendWindow},
+    window::{ReceiveWindows, SendWindow},
 };
 
 mod allowances;
@@ -36,16 +37,16 @@ mod subscribe;
 
 /// Where a subscription is listed.
 #[derive(Debug)]
-pub(crate) enum Place {
-    /// In the roster of its topic.
-    Topic(Arc<Slot>),
-    /// In the roster of its pattern, found through the tables.
+pub(crate) enum SubscriptionEntry {
+    /// In the subscriber list of its topic.
+    Topic(Arc<TopicSlot>),
+    /// In the subscriber list of its pattern, found through the tables.
     Pattern,
 }
 
 #[derive(Debug)]
 struct Tables {
-    patterns: PatternTree<Arc<Roster>>,
+    patterns: PatternTree<Arc<SubscriberList>>,
     peers: BTreeMap<NodeId, PeerEntry>,
 }
 
@@ -54,17 +55,17 @@ struct PeerEntry {
     link: Arc<PeerLink>,
     interest: PeerInterest,
     /// Per-topic accounting of the peer's messages. `None` unless the peer supports windows.
-    intake: Option<Arc<Intake>>,
+    receive_windows: Option<Arc<ReceiveWindows>>,
     /// The topics for which the peer limits how much this node may send.
-    limited: BTreeMap<Topic, Limited>,
+    limited: BTreeMap<Topic, TopicLimit>,
 }
 
 /// The newest allowance of a peer for one topic.
 #[derive(Debug)]
-struct Limited {
+struct TopicLimit {
     window: Arc<SendWindow>,
     number: u64,
-    heard_at: Instant,
+    received_at: Instant,
 }
 
 /// Counters since startup.
@@ -97,7 +98,7 @@ pub(crate) struct Hub {
     /// Notified when a peer acknowledges an announcement or disconnects.
     settled: Notify,
     /// Lists the peers that are connected or expected to connect.
-    expected: OnceLock<Box<dyn Expected>>,
+    expected: OnceLock<Box<dyn ExpectedPeers>>,
     subscriptions: AtomicUsize,
     next_id: AtomicU64,
     push_back: Mutex<Vec<Weak<Inbox>>>,
@@ -148,7 +149,7 @@ impl Hub {
         &self.limits
     }
 
-    pub(crate) fn slot(&self, topic: &Topic) -> Arc<Slot> {
+    pub(crate) fn slot(&self, topic: &Topic) -> Arc<TopicSlot> {
         self.registry.get_or_insert(topic)
     }
 
@@ -171,7 +172,7 @@ impl Hub {
         }
     }
 
-    fn route(&self, slot: &Slot) -> Arc<Route> {
+    fn route(&self, slot: &TopicSlot) -> Arc<Route> {
         let cached = slot.route.load_full();
         match cached.filter(|route| route.generation == self.generation.load(Ordering::Acquire)) {
             Some(route) => route,
@@ -179,11 +180,11 @@ impl Hub {
         }
     }
 
-    fn compute_route(&self, slot: &Slot) -> Arc<Route> {
+    fn compute_route(&self, slot: &TopicSlot) -> Arc<Route> {
         let tables = self.tables.read();
         let topic = slot.topic.as_str();
         let mut patterns = Vec::new();
-        tables.patterns.for_each_match(topic, |roster| patterns.push(Arc::clone(roster)));
+        tables.patterns.for_each_match(topic, |subscribers| patterns.push(Arc::clone(subscribers)));
         let interested = tables.peers.values().filter(|peer| peer.interest.wants(topic));
         let peers = interested.map(|peer| peer.destination(&slot.topic)).collect();
         let route = Arc::new(Route {
@@ -195,12 +196,12 @@ impl Hub {
         route
     }
 
-    fn count_deliveries(&self, slot: &Slot, tally: Tally) {
-        slot.counts.delivered.fetch_add(tally.queued, Ordering::Relaxed);
-        self.totals.delivered.fetch_add(tally.queued, Ordering::Relaxed);
-        if tally.lost > 0 {
-            slot.counts.lost.fetch_add(tally.lost, Ordering::Relaxed);
-            self.totals.lost.fetch_add(tally.lost, Ordering::Relaxed);
+    fn count_deliveries(&self, slot: &TopicSlot, counts: DeliveryCounts) {
+        slot.counts.delivered.fetch_add(counts.queued, Ordering::Relaxed);
+        self.totals.delivered.fetch_add(counts.queued, Ordering::Relaxed);
+        if counts.lost > 0 {
+            slot.counts.lost.fetch_add(counts.lost, Ordering::Relaxed);
+            self.totals.lost.fetch_add(counts.lost, Ordering::Relaxed);
         }
     }
 

@@ -19,16 +19,16 @@ use crate::{
     message::Message,
     options::{SubscribeOptions, SubscriptionId},
     pattern::Pattern,
-    queue::{Closed, Overflow, Pushed, Queue, Taken},
+    queue::{Closed, Dequeued, Overflow, PushResult, Queue},
 };
 
 /// The sender's credit for some messages that arrived together, given back when the last clone is
 /// dropped.
-pub(crate) type Hold = Arc<dyn Any + Send + Sync>;
+pub(crate) type CreditGuard = Arc<dyn Any + Send + Sync>;
 
 /// The numbers of queued and lost messages in a set of deliveries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct DeliveryCounts {
     pub(crate) queued: u64,
     pub(crate) lost: u64,
 }
@@ -39,11 +39,11 @@ pub(crate) struct Inbox {
     pub(crate) metadata: Box<str>,
     pushes_back: bool,
     state: Mutex<State>,
-    room: Notify,
+    capacity_freed: Notify,
 }
 
 struct State {
-    queue: Queue<Hold>,
+    queue: Queue<CreditGuard>,
     waker: Option<Waker>,
 }
 
@@ -64,7 +64,7 @@ impl Inbox {
             metadata: options.metadata.into(),
             pushes_back: matches!(options.overflow, Overflow::PushBack { .. }),
             state: Mutex::new(State { queue, waker: None }),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
         }
     }
 
@@ -74,7 +74,7 @@ impl Inbox {
     }
 
     /// Delivers a message of a publisher on this node.
-    pub(crate) fn push(&self, message: &Message) -> Pushed {
+    pub(crate) fn push(&self, message: &Message) -> PushResult {
         let (pushed, waker) = {
             let mut state = self.state.lock();
             (state.queue.push(message), state.waker.take())
@@ -90,18 +90,18 @@ impl Inbox {
     pub(crate) fn push_arrived(
         &self,
         batch: &[Message],
-        hold: &dyn Fn() -> Option<Hold>,
-        tally: &mut Tally,
+        hold: &dyn Fn() -> Option<CreditGuard>,
+        counts: &mut DeliveryCounts,
     ) {
         let waker = {
             let mut state = self.state.lock();
             for message in batch {
                 match state.queue.push_held(message, hold) {
-                    Pushed::Queued { lost } => {
-                        tally.queued += 1;
-                        tally.lost += lost;
+                    PushResult::Queued { lost } => {
+                        counts.queued += 1;
+                        counts.lost += lost;
                     }
-                    Pushed::Full | Pushed::Closed => tally.lost += 1,
+                    PushResult::Full | PushResult::Closed => counts.lost += 1,
                 }
             }
             state.waker.take()
@@ -117,15 +117,15 @@ impl Inbox {
     }
 
     /// Like [`Inbox::push`], but waits while a push-back queue is full.
-    pub(crate) async fn push_when_room(&self, message: &Message) -> Pushed {
+    pub(crate) async fn push_waiting(&self, message: &Message) -> PushResult {
         loop {
-            let room = self.room.notified();
-            let mut room = std::pin::pin!(room);
+            let capacity_freed = self.capacity_freed.notified();
+            let mut capacity_freed = std::pin::pin!(capacity_freed);
             // Register before pushing, so that a notification in between is not missed.
-            room.as_mut().enable();
+            capacity_freed.as_mut().enable();
             match self.push(message) {
-                Pushed::Full => room.await,
-                done @ (Pushed::Queued { .. } | Pushed::Closed) => return done,
+                PushResult::Full => capacity_freed.await,
+                done @ (PushResult::Queued { .. } | PushResult::Closed) => return done,
             }
         }
     }
@@ -147,7 +147,7 @@ impl Inbox {
             return Poll::Pending;
         }
         drop(state);
-        self.made_room(taken);
+        self.wake_publishers(taken);
         Poll::Ready(taken)
     }
 
@@ -165,7 +165,7 @@ impl Inbox {
             return Poll::Pending;
         };
         drop(state);
-        self.made_room(1);
+        self.wake_publishers(1);
         Poll::Ready(Some(delivery(taken)))
     }
 
@@ -173,7 +173,7 @@ impl Inbox {
     pub(crate) fn try_take(&self) -> Option<Delivery> {
         let mut released = Vec::new();
         let taken = self.state.lock().queue.take(&mut released)?;
-        self.made_room(1);
+        self.wake_publishers(1);
         Some(delivery(taken))
     }
 
@@ -183,21 +183,21 @@ impl Inbox {
         state: &mut State,
         out: &mut Vec<Delivery>,
         max: usize,
-        released: &mut Vec<Hold>,
+        released: &mut Vec<CreditGuard>,
     ) -> usize {
         let count = max.min(state.queue.len());
         out.reserve(count);
         for _ in 0..count {
             out.push(delivery(
-                state.queue.take(released).expect("as many wait as were counted under this lock"),
+                state.queue.take(released).expect("the messages were counted under this lock"),
             ));
         }
         count
     }
 
-    fn made_room(&self, taken: usize) {
+    fn wake_publishers(&self, taken: usize) {
         if self.pushes_back && taken > 0 {
-            self.room.notify_waiters();
+            self.capacity_freed.notify_waiters();
         }
     }
 
@@ -207,7 +207,7 @@ impl Inbox {
         if let Some(waker) = waker {
             waker.wake();
         }
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     /// See [`Queue::close_if_stalled`].
@@ -224,7 +224,7 @@ impl Inbox {
         if let Some(waker) = waker {
             waker.wake();
         }
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
         true
     }
 
@@ -243,7 +243,7 @@ impl Inbox {
     }
 }
 
-fn delivery(taken: Taken) -> Delivery {
+fn delivery(taken: Dequeued) -> Delivery {
     Delivery { message: taken.message, missed: taken.missed }
 }
 

@@ -35,7 +35,7 @@ pub(crate) const FRAME_BYTES_MAX: usize = 128 * 1024;
 
 /// The timeout after which an unacknowledged announcement is replaced by a snapshot, or an
 /// unanswered request is repeated. An estimate of three round trips on a poor network.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bounds of interest tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,32 +52,32 @@ pub(crate) enum InterestFrame {
     /// What changed from version `from` to `from + 1`.
     Delta { from: u64, added: Vec<Arc<str>>, removed: Vec<Arc<str>> },
     /// Acknowledges all announcements up to `version`.
-    Known { version: u64 },
+    Ack { version: u64 },
     /// Requests a snapshot.
-    Ask,
+    SnapshotRequest,
     /// Allows at most `bytes` more of `topic`, because the sender's subscribers are behind. `None`
     /// lifts the limit. The frame with the highest `number` wins. Sent only to peers that support
     /// windows.
     Allow { topic: Arc<str>, number: u64, bytes: Option<u64> },
 }
 
-/// A flag byte appended to [`InterestFrame::Ask`] by nodes that support [`InterestFrame::Allow`]
-/// and gap frames. Earlier releases ignore trailing bytes.
-const UNDERSTANDS_WINDOWS: u8 = 1;
+/// A flag byte appended to [`InterestFrame::SnapshotRequest`] by nodes that support
+/// [`InterestFrame::Allow`] and gap frames. Earlier releases ignore trailing bytes.
+const SUPPORTS_WINDOWS: u8 = 1;
 
 impl InterestFrame {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut frame = postcard::to_stdvec(self).expect("strings and integers always encode");
-        if matches!(self, Self::Ask) {
-            frame.push(UNDERSTANDS_WINDOWS);
+        if matches!(self, Self::SnapshotRequest) {
+            frame.push(SUPPORTS_WINDOWS);
         }
         frame
     }
 
-    /// Whether an encoded [`InterestFrame::Ask`] is from a node that supports windows.
-    pub(crate) fn understands_windows(frame: &[u8]) -> bool {
+    /// Whether an encoded [`InterestFrame::SnapshotRequest`] is from a node that supports windows.
+    pub(crate) fn supports_windows(frame: &[u8]) -> bool {
         let rest = postcard::take_from_bytes::<Self>(frame).map(|(_, rest)| rest);
-        rest.is_ok_and(|rest| rest.first().is_some_and(|bits| bits & UNDERSTANDS_WINDOWS != 0))
+        rest.is_ok_and(|rest| rest.first().is_some_and(|bits| bits & SUPPORTS_WINDOWS != 0))
     }
 
     /// Decodes a frame. A frame larger than [`FRAME_BYTES_MAX`] is rejected without being parsed.
@@ -89,7 +89,7 @@ impl InterestFrame {
 
 /// A frame to send to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Send {
+pub(crate) struct OutgoingFrame {
     pub(crate) to: NodeId,
     pub(crate) frame: InterestFrame,
 }
@@ -107,19 +107,19 @@ pub(crate) struct Announcer {
     /// This node announces an empty interest, regardless of remaining subscriptions.
     withdrawn: bool,
     version: u64,
-    peers: BTreeMap<NodeId, Link>,
+    peers: BTreeMap<NodeId, PeerState>,
 }
 
 /// The announcement state of one peer.
 #[derive(Debug, Default)]
-struct Link {
+struct PeerState {
     /// The peer needs a snapshot, because it requested one or may have missed a frame.
     stale: bool,
     /// The peer has requested a snapshot at least once, so it can apply deltas.
-    asked: bool,
+    has_requested: bool,
     known: u64,
     /// When the oldest unacknowledged announcement was sent.
-    unanswered: Option<Instant>,
+    unacknowledged_since: Option<Instant>,
 }
 
 impl Announcer {
@@ -164,7 +164,7 @@ impl Announcer {
         self.withdrawn = true;
         self.announced.clear();
         self.version += 1;
-        self.peers.values_mut().for_each(|link| link.stale = link.asked);
+        self.peers.values_mut().for_each(|link| link.stale = link.has_requested);
     }
 
     pub(crate) fn peer_up(&mut self, peer: NodeId) {
@@ -177,10 +177,10 @@ impl Announcer {
 
     /// Schedules a snapshot for `peer` after a request, a failed send or a replaced control
     /// connection.
-    pub(crate) fn resend(&mut self, peer: &NodeId, asked: bool) {
+    pub(crate) fn resend(&mut self, peer: &NodeId, has_requested: bool) {
         if let Some(link) = self.peers.get_mut(peer) {
-            link.asked |= asked;
-            link.stale = link.asked;
+            link.has_requested |= has_requested;
+            link.stale = link.has_requested;
         }
     }
 
@@ -192,7 +192,7 @@ impl Announcer {
             self.peers.get_mut(peer).filter(|link| link.known <= version && version <= newest)
         {
             link.known = version;
-            link.unanswered = (version < newest).then_some(now);
+            link.unacknowledged_since = (version < newest).then_some(now);
         }
     }
 
@@ -202,7 +202,7 @@ impl Announcer {
     }
 
     /// Whether all `expected` and all connected peers have acknowledged `version`.
-    pub(crate) fn is_known_everywhere(&self, version: u64, expected: &[NodeId]) -> bool {
+    pub(crate) fn is_acknowledged_by_all(&self, version: u64, expected: &[NodeId]) -> bool {
         self.version >= version
             && self.peers.values().all(|link| link.known >= version)
             && expected.iter().all(|node| self.peers.contains_key(node))
@@ -211,7 +211,7 @@ impl Announcer {
     /// Whether anything waits for an acknowledgement or could not be sent.
     #[cfg(test)]
     pub(crate) fn is_waiting(&self) -> bool {
-        self.peers.values().any(|link| link.stale || link.unanswered.is_some())
+        self.peers.values().any(|link| link.stale || link.unacknowledged_since.is_some())
     }
 
     /// Returns the number of topics and patterns with local subscribers.
@@ -225,9 +225,12 @@ impl Announcer {
     }
 
     /// Pushes the frames that are due to `out`. Call it after changes and periodically.
-    pub(crate) fn flush(&mut self, now: Instant, out: &mut Vec<Send>) {
+    pub(crate) fn flush(&mut self, now: Instant, out: &mut Vec<OutgoingFrame>) {
         for link in self.peers.values_mut() {
-            if link.unanswered.is_some_and(|since| now.saturating_since(since) >= ANSWER_WITHIN) {
+            if link
+                .unacknowledged_since
+                .is_some_and(|since| now.saturating_since(since) >= ACK_TIMEOUT)
+            {
                 link.stale = true;
             }
         }
@@ -236,20 +239,22 @@ impl Announcer {
         for (peer, link) in self.peers.iter_mut().filter(|(_, link)| link.stale) {
             let frames =
                 snapshot.get_or_insert_with(|| snapshot_frames(self.version, &self.announced));
-            out.extend(frames.iter().map(|frame| Send { to: peer.clone(), frame: frame.clone() }));
+            out.extend(
+                frames.iter().map(|frame| OutgoingFrame { to: peer.clone(), frame: frame.clone() }),
+            );
             link.stale = false;
-            link.unanswered = Some(now);
+            link.unacknowledged_since = Some(now);
         }
     }
 
-    fn announce_changes(&mut self, now: Instant, out: &mut Vec<Send>) {
+    fn announce_changes(&mut self, now: Instant, out: &mut Vec<OutgoingFrame>) {
         if self.touched.is_empty() || self.withdrawn {
             return;
         }
         if self.switch_coarseness() {
             self.version += 1;
             self.touched.clear();
-            self.peers.values_mut().for_each(|link| link.stale = link.asked);
+            self.peers.values_mut().for_each(|link| link.stale = link.has_requested);
             return;
         }
         let touched = std::mem::take(&mut self.touched);
@@ -301,7 +306,7 @@ impl Announcer {
         now: Instant,
         added: Vec<Arc<str>>,
         removed: Vec<Arc<str>>,
-        out: &mut Vec<Send>,
+        out: &mut Vec<OutgoingFrame>,
     ) {
         self.announced.extend(added.iter().cloned());
         removed.iter().for_each(|entry| {
@@ -310,11 +315,13 @@ impl Announcer {
         let from = self.version;
         self.version += 1;
         // Skip peers that have no snapshot to apply the delta to, or are about to get a new one.
-        for (peer, link) in self.peers.iter_mut().filter(|(_, link)| link.asked && !link.stale) {
+        for (peer, link) in
+            self.peers.iter_mut().filter(|(_, link)| link.has_requested && !link.stale)
+        {
             let frame =
                 InterestFrame::Delta { from, added: added.clone(), removed: removed.clone() };
-            out.push(Send { to: peer.clone(), frame });
-            link.unanswered.get_or_insert(now);
+            out.push(OutgoingFrame { to: peer.clone(), frame });
+            link.unacknowledged_since.get_or_insert(now);
         }
     }
 }
@@ -355,12 +362,12 @@ pub(crate) struct PeerInterest {
     patterns: PatternTree<()>,
     /// The entry limit was exceeded, so the peer is sent every topic until the next snapshot.
     coarse: bool,
-    staging: Option<Staging>,
-    asked_at: Option<Instant>,
+    staging: Option<PartialSnapshot>,
+    requested_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Staging {
+struct PartialSnapshot {
     version: u64,
     parts: u32,
     topics: HashSet<Topic>,
@@ -370,12 +377,12 @@ struct Staging {
 
 /// The routes that a frame invalidated, and the reply to send.
 #[derive(Debug, PartialEq, Eq, Default)]
-pub(crate) struct Applied {
+pub(crate) struct InterestUpdate {
     /// Routes of these topics are out of date.
     pub(crate) topics: Vec<Topic>,
     /// All routes are out of date.
     pub(crate) patterns: bool,
-    pub(crate) answer: Option<InterestFrame>,
+    pub(crate) reply: Option<InterestFrame>,
     /// The number of entries that were not valid topics or patterns.
     pub(crate) malformed: usize,
 }
@@ -389,7 +396,7 @@ impl PeerInterest {
             patterns: PatternTree::default(),
             coarse: false,
             staging: None,
-            asked_at: None,
+            requested_at: None,
         }
     }
 
@@ -414,25 +421,25 @@ impl PeerInterest {
     }
 
     /// Returns a snapshot request if one is needed and no recent request is pending.
-    pub(crate) fn question(&mut self, now: Instant) -> Option<InterestFrame> {
+    pub(crate) fn snapshot_request(&mut self, now: Instant) -> Option<InterestFrame> {
         let due = self.version.is_none()
-            && self.asked_at.is_none_or(|at| now.saturating_since(at) >= ANSWER_WITHIN);
+            && self.requested_at.is_none_or(|at| now.saturating_since(at) >= ACK_TIMEOUT);
         due.then(|| {
-            self.asked_at = Some(now);
-            InterestFrame::Ask
+            self.requested_at = Some(now);
+            InterestFrame::SnapshotRequest
         })
     }
 
     /// Schedules a new snapshot request because frames may have been lost. The known interest
     /// applies until the snapshot arrives.
-    pub(crate) fn doubt(&mut self) {
+    pub(crate) fn mark_stale(&mut self) {
         self.version = None;
-        self.asked_at = None;
+        self.requested_at = None;
         self.staging = None;
     }
 
     /// Applies a part of a snapshot or a delta.
-    pub(crate) fn apply(&mut self, now: Instant, frame: InterestFrame) -> Applied {
+    pub(crate) fn apply(&mut self, now: Instant, frame: InterestFrame) -> InterestUpdate {
         match frame {
             InterestFrame::Snapshot { version, part, last, entries } => {
                 self.apply_snapshot(now, version, part, last, &entries)
@@ -440,9 +447,9 @@ impl PeerInterest {
             InterestFrame::Delta { from, added, removed } => {
                 self.apply_delta(now, from, &added, &removed)
             }
-            InterestFrame::Known { .. } | InterestFrame::Ask | InterestFrame::Allow { .. } => {
-                Applied::default()
-            }
+            InterestFrame::Ack { .. }
+            | InterestFrame::SnapshotRequest
+            | InterestFrame::Allow { .. } => InterestUpdate::default(),
         }
     }
 
@@ -453,9 +460,9 @@ impl PeerInterest {
         part: u32,
         last: bool,
         entries: &[Arc<str>],
-    ) -> Applied {
+    ) -> InterestUpdate {
         if part == 0 {
-            self.staging = Some(Staging {
+            self.staging = Some(PartialSnapshot {
                 version,
                 parts: 0,
                 topics: HashSet::new(),
@@ -467,10 +474,10 @@ impl PeerInterest {
         let Some(staging) =
             self.staging.as_mut().filter(|s| s.version == version && s.parts == part)
         else {
-            return self.lost_track(now);
+            return self.resync(now);
         };
         staging.parts += 1;
-        let mut applied = Applied::default();
+        let mut applied = InterestUpdate::default();
         for entry in entries {
             if staging.coarse {
                 break;
@@ -490,9 +497,9 @@ impl PeerInterest {
         if last && let Some(staged) = self.staging.take() {
             (self.topics, self.patterns, self.coarse) =
                 (staged.topics, staged.patterns, staged.coarse);
-            (self.version, self.asked_at) = (Some(version), None);
+            (self.version, self.requested_at) = (Some(version), None);
             applied.patterns = true;
-            applied.answer = Some(InterestFrame::Known { version });
+            applied.reply = Some(InterestFrame::Ack { version });
         }
         applied
     }
@@ -503,16 +510,18 @@ impl PeerInterest {
         from: u64,
         added: &[Arc<str>],
         removed: &[Arc<str>],
-    ) -> Applied {
+    ) -> InterestUpdate {
         // A delta cannot be applied during a snapshot. The snapshot requested instead will include
         // it.
         if self.version != Some(from) || self.staging.is_some() {
-            return self.lost_track(now);
+            return self.resync(now);
         }
         let version = from.saturating_add(1);
         self.version = Some(version);
-        let mut applied =
-            Applied { answer: Some(InterestFrame::Known { version }), ..Applied::default() };
+        let mut applied = InterestUpdate {
+            reply: Some(InterestFrame::Ack { version }),
+            ..InterestUpdate::default()
+        };
         if self.coarse {
             return applied;
         }
@@ -550,13 +559,13 @@ impl PeerInterest {
         applied
     }
 
-    fn lost_track(&mut self, now: Instant) -> Applied {
-        let in_step = self.version.take().is_some();
-        if in_step {
-            self.asked_at = None;
+    fn resync(&mut self, now: Instant) -> InterestUpdate {
+        let was_in_sync = self.version.take().is_some();
+        if was_in_sync {
+            self.requested_at = None;
         }
         self.staging = None;
-        Applied { answer: self.question(now), ..Applied::default() }
+        InterestUpdate { reply: self.snapshot_request(now), ..InterestUpdate::default() }
     }
 }
 

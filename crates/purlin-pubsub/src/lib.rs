@@ -10,10 +10,10 @@
 //! bounded queue and chooses what happens when it is full ([`Overflow`]).
 //!
 //! In reading order: [`topic`] and [`pattern`] (names), [`message`], `queue` (a subscriber's
-//! bounded queue, pure) and `inbox` (its lock and waker), `roster` and `registry` (subscriber lists
-//! and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow control
-//! between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport` and
-//! `driver` (the I/O shells), [`typed`].
+//! bounded queue, pure) and `inbox` (its lock and waker), `subscribers` and `registry` (subscriber
+//! lists and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow
+//! control between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport`
+//! and `driver` (the I/O shells), [`typed`].
 //!
 //! Delivery between nodes needs the default cargo feature `cluster`.
 
@@ -23,6 +23,7 @@
 )]
 
 mod delivery;
+mod deprecated;
 mod driver;
 mod error;
 mod hub;
@@ -37,8 +38,8 @@ mod peer;
 mod pubsub;
 mod queue;
 mod registry;
-mod roster;
 mod stats;
+mod subscribers;
 mod subscription;
 pub mod topic;
 #[cfg(feature = "cluster")]

@@ -29,7 +29,8 @@ pub const KEY: &str = "key";
 /// not copied for local subscribers.
 ///
 /// ```
-/// use purlin_pubsub::Publication;
+/// # mod purlin { pub use purlin_pubsub as pubsub; }
+/// use purlin::pubsub::Publication;
 /// let quote = Publication::new("101.25").content_type("text/plain").key("EUR/CHF");
 /// assert_eq!(quote.payload(), "101.25");
 /// ```

@@ -20,7 +20,8 @@ impl fmt::Display for SubscriptionId {
 /// How a subscription behaves.
 ///
 /// ```
-/// use purlin_pubsub::{Overflow, SubscribeOptions};
+/// # mod purlin { pub use purlin_pubsub as pubsub; }
+/// use purlin::pubsub::{Overflow, SubscribeOptions};
 /// let options = SubscribeOptions::new(Overflow::ConflateByKey).messages_max(500).metadata("price board");
 /// # let _ = options;
 /// ```

@@ -15,7 +15,8 @@ use crate::topic::{Topic, TopicError, check_shape};
 /// The limits of [`Topic`] apply.
 ///
 /// ```
-/// use purlin_pubsub::Pattern;
+/// # mod purlin { pub use purlin_pubsub as pubsub; }
+/// use purlin::pubsub::Pattern;
 /// let pattern: Pattern = "orders/*/created".parse().unwrap();
 /// assert!(pattern.matches("orders/eu/created"));
 /// assert!(!pattern.matches("orders/eu/paid"));
@@ -232,7 +233,7 @@ impl<V> Node<V> {
             ("*", rest) => {
                 let child = self.one.as_deref_mut()?;
                 let old = child.remove(rest);
-                if child.is_bare() {
+                if child.is_empty() {
                     self.one = None;
                 }
                 old
@@ -240,7 +241,7 @@ impl<V> Node<V> {
             (literal, rest) => {
                 let child = self.literal.get_mut(literal)?;
                 let old = child.remove(rest);
-                if child.is_bare() {
+                if child.is_empty() {
                     self.literal.remove(literal);
                 }
                 old
@@ -248,7 +249,7 @@ impl<V> Node<V> {
         }
     }
 
-    fn is_bare(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.literal.is_empty() && self.one.is_none() && self.here.is_none() && self.rest.is_none()
     }
 
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_is_one_level_and_two_stars_are_any_number() {
+    fn wildcards_match_the_documented_number_of_levels() {
         let cases = [
             ("a/*/c", "a/b/c", true),
             ("a/*/c", "a/c", false),
@@ -316,11 +317,16 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_fill_whole_levels_and_the_rest_comes_last() {
+    fn a_wildcard_must_fill_a_whole_level() {
         assert_eq!(
             Pattern::parse("a/b*/c").unwrap_err().to_string(),
-            "pattern \"a/b*/c\" mixes '*' with other characters in level 2: a wildcard fills a whole level"
+            "pattern \"a/b*/c\" mixes '*' with other characters in level 2: a wildcard fills a \
+             whole level"
         );
+    }
+
+    #[test]
+    fn a_double_star_is_valid_only_as_the_whole_last_level() {
         assert_eq!(
             Pattern::parse("a/**/c").unwrap_err().to_string(),
             "pattern \"a/**/c\" has '**' in level 2: it may only be the last level"
@@ -364,13 +370,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_pattern_matches_as_the_naive_matcher_says(pattern in any_pattern(), topic in levels(false)) {
+        fn a_pattern_agrees_with_the_naive_matcher(pattern in any_pattern(), topic in levels(false)) {
             let split: Vec<&str> = pattern.as_str().split('/').collect();
             prop_assert_eq!(pattern.matches(&topic.join("/")), naive(&split, &topic));
         }
 
         #[test]
-        fn the_tree_finds_what_asking_each_pattern_finds(
+        fn the_tree_agrees_with_matching_each_pattern(
             steps in proptest::collection::vec((any::<bool>(), any_pattern()), 0..60),
             topics in proptest::collection::vec(levels(false), 1..10),
         ) {
@@ -401,7 +407,7 @@ mod tests {
             for pattern in model {
                 tree.remove(&pattern);
             }
-            prop_assert!(tree.root.is_bare(), "removal leaves no node behind");
+            prop_assert!(tree.root.is_empty(), "removal leaves no node behind");
         }
     }
 }

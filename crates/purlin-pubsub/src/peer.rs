@@ -22,7 +22,7 @@ const GAPS_MAX: usize = 4_096;
 
 /// Why a frame was not sent. No part of it left this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unsent {
+pub(crate) enum SendFailure {
     /// The peer's credit is exhausted or the backlog is full.
     Full,
     /// The peer is not connected, or the message exceeds its size limit.
@@ -32,7 +32,7 @@ pub(crate) enum Unsent {
 /// Sends frames to one peer. Implemented by the transport, and by a queue in tests.
 pub(crate) trait PeerPort: Send + Sync + fmt::Debug {
     /// Sends a message as one frame of `head` and `payload`, in order with all others.
-    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), Unsent>;
+    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), SendFailure>;
 
     /// Like [`PeerPort::send_message`], but waits up to `within` if the connection is full.
     fn send_message_within<'a>(
@@ -40,17 +40,17 @@ pub(crate) trait PeerPort: Send + Sync + fmt::Debug {
         head: &'a [u8],
         payload: &'a [u8],
         within: Duration,
-    ) -> BoxFuture<'a, Result<(), Unsent>>;
+    ) -> BoxFuture<'a, Result<(), SendFailure>>;
 
     /// Sends an interest frame on `control`, in order with all others.
-    fn send_interest(&self, frame: &[u8]) -> Result<(), Unsent>;
+    fn send_interest(&self, frame: &[u8]) -> Result<(), SendFailure>;
 
     /// Whether the peer is connected.
     fn is_up(&self) -> bool;
 }
 
 /// Lists the peers that should be connected. Implemented by the transport.
-pub(crate) trait Expected: Send + Sync + fmt::Debug {
+pub(crate) trait ExpectedPeers: Send + Sync + fmt::Debug {
     /// The peers that are connected, or about to be.
     fn peers(&self) -> Vec<NodeId>;
 }
@@ -70,7 +70,7 @@ struct LinkCounts {
     full: AtomicU64,
     unreachable: AtomicU64,
     /// Whether the peer supports gap frames and allowances.
-    understands_windows: AtomicBool,
+    supports_windows: AtomicBool,
     /// Per topic, the messages skipped since the last one sent because the peer was full.
     gaps: Mutex<HashMap<Topic, u64>>,
     /// The length of `gaps`, almost always zero. Lets a publish skip the lock.
@@ -88,13 +88,18 @@ pub(crate) struct Destination {
 
 impl Destination {
     /// Sends a message of `topic` unless the window or the connection is full.
-    pub(crate) fn send(&self, topic: &Topic, head: &[u8], payload: &[u8]) -> Result<(), Unsent> {
+    pub(crate) fn send(
+        &self,
+        topic: &Topic,
+        head: &[u8],
+        payload: &[u8],
+    ) -> Result<(), SendFailure> {
         let Some(window) = &self.window else {
             return self.link.send_message(topic, head, payload);
         };
         if !window.is_open() {
-            self.link.count(Err(Unsent::Full), 0);
-            return Err(Unsent::Full);
+            self.link.count(Err(SendFailure::Full), 0);
+            return Err(SendFailure::Full);
         }
         self.link.send_message(topic, head, payload)?;
         window.sent(head.len() + payload.len());
@@ -109,7 +114,7 @@ impl Destination {
         head: &[u8],
         payload: &[u8],
         within: Duration,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         let Some(window) = &self.window else {
             return self.link.send_message_within(topic, head, payload, within).await;
         };
@@ -118,8 +123,8 @@ impl Destination {
             self.link.send_message_within(topic, head, payload, within).await
         };
         let Ok(sent) = tokio::time::timeout(within, sent).await else {
-            self.link.count(Err(Unsent::Full), 0);
-            return Err(Unsent::Full);
+            self.link.count(Err(SendFailure::Full), 0);
+            return Err(SendFailure::Full);
         };
         sent?;
         window.sent(head.len() + payload.len());
@@ -133,7 +138,7 @@ impl PeerLink {
     }
 
     /// Returns a link with the same peer and counters that uses another port.
-    pub(crate) fn through(&self, port: Box<dyn PeerPort>) -> Self {
+    pub(crate) fn with_port(&self, port: Box<dyn PeerPort>) -> Self {
         Self { node: self.node.clone(), port, counts: Arc::clone(&self.counts) }
     }
 
@@ -142,7 +147,7 @@ impl PeerLink {
         topic: &Topic,
         head: &[u8],
         payload: &[u8],
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         if self.counts.gaps_count.load(Ordering::Relaxed) > 0 {
             self.report_gap(topic);
         }
@@ -157,7 +162,7 @@ impl PeerLink {
         head: &[u8],
         payload: &[u8],
         within: Duration,
-    ) -> Result<(), Unsent> {
+    ) -> Result<(), SendFailure> {
         if self.counts.gaps_count.load(Ordering::Relaxed) > 0 {
             self.report_gap(topic);
         }
@@ -167,21 +172,21 @@ impl PeerLink {
     }
 
     /// Records that the peer supports gap frames and allowances.
-    pub(crate) fn understands_windows(&self) {
-        self.counts.understands_windows.store(true, Ordering::Relaxed);
+    pub(crate) fn supports_windows(&self) {
+        self.counts.supports_windows.store(true, Ordering::Relaxed);
     }
 
     /// Records that a message of `topic` was skipped because the peer was full. The gap is reported
     /// to its subscribers with the next message.
     pub(crate) fn skipped(&self, topic: &Topic) {
-        if !self.counts.understands_windows.load(Ordering::Relaxed) {
+        if !self.counts.supports_windows.load(Ordering::Relaxed) {
             return;
         }
         let mut gaps = self.counts.gaps.lock();
-        let has_room = gaps.len() < GAPS_MAX;
+        let has_capacity = gaps.len() < GAPS_MAX;
         match gaps.get_mut(topic) {
             Some(missed) => *missed += 1,
-            None if has_room => drop(gaps.insert(topic.clone(), 1)),
+            None if has_capacity => drop(gaps.insert(topic.clone(), 1)),
             None => {}
         }
         self.counts.gaps_count.store(gaps.len(), Ordering::Relaxed);
@@ -204,16 +209,16 @@ impl PeerLink {
         self.port.send_interest(&frame.encode()).is_ok()
     }
 
-    fn count(&self, result: Result<(), Unsent>, bytes: usize) {
+    fn count(&self, result: Result<(), SendFailure>, bytes: usize) {
         match result {
             Ok(()) => {
                 self.counts.sent.fetch_add(1, Ordering::Relaxed);
                 self.counts.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
             }
-            Err(Unsent::Full) => {
+            Err(SendFailure::Full) => {
                 self.counts.full.fetch_add(1, Ordering::Relaxed);
             }
-            Err(Unsent::Unreachable) => {
+            Err(SendFailure::Unreachable) => {
                 self.counts.unreachable.fetch_add(1, Ordering::Relaxed);
             }
         }

@@ -8,12 +8,12 @@ use crate::{
     delivery::Published,
     driver,
     error::{PublishError, SubscribeError},
-    hub::{Hub, publish::Reach},
+    hub::{Hub, publish::Scope},
     limits::Limits,
     message::Publication,
     options::SubscribeOptions,
     pattern::Pattern,
-    registry::Slot,
+    registry::TopicSlot,
     stats::{Stats, SubscriptionStats, TopicStats},
     subscription::Subscription,
     topic::{Topic, TopicError},
@@ -26,12 +26,13 @@ use crate::{
 /// them.
 ///
 /// ```
+/// # mod purlin { pub use purlin_core as core; pub use purlin_pubsub as pubsub; }
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
-/// use purlin_core::{Incarnation, NodeId, NodeName};
-/// use purlin_pubsub::{Limits, PubSub};
+/// use purlin::core::{Incarnation, NodeId, NodeName};
+/// use purlin::pubsub::{Limits, PubSub};
 ///
 /// let node = NodeId::new(NodeName::parse("n1")?, Incarnation(1));
-/// let pubsub = PubSub::on_one_node(node, Limits::default(), std::sync::Arc::new(purlin_core::SystemClock::new()));
+/// let pubsub = PubSub::on_one_node(node, Limits::default(), std::sync::Arc::new(purlin::core::SystemClock::new()));
 /// let mut orders = pubsub.subscribe("orders/**")?;
 /// pubsub.publish("orders/eu/created", "42")?;
 /// let delivery = orders.recv().await.expect("the subscription is open");
@@ -61,7 +62,7 @@ impl PubSub {
     pub fn on_one_node(node: NodeId, limits: Limits, clock: Arc<dyn Clock>) -> Self {
         let hub = Arc::new(Hub::new(node, limits, clock));
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(driver::keep(Arc::downgrade(&hub)));
+            runtime.spawn(driver::maintain(Arc::downgrade(&hub)));
         }
         Self::new(hub)
     }
@@ -236,7 +237,7 @@ impl PubSub {
 #[derive(Debug, Clone)]
 pub struct TopicHandle {
     hub: Arc<Hub>,
-    slot: Arc<Slot>,
+    slot: Arc<TopicSlot>,
 }
 
 impl TopicHandle {
@@ -251,7 +252,7 @@ impl TopicHandle {
     /// # Errors
     /// As [`PubSub::publish`].
     pub fn publish(&self, publication: impl Into<Publication>) -> Result<Published, PublishError> {
-        self.hub.publish(&self.slot, publication.into(), Reach::Cluster, None, None)
+        self.hub.publish(&self.slot, publication.into(), Scope::Cluster, None, None)
     }
 
     /// As [`PubSub::publish_from`].
@@ -263,7 +264,7 @@ impl TopicHandle {
         from: &Subscription,
         publication: impl Into<Publication>,
     ) -> Result<Published, PublishError> {
-        self.hub.publish(&self.slot, publication.into(), Reach::Cluster, Some(from.id()), None)
+        self.hub.publish(&self.slot, publication.into(), Scope::Cluster, Some(from.id()), None)
     }
 
     /// As [`PubSub::publish_local`].
@@ -274,7 +275,7 @@ impl TopicHandle {
         &self,
         publication: impl Into<Publication>,
     ) -> Result<Published, PublishError> {
-        self.hub.publish(&self.slot, publication.into(), Reach::Local, None, None)
+        self.hub.publish(&self.slot, publication.into(), Scope::Local, None, None)
     }
 
     /// As [`PubSub::publish_to`].
@@ -286,7 +287,7 @@ impl TopicHandle {
         node: &NodeId,
         publication: impl Into<Publication>,
     ) -> Result<Published, PublishError> {
-        self.hub.publish(&self.slot, publication.into(), Reach::Node(node), None, None)
+        self.hub.publish(&self.slot, publication.into(), Scope::Node(node), None, None)
     }
 
     /// As [`PubSub::publish_within`].
@@ -301,7 +302,7 @@ impl TopicHandle {
         publication: impl Into<Publication>,
         within: Duration,
     ) -> Result<Published, PublishError> {
-        self.hub.publish_within(&self.slot, publication.into(), Reach::Cluster, None, within).await
+        self.hub.publish_within(&self.slot, publication.into(), Scope::Cluster, None, within).await
     }
 
     /// Publishes to the subscribers on this node only, and waits up to `within` for those that are
@@ -317,7 +318,7 @@ impl TopicHandle {
         publication: impl Into<Publication>,
         within: Duration,
     ) -> Result<Published, PublishError> {
-        self.hub.publish_within(&self.slot, publication.into(), Reach::Local, None, within).await
+        self.hub.publish_within(&self.slot, publication.into(), Scope::Local, None, within).await
     }
 
     /// Subscribes to this topic with the default options.

@@ -72,7 +72,7 @@ pub enum Closed {
         bytes: usize,
     },
     /// An [`Overflow::PushBack`] subscriber received nothing for too long with a full queue.
-    #[error("nothing was received for {0:?} with a full queue")]
+    #[error("the subscriber read nothing from its full queue for {0:?}")]
     Stalled(Duration),
     /// The node's pubsub was shut down.
     #[error("pubsub was shut down")]
@@ -81,7 +81,7 @@ pub enum Closed {
 
 /// The result of pushing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pushed {
+pub(crate) enum PushResult {
     /// The message was queued. `lost` older messages were dropped or replaced.
     Queued { lost: u64 },
     /// The push-back queue is full. Retry after the subscriber receives a message.
@@ -92,7 +92,7 @@ pub(crate) enum Pushed {
 
 /// A dequeued message and the number of messages missed directly before it.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct Dequeued {
     pub(crate) message: Message,
     pub(crate) missed: u64,
 }
@@ -119,7 +119,7 @@ pub(crate) struct Queue<H> {
     /// The sequence number of the front entry among all entries ever queued.
     front: u64,
     /// Conflation only: the sequence number of each queued key.
-    places: HashMap<Box<str>, u64>,
+    positions: HashMap<Box<str>, u64>,
     /// The number of messages dropped from the front since the last take.
     gap: u64,
     /// The number of messages missed after the last entry.
@@ -146,7 +146,7 @@ impl<H> Queue<H> {
             above: 0,
             above_bytes: 0,
             front: 0,
-            places: HashMap::new(),
+            positions: HashMap::new(),
             gap: 0,
             skipped: 0,
             lagged: 0,
@@ -157,7 +157,7 @@ impl<H> Queue<H> {
     }
 
     /// Adds a message from a local publisher. A full push-back queue refuses it.
-    pub(crate) fn push(&mut self, message: &Message) -> Pushed {
+    pub(crate) fn push(&mut self, message: &Message) -> PushResult {
         self.admit(message, None::<fn() -> Option<H>>)
     }
 
@@ -168,60 +168,60 @@ impl<H> Queue<H> {
         &mut self,
         message: &Message,
         hold: impl FnOnce() -> Option<H>,
-    ) -> Pushed {
+    ) -> PushResult {
         self.admit(message, Some(hold))
     }
 
-    fn admit(&mut self, message: &Message, hold: Option<impl FnOnce() -> Option<H>>) -> Pushed {
+    fn admit(&mut self, message: &Message, hold: Option<impl FnOnce() -> Option<H>>) -> PushResult {
         if self.closed.is_some() {
-            return Pushed::Closed;
+            return PushResult::Closed;
         }
         match self.overflow {
             Overflow::DropOldest => {
-                let lost = self.make_room(message.bytes());
+                let lost = self.evict_for(message.bytes());
                 self.append(message, None);
-                Pushed::Queued { lost }
+                PushResult::Queued { lost }
             }
             Overflow::ConflateByKey => self.conflate(message),
             Overflow::Disconnect if self.is_full_for(message.bytes()) => {
                 self.close(Closed::Overflow { messages: self.entries.len(), bytes: self.bytes });
                 self.lagged += 1;
-                Pushed::Closed
+                PushResult::Closed
             }
             Overflow::PushBack { .. } if self.is_full_for(message.bytes()) => match hold {
-                None => Pushed::Full,
+                None => PushResult::Full,
                 Some(hold) => {
                     self.above += 1;
                     self.above_bytes += message.bytes();
                     self.append(message, hold());
-                    Pushed::Queued { lost: 0 }
+                    PushResult::Queued { lost: 0 }
                 }
             },
             Overflow::Disconnect | Overflow::PushBack { .. } => {
                 self.append(message, None);
-                Pushed::Queued { lost: 0 }
+                PushResult::Queued { lost: 0 }
             }
         }
     }
 
-    fn conflate(&mut self, message: &Message) -> Pushed {
+    fn conflate(&mut self, message: &Message) -> PushResult {
         let key = message.conflation_key();
-        if let Some(&place) = self.places.get(key) {
-            let at =
-                usize::try_from(place - self.front).expect("a waiting entry is within the queue");
+        if let Some(&position) = self.positions.get(key) {
+            let at = usize::try_from(position - self.front)
+                .expect("a waiting entry is within the queue");
             let entry = &mut self.entries[at];
             self.bytes = self.bytes - entry.message.bytes() + message.bytes();
             entry.message = message.clone();
             entry.replaced = entry.replaced.saturating_add(1);
             self.lagged += 1;
             // A newer value may be larger than the one it replaces.
-            return Pushed::Queued { lost: 1 + self.shrink() };
+            return PushResult::Queued { lost: 1 + self.shrink() };
         }
-        let lost = self.make_room(message.bytes());
-        let place = self.front + self.entries.len() as u64;
-        self.places.insert(key.into(), place);
+        let lost = self.evict_for(message.bytes());
+        let position = self.front + self.entries.len() as u64;
+        self.positions.insert(key.into(), position);
         self.append(message, None);
-        Pushed::Queued { lost }
+        PushResult::Queued { lost }
     }
 
     /// Records a gap of `messages` at the current end of the queue.
@@ -232,14 +232,14 @@ impl<H> Queue<H> {
 
     /// Takes the oldest message, with the number lost directly before it. Freed credit is pushed to
     /// `released`.
-    pub(crate) fn take(&mut self, released: &mut Vec<H>) -> Option<Taken> {
+    pub(crate) fn take(&mut self, released: &mut Vec<H>) -> Option<Dequeued> {
         let entry = self.pop_front()?;
         self.takes += 1;
         if self.above > 0 {
             self.release(released);
         }
         let missed = std::mem::take(&mut self.gap) + u64::from(entry.replaced);
-        Some(Taken { message: entry.message, missed })
+        Some(Dequeued { message: entry.message, missed })
     }
 
     /// Releases the credit of messages that arrived above the limit and are now within it.
@@ -330,7 +330,7 @@ impl<H> Queue<H> {
         self.entries.push_back(Entry { message: message.clone(), replaced, hold });
     }
 
-    fn make_room(&mut self, bytes: usize) -> u64 {
+    fn evict_for(&mut self, bytes: usize) -> u64 {
         let mut lost = 0;
         while self.is_full_for(bytes) {
             lost += self.drop_front();
@@ -358,7 +358,7 @@ impl<H> Queue<H> {
         self.bytes -= entry.message.bytes();
         self.front += 1;
         if matches!(self.overflow, Overflow::ConflateByKey) {
-            self.places.remove(entry.message.conflation_key());
+            self.positions.remove(entry.message.conflation_key());
         }
         Some(entry)
     }

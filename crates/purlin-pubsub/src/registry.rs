@@ -1,9 +1,10 @@
 //! The subscribers and routes of each topic, stored so that publishers do not block each other.
 //!
-//! Each topic in use has a [`Slot`] with its own subscribers and a cached [`Route`]: the patterns
-//! that match it and the peers that want it. Slots live in shards by hash of the topic; a publisher
-//! takes one shard's read lock to find its slot, or none when it holds a handle on the slot. The
-//! route is computed once and again only after a change of patterns or of a peer's interest.
+//! Each topic in use has a [`TopicSlot`] with its own subscribers and a cached [`Route`]: the
+//! patterns that match it and the peers that want it. Slots live in shards by hash of the topic; a
+//! publisher takes one shard's read lock to find its slot, or none when it holds a handle on the
+//! slot. The route is computed once and again only after a change of patterns or of a peer's
+//! interest.
 //!
 //! All publishers of a hot topic therefore run in parallel on their own threads. There is no
 //! per-topic task that could become a bottleneck.
@@ -20,7 +21,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use parking_lot::RwLock;
 
-use crate::{peer::Destination, roster::Roster, topic::Topic};
+use crate::{peer::Destination, subscribers::SubscriberList, topic::Topic};
 
 /// A power of two, well above the number of cores that publish at once.
 const SHARDS: usize = 64;
@@ -30,7 +31,7 @@ const SHARDS: usize = 64;
 pub(crate) struct Route {
     /// The route is valid while this equals the hub's generation.
     pub(crate) generation: u64,
-    pub(crate) patterns: Vec<Arc<Roster>>,
+    pub(crate) patterns: Vec<Arc<SubscriberList>>,
     pub(crate) peers: Vec<Destination>,
 }
 
@@ -60,18 +61,18 @@ impl TopicCounts {
 
 /// A topic's subscribers, cached route and counters.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct TopicSlot {
     pub(crate) topic: Topic,
-    pub(crate) roster: Roster,
+    pub(crate) subscribers: SubscriberList,
     pub(crate) route: ArcSwapOption<Route>,
     pub(crate) counts: TopicCounts,
 }
 
-impl Slot {
+impl TopicSlot {
     fn new(topic: Topic) -> Self {
         Self {
             topic,
-            roster: Roster::default(),
+            subscribers: SubscriberList::default(),
             route: ArcSwapOption::empty(),
             counts: TopicCounts::default(),
         }
@@ -80,7 +81,7 @@ impl Slot {
 
 #[derive(Debug)]
 struct Shard {
-    slots: HashMap<Topic, Arc<Slot>>,
+    slots: HashMap<Topic, Arc<TopicSlot>>,
     /// The slot count that triggers the next eviction of idle slots.
     evict_at: usize,
 }
@@ -112,11 +113,11 @@ impl Registry {
         &self.shards[at]
     }
 
-    pub(crate) fn get(&self, topic: &str) -> Option<Arc<Slot>> {
+    pub(crate) fn get(&self, topic: &str) -> Option<Arc<TopicSlot>> {
         self.shard(topic).read().slots.get(topic).cloned()
     }
 
-    pub(crate) fn get_or_insert(&self, topic: &Topic) -> Arc<Slot> {
+    pub(crate) fn get_or_insert(&self, topic: &Topic) -> Arc<TopicSlot> {
         if let Some(slot) = self.get(topic.as_str()) {
             return slot;
         }
@@ -125,7 +126,10 @@ impl Registry {
             shard.evict_idle(self.idle_max_per_shard);
         }
         Arc::clone(
-            shard.slots.entry(topic.clone()).or_insert_with(|| Arc::new(Slot::new(topic.clone()))),
+            shard
+                .slots
+                .entry(topic.clone())
+                .or_insert_with(|| Arc::new(TopicSlot::new(topic.clone()))),
         )
     }
 
@@ -138,14 +142,14 @@ impl Registry {
     }
 
     /// Visits all slots in unspecified order.
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Slot>)) {
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<TopicSlot>)) {
         for shard in &self.shards {
             shard.read().slots.values().for_each(&mut visit);
         }
     }
 
     /// Returns all slots sorted by topic, for operations that need a deterministic order.
-    pub(crate) fn sorted(&self) -> Vec<Arc<Slot>> {
+    pub(crate) fn sorted(&self) -> Vec<Arc<TopicSlot>> {
         let mut slots = Vec::new();
         self.for_each(|slot| slots.push(Arc::clone(slot)));
         slots.sort_by(|a, b| a.topic.cmp(&b.topic));
@@ -161,7 +165,7 @@ impl Shard {
     /// Evicts slots that have no subscriber, handle or publish in progress. An unshared slot can be
     /// cloned only under this shard's lock, so its reference count cannot change during the check.
     fn evict_idle(&mut self, idle_max: usize) {
-        self.slots.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.roster.is_empty());
+        self.slots.retain(|_, slot| Arc::strong_count(slot) > 1 || !slot.subscribers.is_empty());
         // Scanning for every new topic would be too slow, so wait for `idle_max` more topics.
         self.evict_at = self.slots.len() + idle_max.max(1);
     }
@@ -176,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_nobody_holds_are_forgotten_at_the_bound() {
+    fn unused_topics_are_evicted_at_the_limit() {
         let registry = Registry::new(SHARDS * 4);
         let held: Vec<_> = (0..100).map(|n| registry.get_or_insert(&topic(n))).collect();
         for number in 0..10_000 {
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_what_came_since_the_last_sample() {
+    fn a_rate_counts_the_messages_since_the_last_sample() {
         let registry = Registry::new(10);
         let slot = registry.get_or_insert(&topic(1));
         slot.counts.published.store(500, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use purlin_core::NodeId;
 
 use crate::{
-    inbox::Inbox, options::SubscriptionId, pattern::Pattern, queue::Overflow, registry::Slot,
+    inbox::Inbox, options::SubscriptionId, pattern::Pattern, queue::Overflow, registry::TopicSlot,
     topic::Topic,
 };
 
@@ -87,7 +87,7 @@ pub struct TopicStats {
 }
 
 impl TopicStats {
-    pub(crate) fn of(slot: &Slot) -> Self {
+    pub(crate) fn of(slot: &TopicSlot) -> Self {
         let counts = &slot.counts;
         let [rate, published, received, delivered, lost, bytes] = [
             &counts.rate,
@@ -98,7 +98,7 @@ impl TopicStats {
             &counts.bytes,
         ]
         .map(|count| count.load(Ordering::Relaxed));
-        let subscribers = slot.roster.len();
+        let subscribers = slot.subscribers.len();
         Self {
             topic: slot.topic.clone(),
             subscribers,
@@ -112,7 +112,7 @@ impl TopicStats {
     }
 
     /// Returns the sort key for listings, which show the busiest topics first.
-    pub(crate) fn busyness(&self) -> (u64, u64, usize) {
+    pub(crate) fn activity_rank(&self) -> (u64, u64, usize) {
         (self.rate, self.published + self.received, self.subscribers)
     }
 }

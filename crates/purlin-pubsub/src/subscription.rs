@@ -13,7 +13,7 @@ use tokio::task::coop;
 
 use crate::{
     delivery::Delivery,
-    hub::{Hub, Place},
+    hub::{Hub, SubscriptionEntry},
     inbox::Inbox,
     options::SubscriptionId,
     pattern::Pattern,
@@ -31,12 +31,12 @@ use crate::{
 pub struct Subscription {
     inbox: Arc<Inbox>,
     hub: Arc<Hub>,
-    place: Place,
+    entry: SubscriptionEntry,
 }
 
 impl Subscription {
-    pub(crate) fn new(inbox: Arc<Inbox>, hub: Arc<Hub>, place: Place) -> Self {
-        Self { inbox, hub, place }
+    pub(crate) fn new(inbox: Arc<Inbox>, hub: Arc<Hub>, entry: SubscriptionEntry) -> Self {
+        Self { inbox, hub, entry }
     }
 
     /// Waits for the next message. Returns `None` once the subscription has ended and its queue is
@@ -131,7 +131,7 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.hub.unsubscribe(&self.inbox, &self.place);
+        self.hub.unsubscribe(&self.inbox, &self.entry);
     }
 }
 

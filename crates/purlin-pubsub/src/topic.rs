@@ -18,7 +18,8 @@ pub const TOPIC_LEVELS_MAX: usize = 16;
 /// Topics are case-sensitive. Cloning is cheap: clones share one allocation.
 ///
 /// ```
-/// use purlin_pubsub::Topic;
+/// # mod purlin { pub use purlin_pubsub as pubsub; }
+/// use purlin::pubsub::Topic;
 /// let topic: Topic = "orders/eu/created".parse().unwrap();
 /// assert_eq!(topic.levels().count(), 3);
 /// assert!("orders//created".parse::<Topic>().is_err());
@@ -124,7 +125,8 @@ pub enum TopicError {
     },
     /// Whitespace or a control character.
     #[error(
-        "topic {topic:?} holds {character:?} at byte {at}: whitespace and control characters are not allowed"
+        "topic {topic:?} contains {character:?} at byte {at}: whitespace and control characters \
+         are not allowed"
     )]
     Character {
         /// The offending text.
@@ -135,14 +137,15 @@ pub enum TopicError {
         at: usize,
     },
     /// The text contains `*` where a concrete topic is required, such as in a publish.
-    #[error("topic {topic:?} holds '*': wildcards are for subscriptions")]
+    #[error("topic {topic:?} contains '*': wildcards are for subscriptions")]
     Wildcard {
         /// The offending text.
         topic: String,
     },
     /// `*` or `**` beside other characters in one level.
     #[error(
-        "pattern {pattern:?} mixes '*' with other characters in level {level}: a wildcard fills a whole level"
+        "pattern {pattern:?} mixes '*' with other characters in level {level}: a wildcard fills \
+         a whole level"
     )]
     PartialWildcard {
         /// The offending text.
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_names_the_value_and_the_bound() {
+    fn a_topic_error_states_the_violated_rule() {
         let cases = [
             ("", "topic is empty: it needs 1 to 255 bytes"),
             (
@@ -213,9 +216,10 @@ mod tests {
             ("a/", "topic \"a/\" has an empty level at position 2: every level needs a character"),
             (
                 "a b",
-                "topic \"a b\" holds ' ' at byte 1: whitespace and control characters are not allowed",
+                "topic \"a b\" contains ' ' at byte 1: whitespace and control characters are not \
+                 allowed",
             ),
-            ("a/*", "topic \"a/*\" holds '*': wildcards are for subscriptions"),
+            ("a/*", "topic \"a/*\" contains '*': wildcards are for subscriptions"),
         ];
         for (text, sentence) in cases {
             assert_eq!(Topic::parse(text).unwrap_err().to_string(), sentence);

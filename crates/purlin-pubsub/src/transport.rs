@@ -18,14 +18,14 @@ use crate::{
     driver,
     hub::{
         Hub,
-        receive::{Accepted, Arrival},
+        receive::{BatchCredit, InboundMessage},
     },
-    inbox::Hold,
+    inbox::CreditGuard,
     limits::Limits,
     message::Message,
-    peer::{Expected, PeerPort, Unsent},
+    peer::{ExpectedPeers, PeerPort, SendFailure},
     pubsub::PubSub,
-    registry::Slot,
+    registry::TopicSlot,
     wire,
 };
 
@@ -49,7 +49,8 @@ const RUN_BYTES_MAX: u64 = 128 << 10;
 pub enum StartError {
     /// The largest message would not fit through the `stream` channel.
     #[error(
-        "message_bytes_max of {bytes} with {head} for topic and headers exceeds the stream channel's limit {limit}"
+        "message_bytes_max of {bytes} with {head} for topic and headers exceeds the stream \
+         channel's limit {limit}"
     )]
     MessageTooLarge {
         /// The configured maximum payload size.
@@ -88,14 +89,14 @@ impl PubSub {
         // Subscribe to events before listing peers, so that a peer connecting in between is not
         // missed. It may be seen twice.
         let events = transport.events();
-        hub.expect(Box::new(transport.downgrade()));
-        transport.register(SERVICE, Arc::new(Frames { hub: Arc::clone(&hub) }));
+        hub.set_expected_peers(Box::new(transport.downgrade()));
+        transport.register(SERVICE, Arc::new(FrameService { hub: Arc::clone(&hub) }));
         for peer in transport.peers().into_iter().filter(Peer::is_up) {
             hub.peer_up(peer.node(), port(&peer, &clock));
         }
         tokio::spawn(follow(events, Arc::downgrade(&hub)));
         tokio::spawn(driver::announce(Arc::downgrade(&hub)));
-        tokio::spawn(driver::keep(Arc::downgrade(&hub)));
+        tokio::spawn(driver::maintain(Arc::downgrade(&hub)));
         Ok(Self::new(hub))
     }
 }
@@ -108,17 +109,19 @@ async fn follow(mut events: broadcast::Receiver<PeerEvent>, hub: Weak<Hub>) {
         match event {
             Ok(PeerEvent::Up { peer }) => hub.peer_up(peer.node(), port(&peer, hub.clock())),
             // The connection may have been replaced without a `Down` event on this side.
-            Ok(PeerEvent::ChannelUp { peer, channel: ChannelId::CONTROL }) => hub.peer_again(&peer),
+            Ok(PeerEvent::ChannelUp { peer, channel: ChannelId::CONTROL }) => {
+                hub.peer_reconnected(&peer)
+            }
             Ok(PeerEvent::Down { peer, .. }) => hub.peer_down(&peer),
             Ok(_) => {}
             // New peers request our interest themselves, so only known peers need rechecking.
-            Err(RecvError::Lagged(_)) => hub.look_at_peers(),
+            Err(RecvError::Lagged(_)) => hub.resync_peers(),
             Err(RecvError::Closed) => return,
         }
     }
 }
 
-impl Expected for WeakTransport {
+impl ExpectedPeers for WeakTransport {
     fn peers(&self) -> Vec<NodeId> {
         Self::peers(self).iter().map(|peer| peer.node().clone()).collect()
     }
@@ -135,12 +138,12 @@ struct TransportPort {
 }
 
 impl PeerPort for TransportPort {
-    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), Unsent> {
+    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), SendFailure> {
         let sent = self.peer.send(ChannelId::STREAM, SERVICE, KEY, Urgency::Batch, |frame| {
             frame.put(head);
             frame.put(payload);
         });
-        sent.map_err(|error| unsent(&error))
+        sent.map_err(|error| send_failure(&error))
     }
 
     fn send_message_within<'a>(
@@ -148,20 +151,20 @@ impl PeerPort for TransportPort {
         head: &'a [u8],
         payload: &'a [u8],
         within: Duration,
-    ) -> BoxFuture<'a, Result<(), Unsent>> {
+    ) -> BoxFuture<'a, Result<(), SendFailure>> {
         let deadline = Deadline::after(self.clock.now(), within);
         let sent = self.peer.send_wait(ChannelId::STREAM, SERVICE, KEY, deadline, move |frame| {
             frame.put(head);
             frame.put(payload);
         });
-        sent.map(|sent| sent.map_err(|error| unsent(&error))).boxed()
+        sent.map(|sent| sent.map_err(|error| send_failure(&error))).boxed()
     }
 
-    fn send_interest(&self, frame: &[u8]) -> Result<(), Unsent> {
+    fn send_interest(&self, frame: &[u8]) -> Result<(), SendFailure> {
         let sent = self
             .peer
             .send(ChannelId::CONTROL, SERVICE, KEY, Urgency::Now, |payload| payload.put(frame));
-        sent.map_err(|error| unsent(&error))
+        sent.map_err(|error| send_failure(&error))
     }
 
     fn is_up(&self) -> bool {
@@ -169,11 +172,11 @@ impl PeerPort for TransportPort {
     }
 }
 
-fn unsent(error: &SendError) -> Unsent {
+fn send_failure(error: &SendError) -> SendFailure {
     match error {
-        SendError::Full { .. } | SendError::Deadline { .. } => Unsent::Full,
+        SendError::Full { .. } | SendError::Deadline { .. } => SendFailure::Full,
         // This includes a message that exceeds the peer's size limit.
-        _ => Unsent::Unreachable,
+        _ => SendFailure::Unreachable,
     }
 }
 
@@ -195,7 +198,7 @@ struct Batch {
 }
 
 struct Run {
-    slot: Arc<Slot>,
+    slot: Arc<TopicSlot>,
     /// The exclusive end index of the run in the batch's messages.
     end: usize,
     /// The size of the run's frames, as their sender counts it.
@@ -204,12 +207,12 @@ struct Run {
 
 impl Batch {
     /// Whether `hub` may add one more message.
-    fn has_room_for(&self, hub: &Arc<Hub>) -> bool {
+    fn has_capacity_for(&self, hub: &Arc<Hub>) -> bool {
         self.messages.len() < BATCH_MAX
             && self.owner.as_ref().is_none_or(|owner| Arc::ptr_eq(owner, hub))
     }
 
-    fn push(&mut self, hub: &Arc<Hub>, slot: Arc<Slot>, message: Message, bytes: u64) {
+    fn push(&mut self, hub: &Arc<Hub>, slot: Arc<TopicSlot>, message: Message, bytes: u64) {
         self.owner.get_or_insert_with(|| Arc::clone(hub));
         self.messages.push(message);
         let end = self.messages.len();
@@ -233,17 +236,23 @@ impl Batch {
 
     fn deliver(&mut self) {
         let Some(hub) = self.owner.take() else { return };
-        let credit: Option<Hold> = self.credit.take().map(|credit| Arc::new(credit) as Hold);
+        let credit: Option<CreditGuard> =
+            self.credit.take().map(|credit| Arc::new(credit) as CreditGuard);
         let push_back_from = self.messages.first().filter(|_| credit.is_some());
-        let intake = push_back_from.and_then(|message| hub.intake(message.publisher()));
+        let receive_windows =
+            push_back_from.and_then(|message| hub.receive_windows(message.publisher()));
         let mut start = 0;
         for Run { slot, end, bytes } in self.runs.drain(..) {
-            let arrival = Arrival { bytes, intake: intake.as_ref(), credit: credit.as_ref() };
+            let arrival = BatchCredit {
+                bytes,
+                receive_windows: receive_windows.as_ref(),
+                credit: credit.as_ref(),
+            };
             hub.deliver_arrived(&slot, &self.messages[start..end], arrival);
             start = end;
         }
-        if let (Some(intake), Some(message)) = (&intake, self.messages.first()) {
-            hub.flush_allowances_to(message.publisher(), intake);
+        if let (Some(receive_windows), Some(message)) = (&receive_windows, self.messages.first()) {
+            hub.flush_allowances_to(message.publisher(), receive_windows);
         }
         self.messages.clear();
     }
@@ -259,11 +268,11 @@ fn deliver_batch() {
 }
 
 /// Receives pubsub's frames.
-struct Frames {
+struct FrameService {
     hub: Arc<Hub>,
 }
 
-impl Service for Frames {
+impl Service for FrameService {
     fn on_frame(&self, mut frame: Incoming<'_>) {
         let peer = frame.peer();
         if frame.channel() == ChannelId::CONTROL {
@@ -277,12 +286,12 @@ impl Service for Frames {
             self.hub.skip(topic, missed);
             return;
         }
-        let Some(Accepted { slot, message, pushes_back }) =
+        let Some(InboundMessage { slot, message, pushes_back }) =
             self.hub.accept(peer.node(), frame.payload())
         else {
             return;
         };
-        if !BATCH.with_borrow(|batch| batch.has_room_for(&self.hub)) {
+        if !BATCH.with_borrow(|batch| batch.has_capacity_for(&self.hub)) {
             deliver_batch();
         }
         if pushes_back

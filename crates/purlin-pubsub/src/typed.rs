@@ -21,6 +21,10 @@ use crate::{
     subscription::Subscription,
 };
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::NotA;
+
 /// The content type of typed payloads.
 pub const POSTCARD: &str = "application/postcard";
 
@@ -128,8 +132,8 @@ pub struct TypedSubscription<T> {
 /// A payload cannot be decoded as `T`, because the publisher used another type. The message is
 /// consumed.
 #[derive(Debug, thiserror::Error)]
-#[error("message on topic {} is no {expected}: {reason}", delivery.topic())]
-pub struct NotA {
+#[error("message on topic {} cannot be decoded as {expected}: {reason}", delivery.topic())]
+pub struct PayloadError {
     /// The type that was expected.
     pub expected: &'static str,
     /// The decoder's error message.
@@ -143,12 +147,12 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
     /// ended.
     ///
     /// # Errors
-    /// [`NotA`] if the payload cannot be decoded as `T`. The next call continues with the next
-    /// message.
+    /// [`PayloadError`] if the payload cannot be decoded as `T`. The next call continues with the
+    /// next message.
     ///
     /// # Cancel safety
     /// Dropping the future loses no message.
-    pub async fn recv(&mut self) -> Option<Result<(T, Delivery), NotA>> {
+    pub async fn recv(&mut self) -> Option<Result<(T, Delivery), PayloadError>> {
         self.subscription.recv().await.map(decode)
     }
 
@@ -166,19 +170,21 @@ impl<T: DeserializeOwned> TypedSubscription<T> {
 }
 
 impl<T: DeserializeOwned> Stream for TypedSubscription<T> {
-    type Item = Result<(T, Delivery), NotA>;
+    type Item = Result<(T, Delivery), PayloadError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         Pin::new(&mut self.subscription).poll_next(cx).map(|next| next.map(decode))
     }
 }
 
-fn decode<T: DeserializeOwned>(delivery: Delivery) -> Result<(T, Delivery), NotA> {
+fn decode<T: DeserializeOwned>(delivery: Delivery) -> Result<(T, Delivery), PayloadError> {
     match postcard::from_bytes(delivery.payload()) {
         Ok(value) => Ok((value, delivery)),
-        Err(error) => {
-            Err(NotA { expected: std::any::type_name::<T>(), reason: error.to_string(), delivery })
-        }
+        Err(error) => Err(PayloadError {
+            expected: std::any::type_name::<T>(),
+            reason: error.to_string(),
+            delivery,
+        }),
     }
 }
 

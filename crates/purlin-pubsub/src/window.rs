@@ -11,8 +11,8 @@
 //! Each allowance replaces the previous one. The receiver repeats it every second in case one is
 //! lost. A sender that receives none for [`EXPIRES_AFTER`] lifts the limit.
 //!
-//! [`Account`] is the receiver's side (pure), [`Intake`] its lock per peer, [`SendWindow`] the
-//! sender's side.
+//! [`Account`] is the receiver's side (pure), [`ReceiveWindows`] its lock per peer, [`SendWindow`]
+//! the sender's side.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{inbox::Hold, interest::InterestFrame, topic::Topic};
+use crate::{inbox::CreditGuard, interest::InterestFrame, topic::Topic};
 
 /// The transport's credit divided by this is the largest window per topic and sending peer. That is
 /// 2 MiB by default, estimated to be enough that a fast subscriber never waits for a round trip.
@@ -45,7 +45,7 @@ const CREDITS_HELD_MAX: u64 = 2;
 /// The number of consecutive ticks with little backlog after which a limit is lifted. The delay
 /// keeps an intermittently slow topic limited, instead of letting it send the full credit each
 /// time.
-const CALM_TICKS: u32 = 5;
+const LOW_BACKLOG_TICKS: u32 = 5;
 
 /// How long a sender obeys an allowance that is not renewed. Ten times the receiver's tick.
 pub(crate) const EXPIRES_AFTER: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ struct Grant {
     /// the peer received the allowance are deducted here but not by the peer. So the estimate never
     /// exceeds the peer's count for long, and the two cannot deadlock.
     left: u64,
-    calm_ticks: u32,
+    low_backlog_ticks: u32,
 }
 
 impl Account {
@@ -114,7 +114,7 @@ impl Account {
 
     fn allow(&mut self, window: u64) {
         let left = window.saturating_sub(self.held);
-        self.grant.get_or_insert(Grant { left, calm_ticks: 0 }).left = left;
+        self.grant.get_or_insert(Grant { left, low_backlog_ticks: 0 }).left = left;
         self.due = Some(Allowance::Bytes(left));
     }
 
@@ -122,8 +122,9 @@ impl Account {
     /// lets the publisher progress even if the subscriber reads only a few bytes per second.
     fn tick(&mut self, window: u64) {
         let Some(grant) = &mut self.grant else { return };
-        grant.calm_ticks = if self.held < window / 8 { grant.calm_ticks + 1 } else { 0 };
-        if grant.calm_ticks >= CALM_TICKS {
+        grant.low_backlog_ticks =
+            if self.held < window / 8 { grant.low_backlog_ticks + 1 } else { 0 };
+        if grant.low_backlog_ticks >= LOW_BACKLOG_TICKS {
             self.grant = None;
             self.due = Some(Allowance::Unlimited);
             return;
@@ -145,7 +146,7 @@ struct ReceiveWindow {
 }
 
 /// The per-topic receive windows for one peer.
-pub(crate) struct Intake {
+pub(crate) struct ReceiveWindows {
     /// Wakes the task that sends allowances.
     announce: Arc<Notify>,
     /// The transport's credit for the peer.
@@ -161,7 +162,7 @@ pub(crate) struct Intake {
     numbers: AtomicU64,
 }
 
-impl Intake {
+impl ReceiveWindows {
     pub(crate) fn new(announce: Arc<Notify>, credit_bytes: u64) -> Self {
         Self {
             announce,
@@ -199,7 +200,7 @@ impl Intake {
     }
 
     /// Holds `bytes` of `topic` until the last clone of the result is dropped.
-    pub(crate) fn hold(self: &Arc<Self>, topic: &Topic, bytes: u64) -> Hold {
+    pub(crate) fn hold(self: &Arc<Self>, topic: &Topic, bytes: u64) -> CreditGuard {
         let window = {
             let mut windows = self.windows.lock();
             let window = windows.entry(topic.clone()).or_insert_with(|| {
@@ -213,7 +214,7 @@ impl Intake {
         };
         self.held.fetch_add(bytes, Ordering::Relaxed);
         self.change(&window, |account, size| account.hold(0, size));
-        Arc::new(Held { intake: Arc::clone(self), window, bytes })
+        Arc::new(HeldBytes { receive_windows: Arc::clone(self), window, bytes })
     }
 
     fn change(&self, window: &Arc<ReceiveWindow>, change: impl FnOnce(&mut Account, u64)) {
@@ -244,7 +245,7 @@ impl Intake {
         self.count.store(windows.len(), Ordering::Relaxed);
     }
 
-    /// Whether there is anything for [`Intake::take_due`].
+    /// Whether there is anything for [`ReceiveWindows::take_due`].
     pub(crate) fn has_due(&self) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && !self.due.lock().is_empty()
     }
@@ -269,9 +270,9 @@ impl Intake {
     }
 }
 
-impl fmt::Debug for Intake {
+impl fmt::Debug for ReceiveWindows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Intake")
+        f.debug_struct("ReceiveWindows")
             .field("held", &self.held)
             .field("windows", &self.count)
             .finish_non_exhaustive()
@@ -279,16 +280,17 @@ impl fmt::Debug for Intake {
 }
 
 /// Bytes of one topic that a subscriber has not taken yet.
-struct Held {
-    intake: Arc<Intake>,
+struct HeldBytes {
+    receive_windows: Arc<ReceiveWindows>,
     window: Arc<ReceiveWindow>,
     bytes: u64,
 }
 
-impl Drop for Held {
+impl Drop for HeldBytes {
     fn drop(&mut self) {
-        self.intake.held.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.intake.change(&self.window, |account, size| account.release(self.bytes, size));
+        self.receive_windows.held.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.receive_windows
+            .change(&self.window, |account, size| account.release(self.bytes, size));
     }
 }
 

@@ -171,7 +171,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_is_decoded(
+        fn a_message_frame_round_trips(
             topic in "[a-z/]{1,40}",
             stamp in any::<[u8; 16]>(),
             pairs in proptest::collection::vec(("[a-z-]{1,12}", ".{0,20}"), 0..5),
@@ -192,7 +192,7 @@ mod tests {
         }
 
         #[test]
-        fn junk_is_refused_without_a_panic(frame in proptest::collection::vec(any::<u8>(), 0..64), force in any::<bool>()) {
+        fn decoding_random_bytes_never_panics(frame in proptest::collection::vec(any::<u8>(), 0..64), force in any::<bool>()) {
             let mut frame = frame;
             if force && let Some(first) = frame.first_mut() {
                 *first = VERSION << 4 | HAS_HEADERS;
@@ -212,16 +212,20 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn an_unknown_frame_version_is_reported() {
         assert_eq!(decode(&[0x20, 0, 0]), Err(DecodeError::Version(2)));
     }
 
     #[test]
-    fn a_gap_is_no_message_and_a_message_no_gap() {
+    fn a_gap_frame_is_decoded_only_as_a_gap() {
         let gap = encode_gap("a/b", 7);
         assert_eq!(decode_gap(&gap), Some(("a/b", 7)));
         assert_eq!(decode(&gap), Err(DecodeError::Version(2)));
         assert_eq!(decode_gap(&gap[..5]), None);
+    }
+
+    #[test]
+    fn a_message_frame_is_not_decoded_as_a_gap() {
         let mut message = Vec::new();
         encode_head("a/b", HlcTimestamp::from_bytes([7; 16]), &Headers::default(), &mut message);
         assert_eq!(decode_gap(&message), None);

@@ -31,7 +31,7 @@ impl Hub {
         for inbox in watched.iter().filter(|inbox| inbox.close_if_stalled(now)) {
             self.totals.stalled.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(subscription = %inbox.id, pattern = %inbox.pattern, metadata = %inbox.metadata,
-                "ended a push-back subscription that received nothing with a full queue");
+                "ended a push-back subscription that stopped reading its full queue");
         }
     }
 
@@ -72,7 +72,9 @@ impl Hub {
     pub(crate) fn topics(&self, limit: usize) -> Vec<TopicStats> {
         let mut topics = Vec::new();
         self.registry.for_each(|slot| topics.push(TopicStats::of(slot)));
-        topics.sort_by(|a, b| b.busyness().cmp(&a.busyness()).then_with(|| a.topic.cmp(&b.topic)));
+        topics.sort_by(|a, b| {
+            b.activity_rank().cmp(&a.activity_rank()).then_with(|| a.topic.cmp(&b.topic))
+        });
         topics.truncate(limit);
         topics
     }
@@ -80,8 +82,8 @@ impl Hub {
     pub(crate) fn subscriptions(&self, limit: usize) -> Vec<SubscriptionStats> {
         let mut all: Vec<Arc<Inbox>> = Vec::new();
         let mut list = |inbox: &Arc<Inbox>| all.push(Arc::clone(inbox));
-        self.registry.for_each(|slot| slot.roster.for_each(&mut list));
-        self.tables.read().patterns.for_each(|roster| roster.for_each(&mut list));
+        self.registry.for_each(|slot| slot.subscribers.for_each(&mut list));
+        self.tables.read().patterns.for_each(|subscribers| subscribers.for_each(&mut list));
         all.sort_by_key(|inbox| inbox.id);
         all.iter().take(limit).map(|inbox| SubscriptionStats::of(inbox)).collect()
     }

@@ -11,12 +11,12 @@ use purlin_core::NodeId;
 use crate::{
     hub::{Hub, PeerEntry},
     interest::{InterestFrame, InterestLimits, PeerInterest},
-    peer::{Expected, PeerLink, PeerPort},
-    window::Intake,
+    peer::{ExpectedPeers, PeerLink, PeerPort},
+    window::ReceiveWindows,
 };
 
 /// How often `propagated` rechecks which peers it must wait for.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const PEER_RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Hub {
     /// Handles a peer that connected or reconnected, and requests its interest.
@@ -26,8 +26,8 @@ impl Hub {
             match tables.peers.get_mut(node) {
                 // The peer may have disconnected unnoticed, leaving its old port unusable.
                 Some(entry) => {
-                    entry.link = Arc::new(entry.link.through(port));
-                    entry.interest.doubt();
+                    entry.link = Arc::new(entry.link.with_port(port));
+                    entry.interest.mark_stale();
                     self.invalidate_all();
                 }
                 None => drop(tables.peers.insert(node.clone(), self.peer_entry(node, port))),
@@ -43,9 +43,9 @@ impl Hub {
 
     /// Handles a replaced connection by requesting the peer's interest again. If the peer had lost
     /// the old connection, it sends no interest changes until it is asked.
-    pub(crate) fn peer_again(&self, node: &NodeId) {
+    pub(crate) fn peer_reconnected(&self, node: &NodeId) {
         match self.tables.write().peers.get_mut(node) {
-            Some(entry) => entry.interest.doubt(),
+            Some(entry) => entry.interest.mark_stale(),
             // The peer is new, so `peer_up` handles it.
             None => return,
         }
@@ -72,16 +72,16 @@ impl Hub {
 
     /// Recovers from missed peer events. Requests the interest of connected peers again and removes
     /// the others.
-    pub(crate) fn look_at_peers(&self) {
-        let mut gone = Vec::new();
+    pub(crate) fn resync_peers(&self) {
+        let mut disconnected = Vec::new();
         for (node, peer) in &mut self.tables.write().peers {
             if peer.link.port.is_up() {
-                peer.interest.doubt();
+                peer.interest.mark_stale();
             } else {
-                gone.push(node.clone());
+                disconnected.push(node.clone());
             }
         }
-        gone.iter().for_each(|node| self.peer_down(node));
+        disconnected.iter().for_each(|node| self.peer_down(node));
         self.announce.notify_one();
     }
 
@@ -99,17 +99,20 @@ impl Hub {
             return;
         };
         match frame {
-            InterestFrame::Ask => {
+            InterestFrame::SnapshotRequest => {
                 {
                     let mut tables = self.tables.write();
                     let entry = tables
                         .peers
                         .entry(from.clone())
                         .or_insert_with(|| self.peer_entry(from, port()));
-                    if InterestFrame::understands_windows(bytes) {
-                        entry.link.understands_windows();
-                        entry.intake.get_or_insert_with(|| {
-                            Arc::new(Intake::new(Arc::clone(&self.announce), self.credit_bytes))
+                    if InterestFrame::supports_windows(bytes) {
+                        entry.link.supports_windows();
+                        entry.receive_windows.get_or_insert_with(|| {
+                            Arc::new(ReceiveWindows::new(
+                                Arc::clone(&self.announce),
+                                self.credit_bytes,
+                            ))
                         });
                     }
                 }
@@ -120,12 +123,12 @@ impl Hub {
                 }
                 self.announce.notify_one();
             }
-            InterestFrame::Known { version } => {
+            InterestFrame::Ack { version } => {
                 self.announcer.lock().known(now, from, version);
                 self.settled.notify_waiters();
             }
             InterestFrame::Allow { topic, number, bytes } => {
-                self.allowed(now, from, &topic, number, bytes);
+                self.apply_allowance(now, from, &topic, number, bytes);
             }
             frame @ (InterestFrame::Snapshot { .. } | InterestFrame::Delta { .. }) => {
                 let mut tables = self.tables.write();
@@ -143,9 +146,9 @@ impl Hub {
                 }
                 let link = Arc::clone(&entry.link);
                 drop(tables);
-                if let Some(answer) = applied.answer {
+                if let Some(reply) = applied.reply {
                     // If this send fails, the peer announces again or we ask again.
-                    link.send_interest(&answer);
+                    link.send_interest(&reply);
                 }
             }
         }
@@ -156,7 +159,7 @@ impl Hub {
         PeerEntry {
             link: Arc::new(PeerLink::new(node.clone(), port)),
             interest: PeerInterest::new(limits),
-            intake: None,
+            receive_windows: None,
             limited: BTreeMap::new(),
         }
     }
@@ -174,12 +177,13 @@ impl Hub {
             }
         }
         drop(announcer);
-        let mut questions = Vec::new();
+        let mut requests = Vec::new();
         for peer in self.tables.write().peers.values_mut() {
-            questions
-                .extend(peer.interest.question(now).map(|frame| (Arc::clone(&peer.link), frame)));
+            requests.extend(
+                peer.interest.snapshot_request(now).map(|frame| (Arc::clone(&peer.link), frame)),
+            );
         }
-        for (link, frame) in questions {
+        for (link, frame) in requests {
             // A lost request is repeated later.
             link.send_interest(&frame);
         }
@@ -187,8 +191,8 @@ impl Hub {
 
     /// Sets the source of the peers that `propagated` waits for besides connected ones. Call it
     /// once at startup.
-    pub(crate) fn expect(&self, expected: Box<dyn Expected>) {
-        assert!(self.expected.set(expected).is_ok(), "a hub is started once");
+    pub(crate) fn set_expected_peers(&self, expected: Box<dyn ExpectedPeers>) {
+        assert!(self.expected.set(expected).is_ok(), "the expected peers are set once");
     }
 
     /// See [`Subscription::propagated`](crate::Subscription::propagated).
@@ -199,12 +203,12 @@ impl Hub {
             loop {
                 let mut settled = std::pin::pin!(self.settled.notified());
                 settled.as_mut().enable();
-                let expected = self.expected.get().map(|who| who.peers()).unwrap_or_default();
-                if self.announcer.lock().is_known_everywhere(version, &expected) {
+                let expected = self.expected.get().map(|source| source.peers()).unwrap_or_default();
+                if self.announcer.lock().is_acknowledged_by_all(version, &expected) {
                     return;
                 }
                 // Poll, because no event reports the removal of a peer that never connected.
-                drop(tokio::time::timeout(LOOK_AGAIN_AFTER, settled).await);
+                drop(tokio::time::timeout(PEER_RECHECK_INTERVAL, settled).await);
             }
         };
         tokio::time::timeout(within, known).await.is_ok()

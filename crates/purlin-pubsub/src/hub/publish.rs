@@ -13,12 +13,12 @@ use crate::{
     delivery::Published,
     error::PublishError,
     hub::Hub,
-    inbox::{Inbox, Tally},
+    inbox::{DeliveryCounts, Inbox},
     message::{Message, Publication},
     options::SubscriptionId,
-    peer::{Destination, Unsent},
-    queue::Pushed,
-    registry::{Route, Slot},
+    peer::{Destination, SendFailure},
+    queue::PushResult,
+    registry::{Route, TopicSlot},
     wire,
 };
 
@@ -29,7 +29,7 @@ thread_local! {
 
 /// The nodes that a publish targets.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Reach<'a> {
+pub(crate) enum Scope<'a> {
     Cluster,
     Local,
     Node(&'a NodeId),
@@ -37,7 +37,7 @@ pub(crate) enum Reach<'a> {
 
 /// The receivers that refused a message because they were full. A waiting publisher retries them.
 #[derive(Debug, Default)]
-pub(crate) struct Refused {
+pub(crate) struct FullReceivers {
     peers: Vec<Destination>,
     inboxes: Vec<Arc<Inbox>>,
     message: Option<Message>,
@@ -48,11 +48,11 @@ impl Hub {
     /// are added to `refused` if the caller wants to wait for them.
     pub(crate) fn publish(
         &self,
-        slot: &Slot,
+        slot: &TopicSlot,
         publication: Publication,
-        reach: Reach<'_>,
+        scope: Scope<'_>,
         skip: Option<SubscriptionId>,
-        mut refused: Option<&mut Refused>,
+        mut refused: Option<&mut FullReceivers>,
     ) -> Result<Published, PublishError> {
         let (payload, headers) = publication.into_parts();
         self.check(&payload)?;
@@ -69,8 +69,8 @@ impl Hub {
             }
             match peer.send(&slot.topic, &head, &payload) {
                 Ok(()) => published.nodes += 1,
-                Err(Unsent::Unreachable) => published.unreachable += 1,
-                Err(Unsent::Full) => {
+                Err(SendFailure::Unreachable) => published.unreachable += 1,
+                Err(SendFailure::Full) => {
                     published.full += 1;
                     match &mut refused {
                         Some(refused) => refused.peers.push(peer.clone()),
@@ -80,18 +80,18 @@ impl Hub {
             }
         };
         let mut here = true;
-        match reach {
-            Reach::Cluster => route.peers.iter().for_each(send),
-            Reach::Local => {}
-            Reach::Node(node) if *node == self.node => {}
-            Reach::Node(node) => {
+        match scope {
+            Scope::Cluster => route.peers.iter().for_each(send),
+            Scope::Local => {}
+            Scope::Node(node) if *node == self.node => {}
+            Scope::Node(node) => {
                 here = false;
                 self.destination(node, slot)?.iter().for_each(&mut send);
             }
         }
         HEAD.set(head);
         let bytes = payload.len() as u64;
-        let has_local = here && !(slot.roster.is_empty() && route.patterns.is_empty());
+        let has_local = here && !(slot.subscribers.is_empty() && route.patterns.is_empty());
         if has_local || refused.as_ref().is_some_and(|refused| !refused.peers.is_empty()) {
             let message =
                 Message::new(slot.topic.clone(), payload, headers, self.node.clone(), published_at);
@@ -121,7 +121,11 @@ impl Hub {
 
     /// Returns the destination for `node` if it has subscribers for the topic. Fails if `node` is
     /// not a peer.
-    fn destination(&self, node: &NodeId, slot: &Slot) -> Result<Option<Destination>, PublishError> {
+    fn destination(
+        &self,
+        node: &NodeId,
+        slot: &TopicSlot,
+    ) -> Result<Option<Destination>, PublishError> {
         let tables = self.tables.read();
         let peer = tables.peers.get(node).ok_or_else(|| PublishError::NotAPeer(node.clone()))?;
         Ok(peer.interest.wants(slot.topic.as_str()).then(|| peer.destination(&slot.topic)))
@@ -129,25 +133,25 @@ impl Hub {
 
     fn deliver(
         &self,
-        slot: &Slot,
+        slot: &TopicSlot,
         route: &Route,
         message: &Message,
         skip: Option<SubscriptionId>,
         published: &mut Published,
-        mut refused: Option<&mut Refused>,
+        mut refused: Option<&mut FullReceivers>,
     ) {
-        let mut tally = Tally::default();
+        let mut counts = DeliveryCounts::default();
         let mut push = |inbox: &Arc<Inbox>| {
             if skip == Some(inbox.id) {
                 return;
             }
             match inbox.push(message) {
-                Pushed::Queued { lost } => {
-                    tally.queued += 1;
-                    tally.lost += lost;
+                PushResult::Queued { lost } => {
+                    counts.queued += 1;
+                    counts.lost += lost;
                 }
-                Pushed::Closed => tally.lost += 1,
-                Pushed::Full => {
+                PushResult::Closed => counts.lost += 1,
+                PushResult::Full => {
                     published.full += 1;
                     match &mut refused {
                         Some(refused) => refused.inboxes.push(Arc::clone(inbox)),
@@ -156,24 +160,24 @@ impl Hub {
                 }
             }
         };
-        slot.roster.for_each(&mut push);
-        route.patterns.iter().for_each(|roster| roster.for_each(&mut push));
+        slot.subscribers.for_each(&mut push);
+        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut push));
         published.subscribers +=
-            usize::try_from(tally.queued).expect("counts subscribers in memory");
-        self.count_deliveries(slot, tally);
+            usize::try_from(counts.queued).expect("counts subscribers in memory");
+        self.count_deliveries(slot, counts);
     }
 
     /// Publishes, and waits up to `within` for full receivers to accept the message.
     pub(crate) async fn publish_within(
         &self,
-        slot: &Slot,
+        slot: &TopicSlot,
         publication: Publication,
-        reach: Reach<'_>,
+        scope: Scope<'_>,
         skip: Option<SubscriptionId>,
         within: Duration,
     ) -> Result<Published, PublishError> {
-        let mut refused = Refused::default();
-        let mut published = self.publish(slot, publication, reach, skip, Some(&mut refused))?;
+        let mut refused = FullReceivers::default();
+        let mut published = self.publish(slot, publication, scope, skip, Some(&mut refused))?;
         let Some(message) = refused.message.take().filter(|_| published.full > 0) else {
             // A publisher that never has to wait must still yield to other tasks.
             tokio::task::coop::consume_budget().await;
@@ -191,7 +195,7 @@ impl Hub {
 
     async fn wait_for_peers(
         &self,
-        slot: &Slot,
+        slot: &TopicSlot,
         message: &Message,
         peers: &[Destination],
         deadline: Deadline,
@@ -211,38 +215,38 @@ impl Hub {
             let left = deadline.remaining(self.clock.now()).unwrap_or_default();
             match peer.send_within(&slot.topic, &head, message.payload(), left).await {
                 Ok(()) => published.nodes += 1,
-                Err(Unsent::Full) => {
+                Err(SendFailure::Full) => {
                     published.full += 1;
                     peer.link.skipped(&slot.topic);
                 }
-                Err(Unsent::Unreachable) => published.unreachable += 1,
+                Err(SendFailure::Unreachable) => published.unreachable += 1,
             }
         }
     }
 
     async fn wait_for_inboxes(
         &self,
-        slot: &Slot,
+        slot: &TopicSlot,
         message: &Message,
         inboxes: &[Arc<Inbox>],
         deadline: Deadline,
         published: &mut Published,
     ) {
-        let mut tally = Tally::default();
+        let mut counts = DeliveryCounts::default();
         for inbox in inboxes {
             let left = deadline.remaining(self.clock.now()).unwrap_or_default();
-            match tokio::time::timeout(left, inbox.push_when_room(message)).await {
-                Ok(Pushed::Queued { .. }) => {
-                    tally.queued += 1;
+            match tokio::time::timeout(left, inbox.push_waiting(message)).await {
+                Ok(PushResult::Queued { .. }) => {
+                    counts.queued += 1;
                     published.subscribers += 1;
                 }
-                Ok(Pushed::Closed) => tally.lost += 1,
-                Ok(Pushed::Full) | Err(_) => {
+                Ok(PushResult::Closed) => counts.lost += 1,
+                Ok(PushResult::Full) | Err(_) => {
                     published.full += 1;
                     inbox.skip(1);
                 }
             }
         }
-        self.count_deliveries(slot, tally);
+        self.count_deliveries(slot, counts);
     }
 }

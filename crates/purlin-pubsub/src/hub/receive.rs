@@ -10,18 +10,18 @@ use purlin_core::{NodeId, hlc::NodeTag};
 
 use crate::{
     hub::Hub,
-    inbox::{Hold, Inbox, Tally},
+    inbox::{CreditGuard, DeliveryCounts, Inbox},
     message::Message,
-    registry::Slot,
+    registry::TopicSlot,
     topic::Topic,
-    window::Intake,
+    window::ReceiveWindows,
     wire,
 };
 
 /// A message from a peer that has at least one local subscriber.
 #[derive(Debug)]
-pub(crate) struct Accepted {
-    pub(crate) slot: Arc<Slot>,
+pub(crate) struct InboundMessage {
+    pub(crate) slot: Arc<TopicSlot>,
     pub(crate) message: Message,
     /// A subscriber may have to keep the sender's credit.
     pub(crate) pushes_back: bool,
@@ -29,21 +29,21 @@ pub(crate) struct Accepted {
 
 /// The flow control state for a batch of messages from one peer.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Arrival<'a> {
+pub(crate) struct BatchCredit<'a> {
     /// The batch's size as the sender counts it against its allowance.
     pub(crate) bytes: u64,
     /// The per-topic accounting, if the sender supports windows.
-    pub(crate) intake: Option<&'a Arc<Intake>>,
+    pub(crate) receive_windows: Option<&'a Arc<ReceiveWindows>>,
     /// The transport's credit, if subscribers may have to hold it.
-    pub(crate) credit: Option<&'a Hold>,
+    pub(crate) credit: Option<&'a CreditGuard>,
 }
 
-impl Arrival<'_> {
+impl BatchCredit<'_> {
     /// Returns the credit that a subscriber holds while the batch is above its queue limit.
-    fn hold(&self, topic: &Topic) -> Option<Hold> {
-        let Some(intake) = self.intake else { return self.credit.cloned() };
-        let is_full = intake.is_full();
-        let hold = intake.hold(topic, self.bytes);
+    fn hold(&self, topic: &Topic) -> Option<CreditGuard> {
+        let Some(receive_windows) = self.receive_windows else { return self.credit.cloned() };
+        let is_full = receive_windows.is_full();
+        let hold = receive_windows.hold(topic, self.bytes);
         match self.credit.filter(|_| is_full) {
             Some(credit) => Some(Arc::new((hold, Arc::clone(credit)))),
             None => Some(hold),
@@ -54,7 +54,7 @@ impl Arrival<'_> {
 impl Hub {
     /// Decodes a message frame from `from`. Returns `None` if it is malformed or has no local
     /// subscriber.
-    pub(crate) fn accept(&self, from: &NodeId, frame: &[u8]) -> Option<Accepted> {
+    pub(crate) fn accept(&self, from: &NodeId, frame: &[u8]) -> Option<InboundMessage> {
         self.totals.received.fetch_add(1, Ordering::Relaxed);
         let decoded = match wire::decode(frame) {
             Ok(decoded) => decoded,
@@ -74,24 +74,24 @@ impl Hub {
             },
         };
         let route = self.route(&slot);
-        if slot.roster.is_empty() && route.patterns.is_empty() {
+        if slot.subscribers.is_empty() && route.patterns.is_empty() {
             // The peer sent this message before it learned of the unsubscribe.
             self.totals.unwanted.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let pushes_back =
-            slot.roster.pushes_back() || route.patterns.iter().any(|roster| roster.pushes_back());
+        let pushes_back = slot.subscribers.pushes_back()
+            || route.patterns.iter().any(|subscribers| subscribers.pushes_back());
         let payload = Bytes::copy_from_slice(&frame[decoded.payload_at..]);
         slot.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
         let published_at = decoded.published_at(NodeTag::of(from));
         let message =
             Message::new(slot.topic.clone(), payload, decoded.headers, from.clone(), published_at);
-        Some(Accepted { slot, message, pushes_back })
+        Some(InboundMessage { slot, message, pushes_back })
     }
 
     /// Returns the per-topic accounting for `from`, if that node supports windows.
-    pub(crate) fn intake(&self, from: &NodeId) -> Option<Arc<Intake>> {
-        self.tables.read().peers.get(from)?.intake.clone()
+    pub(crate) fn receive_windows(&self, from: &NodeId) -> Option<Arc<ReceiveWindows>> {
+        self.tables.read().peers.get(from)?.receive_windows.clone()
     }
 
     /// Records that a peer skipped `missed` messages of a topic because its connection or window
@@ -99,18 +99,23 @@ impl Hub {
     pub(crate) fn skip(&self, topic: &str, missed: u64) {
         let Some(slot) = self.registry.get(topic) else { return };
         let route = self.route(&slot);
-        let mut tally = Tally::default();
+        let mut counts = DeliveryCounts::default();
         let mut skip = |inbox: &Arc<Inbox>| {
             inbox.skip(missed);
-            tally.lost = tally.lost.saturating_add(missed);
+            counts.lost = counts.lost.saturating_add(missed);
         };
-        slot.roster.for_each(&mut skip);
-        route.patterns.iter().for_each(|roster| roster.for_each(&mut skip));
-        self.count_deliveries(&slot, tally);
+        slot.subscribers.for_each(&mut skip);
+        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut skip));
+        self.count_deliveries(&slot, counts);
     }
 
     /// Delivers messages of one topic and one peer that arrived together.
-    pub(crate) fn deliver_arrived(&self, slot: &Slot, batch: &[Message], arrival: Arrival<'_>) {
+    pub(crate) fn deliver_arrived(
+        &self,
+        slot: &TopicSlot,
+        batch: &[Message],
+        arrival: BatchCredit<'_>,
+    ) {
         let Some(last) = batch.last() else { return };
         // The clock needs only the newest timestamp. If that is too far ahead, the clock ignores
         // it, but the messages are still delivered.
@@ -118,17 +123,17 @@ impl Hub {
             self.totals.clock_ahead.fetch_add(1, Ordering::Relaxed);
         }
         let route = self.route(slot);
-        let mut tally = Tally::default();
-        if let Some(intake) = arrival.intake {
-            intake.arrived(&slot.topic, arrival.bytes);
+        let mut counts = DeliveryCounts::default();
+        if let Some(receive_windows) = arrival.receive_windows {
+            receive_windows.arrived(&slot.topic, arrival.bytes);
         }
         // Create the hold lazily, because usually no subscriber is above its limit.
         let hold = OnceCell::new();
         let hold = || hold.get_or_init(|| arrival.hold(&slot.topic)).clone();
-        let mut push = |inbox: &Arc<Inbox>| inbox.push_arrived(batch, &hold, &mut tally);
-        slot.roster.for_each(&mut push);
-        route.patterns.iter().for_each(|roster| roster.for_each(&mut push));
+        let mut push = |inbox: &Arc<Inbox>| inbox.push_arrived(batch, &hold, &mut counts);
+        slot.subscribers.for_each(&mut push);
+        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut push));
         slot.counts.received.fetch_add(batch.len() as u64, Ordering::Relaxed);
-        self.count_deliveries(slot, tally);
+        self.count_deliveries(slot, counts);
     }
 }

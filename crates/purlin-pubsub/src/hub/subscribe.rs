@@ -4,12 +4,12 @@ use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     error::SubscribeError,
-    hub::{Hub, Place},
+    hub::{Hub, SubscriptionEntry},
     inbox::Inbox,
     options::{METADATA_BYTES_MAX, SubscribeOptions, SubscriptionId},
     pattern::Pattern,
     queue::Closed,
-    roster::Roster,
+    subscribers::SubscriberList,
     subscription::Subscription,
 };
 
@@ -36,11 +36,11 @@ impl Hub {
             self.push_back.lock().push(Arc::downgrade(&inbox));
         }
         // Register before announcing, so that a peer's first message finds the subscription.
-        let place = self.list(&inbox);
+        let entry = self.list(&inbox);
         if self.announcer.lock().subscribed(&inbox.pattern) {
             self.announce.notify_one();
         }
-        let subscription = Subscription::new(inbox, Arc::clone(self), place);
+        let subscription = Subscription::new(inbox, Arc::clone(self), entry);
         // A concurrent shutdown may have missed this subscription.
         if self.closed.load(Ordering::Acquire) {
             return Err(SubscribeError::ShutDown);
@@ -48,37 +48,37 @@ impl Hub {
         Ok(subscription)
     }
 
-    fn list(&self, inbox: &Arc<Inbox>) -> Place {
+    fn list(&self, inbox: &Arc<Inbox>) -> SubscriptionEntry {
         if let Some(topic) = inbox.pattern.as_topic() {
             let slot = self.slot(&topic);
-            slot.roster.add(Arc::clone(inbox));
-            return Place::Topic(slot);
+            slot.subscribers.add(Arc::clone(inbox));
+            return SubscriptionEntry::Topic(slot);
         }
         let mut tables = self.tables.write();
         match tables.patterns.get(&inbox.pattern) {
-            Some(roster) => roster.add(Arc::clone(inbox)),
+            Some(subscribers) => subscribers.add(Arc::clone(inbox)),
             None => {
-                let roster = Arc::new(Roster::default());
-                roster.add(Arc::clone(inbox));
-                tables.patterns.insert(&inbox.pattern, roster);
+                let subscribers = Arc::new(SubscriberList::default());
+                subscribers.add(Arc::clone(inbox));
+                tables.patterns.insert(&inbox.pattern, subscribers);
                 self.invalidate_all();
             }
         }
-        Place::Pattern
+        SubscriptionEntry::Pattern
     }
 
-    pub(crate) fn unsubscribe(&self, inbox: &Arc<Inbox>, place: &Place) {
+    pub(crate) fn unsubscribe(&self, inbox: &Arc<Inbox>, entry: &SubscriptionEntry) {
         inbox.close(Closed::Unsubscribed);
-        match place {
-            Place::Topic(slot) => slot.roster.remove(inbox),
-            Place::Pattern => {
+        match entry {
+            SubscriptionEntry::Topic(slot) => slot.subscribers.remove(inbox),
+            SubscriptionEntry::Pattern => {
                 let mut tables = self.tables.write();
-                let roster = tables
+                let subscribers = tables
                     .patterns
                     .get(&inbox.pattern)
                     .expect("a pattern stays while it has subscribers");
-                roster.remove(inbox);
-                if roster.is_empty() {
+                subscribers.remove(inbox);
+                if subscribers.is_empty() {
                     tables.patterns.remove(&inbox.pattern);
                     self.invalidate_all();
                 }
@@ -94,10 +94,11 @@ impl Hub {
     pub(crate) fn shut_down(&self) {
         self.closed.store(true, Ordering::Release);
         for slot in self.registry.sorted() {
-            slot.roster.for_each(|inbox| inbox.close(Closed::ShutDown));
+            slot.subscribers.for_each(|inbox| inbox.close(Closed::ShutDown));
         }
-        let everything =
-            |roster: &Arc<Roster>| roster.for_each(|inbox| inbox.close(Closed::ShutDown));
+        let everything = |subscribers: &Arc<SubscriberList>| {
+            subscribers.for_each(|inbox| inbox.close(Closed::ShutDown))
+        };
         self.tables.read().patterns.for_each(everything);
         self.announcer.lock().withdraw();
         self.flush_interest();

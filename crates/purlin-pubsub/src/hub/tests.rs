@@ -3,12 +3,12 @@ use std::{collections::VecDeque, num::NonZeroUsize, time::Duration};
 use futures_util::{StreamExt, future::BoxFuture};
 use purlin_core::{Incarnation, NodeName, SystemClock};
 
-use super::{receive::Arrival, *};
+use super::{receive::BatchCredit, *};
 use crate::{
     Closed, Delivery, Overflow, PubSub, Publication, PublishError, Published, SubscribeError,
     SubscribeOptions, Subscription,
     interest::InterestFrame,
-    peer::{PeerPort, Unsent},
+    peer::{PeerPort, SendFailure},
     wire,
 };
 
@@ -27,7 +27,7 @@ enum Frame {
 struct Pipe {
     frames: VecDeque<(NodeId, NodeId, Frame)>,
     messages_max: Option<usize>,
-    cut: bool,
+    is_partitioned: bool,
 }
 
 type Pipes = Arc<Mutex<Pipe>>;
@@ -40,14 +40,14 @@ struct PipePort {
 }
 
 impl PeerPort for PipePort {
-    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), Unsent> {
+    fn send_message(&self, head: &[u8], payload: &[u8]) -> Result<(), SendFailure> {
         let mut pipe = self.pipe.lock();
-        let on_the_way = pipe
+        let in_flight = pipe
             .frames
             .iter()
             .filter(|(_, to, frame)| *to == self.to && matches!(frame, Frame::Message(_)));
-        if pipe.messages_max.is_some_and(|max| on_the_way.count() >= max) {
-            return Err(Unsent::Full);
+        if pipe.messages_max.is_some_and(|max| in_flight.count() >= max) {
+            return Err(SendFailure::Full);
         }
         pipe.frames.push_back((
             self.from.clone(),
@@ -62,18 +62,18 @@ impl PeerPort for PipePort {
         head: &'a [u8],
         payload: &'a [u8],
         within: Duration,
-    ) -> BoxFuture<'a, Result<(), Unsent>> {
+    ) -> BoxFuture<'a, Result<(), SendFailure>> {
         Box::pin(async move {
             let sent = async {
                 while self.send_message(head, payload).is_err() {
                     tokio::task::yield_now().await;
                 }
             };
-            tokio::time::timeout(within, sent).await.map_err(|_elapsed| Unsent::Full)
+            tokio::time::timeout(within, sent).await.map_err(|_elapsed| SendFailure::Full)
         })
     }
 
-    fn send_interest(&self, frame: &[u8]) -> Result<(), Unsent> {
+    fn send_interest(&self, frame: &[u8]) -> Result<(), SendFailure> {
         self.pipe.lock().frames.push_back((
             self.from.clone(),
             self.to.clone(),
@@ -83,17 +83,17 @@ impl PeerPort for PipePort {
     }
 
     fn is_up(&self) -> bool {
-        !self.pipe.lock().cut
+        !self.pipe.lock().is_partitioned
     }
 }
 
 /// A few nodes in one thread, connected by pipes that deliver frames only on request.
-struct World {
+struct TestCluster {
     hubs: BTreeMap<NodeId, Arc<Hub>>,
     pipe: Pipes,
 }
 
-impl World {
+impl TestCluster {
     fn of(names: &[&str]) -> Self {
         Self::with_limits(names, &Limits::default())
     }
@@ -103,12 +103,12 @@ impl World {
         let hub = |name: &&str| {
             (node(name), Arc::new(Hub::new(node(name), limits.clone(), Arc::clone(&clock))))
         };
-        let world = Self { hubs: names.iter().map(hub).collect(), pipe: Pipes::default() };
+        let cluster = Self { hubs: names.iter().map(hub).collect(), pipe: Pipes::default() };
         for name in names {
-            world.connect_all(name);
+            cluster.connect_all(name);
         }
-        world.settle();
-        world
+        cluster.settle();
+        cluster
     }
 
     fn connect_all(&self, name: &str) {
@@ -121,14 +121,14 @@ impl World {
 
     fn disconnect_all(&self, name: &str) {
         let me = node(name);
-        self.pipe.lock().cut = true;
+        self.pipe.lock().is_partitioned = true;
         for other in self.hubs.keys().filter(|other| **other != me) {
             self.hubs[&me].peer_down(other);
             self.hubs[other].peer_down(&me);
         }
         let mut pipe = self.pipe.lock();
         pipe.frames.retain(|(from, to, _)| *from != me && *to != me);
-        pipe.cut = false;
+        pipe.is_partitioned = false;
     }
 
     fn port(&self, from: &NodeId, to: &NodeId) -> Box<dyn PeerPort> {
@@ -150,8 +150,12 @@ impl World {
                     if let Some((topic, missed)) = wire::decode_gap(&frame) {
                         hub.skip(topic, missed);
                     } else if let Some(accepted) = hub.accept(&from, &frame) {
-                        let intake = hub.intake(&from);
-                        let arrival = Arrival { bytes, intake: intake.as_ref(), credit: None };
+                        let receive_windows = hub.receive_windows(&from);
+                        let arrival = BatchCredit {
+                            bytes,
+                            receive_windows: receive_windows.as_ref(),
+                            credit: None,
+                        };
                         hub.deliver_arrived(&accepted.slot, &[accepted.message], arrival);
                     }
                 }
@@ -184,46 +188,46 @@ fn bodies(subscription: &mut Subscription) -> Vec<String> {
 
 #[test]
 fn only_nodes_with_subscribers_are_sent_anything() {
-    let world = World::of(&["a", "b", "c"]);
-    let mut feed = world.pubsub("b").subscribe("feed").unwrap();
-    world.settle();
+    let cluster = TestCluster::of(&["a", "b", "c"]);
+    let mut feed = cluster.pubsub("b").subscribe("feed").unwrap();
+    cluster.settle();
     for i in 0..100 {
-        let published = world.pubsub("a").publish("feed", format!("{i}")).unwrap();
+        let published = cluster.pubsub("a").publish("feed", format!("{i}")).unwrap();
         assert_eq!(published, Published { nodes: 1, ..Published::default() });
     }
-    world.deliver();
+    cluster.deliver();
     assert_eq!(bodies(&mut feed), (0..100).map(|i| i.to_string()).collect::<Vec<_>>());
-    assert_eq!((world.sent("a", "b"), world.sent("a", "c")), (100, 0));
-    assert_eq!(world.pubsub("c").stats().received, 0);
+    assert_eq!((cluster.sent("a", "b"), cluster.sent("a", "c")), (100, 0));
+    assert_eq!(cluster.pubsub("c").stats().received, 0);
 }
 
 #[test]
 fn a_node_with_many_subscribers_is_sent_each_message_once() {
-    let world = World::of(&["a", "b"]);
+    let cluster = TestCluster::of(&["a", "b"]);
     let mut subscriptions: Vec<_> =
-        (0..50).map(|_| world.pubsub("b").subscribe("feed").unwrap()).collect();
-    subscriptions.push(world.pubsub("b").subscribe("*").unwrap());
-    subscriptions.push(world.pubsub("b").subscribe("**").unwrap());
-    world.settle();
-    world.pubsub("a").publish("feed", "x").unwrap();
-    world.deliver();
-    assert_eq!(world.sent("a", "b"), 1);
+        (0..50).map(|_| cluster.pubsub("b").subscribe("feed").unwrap()).collect();
+    subscriptions.push(cluster.pubsub("b").subscribe("*").unwrap());
+    subscriptions.push(cluster.pubsub("b").subscribe("**").unwrap());
+    cluster.settle();
+    cluster.pubsub("a").publish("feed", "x").unwrap();
+    cluster.deliver();
+    assert_eq!(cluster.sent("a", "b"), 1);
     subscriptions.iter_mut().for_each(|subscription| assert_eq!(bodies(subscription), ["x"]));
 }
 
 #[test]
-fn local_direct_and_from_reach_whom_they_say() {
-    let world = World::of(&["a", "b", "c"]);
-    let a = world.pubsub("a");
+fn each_publish_scope_reaches_only_its_subscribers() {
+    let cluster = TestCluster::of(&["a", "b", "c"]);
+    let a = cluster.pubsub("a");
     let mut own = a.subscribe("t").unwrap();
     let [mut here, mut on_b, mut on_c] =
-        ["a", "b", "c"].map(|name| world.pubsub(name).subscribe("t").unwrap());
-    world.settle();
+        ["a", "b", "c"].map(|name| cluster.pubsub(name).subscribe("t").unwrap());
+    cluster.settle();
     a.publish_local("t", "local").unwrap();
     a.publish_to(&node("b"), "t", "direct").unwrap();
     a.publish_to(&node("a"), "t", "self").unwrap();
     a.publish_from(&own, "t", "from").unwrap();
-    world.deliver();
+    cluster.deliver();
     assert_eq!(bodies(&mut own), ["local", "self"]);
     assert_eq!(bodies(&mut here), ["local", "self", "from"]);
     assert_eq!(bodies(&mut on_b), ["direct", "from"]);
@@ -238,36 +242,36 @@ fn local_direct_and_from_reach_whom_they_say() {
 
 #[test]
 fn unsubscribing_stops_the_traffic() {
-    let world = World::of(&["a", "b"]);
-    let subscription = world.pubsub("b").subscribe("t").unwrap();
-    let pattern = world.pubsub("b").subscribe("t/**").unwrap();
-    world.settle();
-    assert_eq!(world.pubsub("a").interested("t").unwrap(), [node("b")]);
+    let cluster = TestCluster::of(&["a", "b"]);
+    let subscription = cluster.pubsub("b").subscribe("t").unwrap();
+    let pattern = cluster.pubsub("b").subscribe("t/**").unwrap();
+    cluster.settle();
+    assert_eq!(cluster.pubsub("a").interested("t").unwrap(), [node("b")]);
     drop((subscription, pattern));
-    world.settle();
-    assert_eq!(world.pubsub("a").interested("t").unwrap(), []);
-    assert_eq!(world.pubsub("a").publish("t", "x"), Ok(Published::default()));
-    assert_eq!(world.pubsub("b").stats().subscriptions, 0);
+    cluster.settle();
+    assert_eq!(cluster.pubsub("a").interested("t").unwrap(), []);
+    assert_eq!(cluster.pubsub("a").publish("t", "x"), Ok(Published::default()));
+    assert_eq!(cluster.pubsub("b").stats().subscriptions, 0);
 }
 
 #[test]
 fn a_route_follows_every_change_of_subscribers() {
-    let world = World::of(&["a", "b"]);
-    let a = world.pubsub("a");
+    let cluster = TestCluster::of(&["a", "b"]);
+    let a = cluster.pubsub("a");
     let topic = a.topic("x/y").unwrap();
     assert_eq!(topic.publish("0"), Ok(Published::default()));
     let mut exact = a.subscribe("x/y").unwrap();
     topic.publish("1").unwrap();
     let mut pattern = a.subscribe("x/*").unwrap();
     topic.publish("2").unwrap();
-    let mut remote = world.pubsub("b").subscribe("x/y").unwrap();
-    world.settle();
+    let mut remote = cluster.pubsub("b").subscribe("x/y").unwrap();
+    cluster.settle();
     topic.publish("3").unwrap();
-    world.deliver();
-    let mut remote_pattern = world.pubsub("b").subscribe("*/y").unwrap();
-    world.settle();
+    cluster.deliver();
+    let mut remote_pattern = cluster.pubsub("b").subscribe("*/y").unwrap();
+    cluster.settle();
     topic.publish("4").unwrap();
-    world.deliver();
+    cluster.deliver();
     assert_eq!(bodies(&mut exact), ["1", "2", "3", "4"]);
     assert_eq!(bodies(&mut pattern), ["2", "3", "4"]);
     assert_eq!(bodies(&mut remote), ["3", "4"]);
@@ -275,19 +279,19 @@ fn a_route_follows_every_change_of_subscribers() {
 }
 
 #[test]
-fn interest_is_forgotten_with_a_peer_and_learnt_again_when_it_is_back() {
-    let world = World::of(&["a", "b"]);
-    let mut feed = world.pubsub("b").subscribe("feed").unwrap();
-    world.settle();
-    world.disconnect_all("b");
-    assert_eq!(world.pubsub("a").publish("feed", "lost"), Ok(Published::default()));
-    let mut late = world.pubsub("b").subscribe("late").unwrap();
-    world.connect_all("b");
-    world.settle();
+fn interest_is_exchanged_again_when_a_peer_reconnects() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let mut feed = cluster.pubsub("b").subscribe("feed").unwrap();
+    cluster.settle();
+    cluster.disconnect_all("b");
+    assert_eq!(cluster.pubsub("a").publish("feed", "lost"), Ok(Published::default()));
+    let mut late = cluster.pubsub("b").subscribe("late").unwrap();
+    cluster.connect_all("b");
+    cluster.settle();
     for topic in ["feed", "late"] {
-        assert_eq!(world.pubsub("a").publish(topic, "back").unwrap().nodes, 1);
+        assert_eq!(cluster.pubsub("a").publish(topic, "back").unwrap().nodes, 1);
     }
-    world.deliver();
+    cluster.deliver();
     assert_eq!(
         (bodies(&mut feed), bodies(&mut late)),
         (vec!["back".to_owned()], vec!["back".to_owned()])
@@ -295,63 +299,63 @@ fn interest_is_forgotten_with_a_peer_and_learnt_again_when_it_is_back() {
 }
 
 #[test]
-fn late_news_of_a_peers_end_does_not_undo_its_return() {
-    let world = World::of(&["a", "b"]);
-    let _feed = world.pubsub("b").subscribe("feed").unwrap();
-    world.settle();
-    world.hubs[&node("a")].peer_down(&node("b"));
-    assert_eq!(world.pubsub("a").interested("feed").unwrap(), [node("b")]);
+fn a_late_down_event_does_not_remove_a_reconnected_peer() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let _feed = cluster.pubsub("b").subscribe("feed").unwrap();
+    cluster.settle();
+    cluster.hubs[&node("a")].peer_down(&node("b"));
+    assert_eq!(cluster.pubsub("a").interested("feed").unwrap(), [node("b")]);
 }
 
 #[test]
 fn a_node_that_shuts_down_is_sent_nothing_more() {
-    let world = World::of(&["a", "b"]);
-    let _feed = world.pubsub("b").subscribe("feed").unwrap();
-    world.settle();
-    world.pubsub("b").shut_down();
-    world.deliver();
-    assert_eq!(world.pubsub("a").interested("feed").unwrap(), []);
+    let cluster = TestCluster::of(&["a", "b"]);
+    let _feed = cluster.pubsub("b").subscribe("feed").unwrap();
+    cluster.settle();
+    cluster.pubsub("b").shut_down();
+    cluster.deliver();
+    assert_eq!(cluster.pubsub("a").interested("feed").unwrap(), []);
 }
 
 #[test]
-fn headers_publisher_and_time_travel_with_a_message() {
-    let world = World::of(&["a", "b"]);
-    let mut feed = world.pubsub("b").subscribe("feed").unwrap();
-    let mut local = world.pubsub("a").subscribe("feed").unwrap();
-    world.settle();
+fn message_metadata_arrives_unchanged_on_another_node() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let mut feed = cluster.pubsub("b").subscribe("feed").unwrap();
+    let mut local = cluster.pubsub("a").subscribe("feed").unwrap();
+    cluster.settle();
     let publication = Publication::new("x").content_type("text/plain").key("k");
-    world.pubsub("a").publish("feed", publication).unwrap();
-    world.deliver();
+    cluster.pubsub("a").publish("feed", publication).unwrap();
+    cluster.deliver();
     let (there, here) = (feed.try_recv().unwrap(), local.try_recv().unwrap());
     assert_eq!(there.content_type(), Some("text/plain"));
     assert_eq!(there.conflation_key(), "k");
     assert_eq!(there.publisher(), &node("a"));
     assert_eq!(there.published_at(), here.published_at());
-    world.pubsub("b").publish("answer", "y").unwrap();
-    let mut answers = world.pubsub("b").subscribe("answer").unwrap();
-    world.pubsub("b").publish("answer", "y").unwrap();
+    cluster.pubsub("b").publish("answer", "y").unwrap();
+    let mut replies = cluster.pubsub("b").subscribe("answer").unwrap();
+    cluster.pubsub("b").publish("answer", "y").unwrap();
     assert!(
-        answers.try_recv().unwrap().published_at() > there.published_at(),
-        "an answer is later than its question"
+        replies.try_recv().unwrap().published_at() > there.published_at(),
+        "a reply has a later timestamp than its request"
     );
 }
 
 #[test]
-fn bounds_are_refused_with_the_value_and_the_limit() {
+fn a_limit_error_states_the_exceeded_limit() {
     let limits = Limits {
         message_bytes_max: NonZeroUsize::new(10).unwrap(),
         subscriptions_max: NonZeroUsize::new(1).unwrap(),
         ..Limits::default()
     };
-    let world = World::with_limits(&["a"], &limits);
-    let a = world.pubsub("a");
+    let cluster = TestCluster::with_limits(&["a"], &limits);
+    let a = cluster.pubsub("a");
     assert_eq!(
         a.publish("t", "0123456789x").unwrap_err().to_string(),
         "payload of 11 bytes exceeds limit 10"
     );
     assert_eq!(
         a.publish("t/*", "x").unwrap_err().to_string(),
-        "topic \"t/*\" holds '*': wildcards are for subscriptions"
+        "topic \"t/*\" contains '*': wildcards are for subscriptions"
     );
     let headers = Publication::new("x").header("h", &"v".repeat(1021));
     assert_eq!(
@@ -373,29 +377,29 @@ fn bounds_are_refused_with_the_value_and_the_limit() {
 }
 
 #[test]
-fn junk_from_a_peer_is_counted_and_nothing_else() {
-    let world = World::of(&["a", "b"]);
-    let hub = &world.hubs[&node("a")];
+fn malformed_frames_from_a_peer_are_only_counted() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let hub = &cluster.hubs[&node("a")];
     for frame in
         [&b""[..], &[0x10], &[0xff; 40], &[0x10, 0, 0, 0, 0, 0, 0, 0, 0, 3, b'a', b'/', b'/']]
     {
         assert!(hub.accept(&node("b"), frame).is_none());
     }
-    hub.on_interest(&node("b"), &[99, 1, 2], || world.port(&node("a"), &node("b")));
-    assert_eq!(world.pubsub("a").stats().malformed, 5);
-    assert_eq!(world.pubsub("a").stats().topics_tracked, 0);
+    hub.on_interest(&node("b"), &[99, 1, 2], || cluster.port(&node("a"), &node("b")));
+    assert_eq!(cluster.pubsub("a").stats().malformed, 5);
+    assert_eq!(cluster.pubsub("a").stats().topics_tracked, 0);
 }
 
 #[test]
-fn a_slow_subscriber_slows_no_other_and_sees_what_it_missed() {
-    let world = World::of(&["a", "b"]);
-    let b = world.pubsub("b");
+fn only_the_slow_subscriber_loses_messages() {
+    let cluster = TestCluster::of(&["a", "b"]);
+    let b = cluster.pubsub("b");
     let mut slow = b.subscribe_with("t", SubscribeOptions::default().messages_max(10)).unwrap();
     let mut fast = b.subscribe("t").unwrap();
-    world.settle();
+    cluster.settle();
     for i in 0..1000 {
-        world.pubsub("a").publish("t", format!("{i}")).unwrap();
-        world.deliver();
+        cluster.pubsub("a").publish("t", format!("{i}")).unwrap();
+        cluster.deliver();
         assert_eq!(bodies(&mut fast), [i.to_string()]);
     }
     assert_eq!(slow.lagged(), 990);
@@ -407,8 +411,8 @@ fn a_slow_subscriber_slows_no_other_and_sees_what_it_missed() {
 
 #[tokio::test]
 async fn a_publisher_that_waits_loses_nothing_to_a_slow_push_back_subscriber() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let mut slow = a
         .subscribe_with("t", SubscribeOptions::new(Overflow::push_back()).messages_max(3))
         .unwrap();
@@ -428,9 +432,9 @@ async fn a_publisher_that_waits_loses_nothing_to_a_slow_push_back_subscriber() {
 }
 
 #[tokio::test]
-async fn who_does_not_wait_is_told_that_a_push_back_subscriber_is_full() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+async fn a_publish_reports_a_full_push_back_subscriber() {
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let _slow = a
         .subscribe_with("t", SubscribeOptions::new(Overflow::push_back()).messages_max(1))
         .unwrap();
@@ -448,29 +452,29 @@ async fn who_does_not_wait_is_told_that_a_push_back_subscriber_is_full() {
 
 #[tokio::test]
 async fn a_publisher_waits_for_a_full_connection() {
-    let world = World::of(&["a", "b"]);
-    let b = world.pubsub("b");
+    let cluster = TestCluster::of(&["a", "b"]);
+    let b = cluster.pubsub("b");
     let mut feed = b.subscribe("t").unwrap();
-    world.settle();
-    world.pipe.lock().messages_max = Some(2);
-    let a = world.pubsub("a");
+    cluster.settle();
+    cluster.pipe.lock().messages_max = Some(2);
+    let a = cluster.pubsub("a");
     a.publish("t", "1").unwrap();
     a.publish("t", "2").unwrap();
     assert_eq!(a.publish("t", "lost").unwrap().full, 1);
     let waiting =
         tokio::spawn(async move { a.publish_within("t", "3", Duration::from_secs(20)).await });
     tokio::task::yield_now().await;
-    world.deliver();
+    cluster.deliver();
     assert_eq!(waiting.await.unwrap().unwrap().nodes, 1);
-    world.deliver();
+    cluster.deliver();
     assert_eq!(bodies(&mut feed), ["1", "2", "3"]);
-    assert_eq!(world.pubsub("a").stats().peers[0].messages_sent, 3);
+    assert_eq!(cluster.pubsub("a").stats().peers[0].messages_sent, 3);
 }
 
 #[tokio::test]
-async fn a_shut_down_hub_ends_its_subscriptions_and_takes_no_more() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+async fn a_shutdown_ends_all_subscriptions() {
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let [mut exact, mut pattern] = ["t", "**"].map(|p| a.subscribe(p).unwrap());
     a.publish("t", "last").unwrap();
     a.shut_down();
@@ -484,9 +488,9 @@ async fn a_shut_down_hub_ends_its_subscriptions_and_takes_no_more() {
 }
 
 #[tokio::test]
-async fn a_subscriber_that_waits_is_woken_and_gets_a_batch() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+async fn a_waiting_subscriber_receives_messages_in_batches() {
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let mut subscription = a.subscribe("t").unwrap();
     let reader = tokio::spawn(async move {
         let mut got = Vec::new();
@@ -503,9 +507,9 @@ async fn a_subscriber_that_waits_is_woken_and_gets_a_batch() {
 }
 
 #[tokio::test]
-async fn typed_topics_carry_values_and_name_what_is_none() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+async fn a_typed_subscription_decodes_only_values_of_its_type() {
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let topic = a.topic("prices").unwrap().typed::<(String, u32)>();
     let mut prices = topic.subscribe().unwrap();
     topic.publish(&("EUR".to_owned(), 7)).unwrap();
@@ -515,16 +519,16 @@ async fn typed_topics_carry_values_and_name_what_is_none() {
     assert_eq!(delivery.content_type(), Some(crate::typed::POSTCARD));
     let error = prices.recv().await.unwrap().unwrap_err();
     assert!(
-        error
-            .to_string()
-            .starts_with("message on topic prices is no (alloc::string::String, u32): "),
+        error.to_string().starts_with(
+            "message on topic prices cannot be decoded as (alloc::string::String, u32): "
+        ),
         "{error}"
     );
 }
 
 #[tokio::test]
 async fn a_subscription_stream_ends_after_its_last_message() {
-    let a = World::of(&["a"]).pubsub("a");
+    let a = TestCluster::of(&["a"]).pubsub("a");
     let subscription = a.subscribe("t").unwrap();
     a.publish("t", "last").unwrap();
     a.shut_down();
@@ -534,7 +538,7 @@ async fn a_subscription_stream_ends_after_its_last_message() {
 
 #[tokio::test]
 async fn a_typed_stream_continues_to_its_end_after_an_undecodable_message() {
-    let a = World::of(&["a"]).pubsub("a");
+    let a = TestCluster::of(&["a"]).pubsub("a");
     let topic = a.topic("t").unwrap().typed::<u32>();
     let subscription = topic.subscribe().unwrap();
     a.publish("t", "").unwrap();
@@ -545,9 +549,9 @@ async fn a_typed_stream_continues_to_its_end_after_an_undecodable_message() {
 }
 
 #[test]
-fn publishing_and_subscribing_from_many_threads_loses_nothing() {
-    let world = World::of(&["a"]);
-    let a = world.pubsub("a");
+fn concurrent_subscription_changes_lose_no_messages() {
+    let cluster = TestCluster::of(&["a"]);
+    let a = cluster.pubsub("a");
     let mut steady =
         a.subscribe_with("hot", SubscribeOptions::default().messages_max(1 << 20)).unwrap();
     std::thread::scope(|scope| {
@@ -580,7 +584,7 @@ fn publishing_and_subscribing_from_many_threads_loses_nothing() {
 }
 
 #[tokio::test]
-async fn a_single_node_measures_rates_and_ends_stalled_subscriptions() {
+async fn a_single_node_runs_periodic_maintenance() {
     let a = PubSub::on_one_node(node("a"), Limits::default(), Arc::new(SystemClock::new()));
     let stalling = Overflow::PushBack { stall_max: Duration::from_millis(500) };
     let slow = a.subscribe_with("t", SubscribeOptions::new(stalling).messages_max(1)).unwrap();
@@ -591,15 +595,17 @@ async fn a_single_node_measures_rates_and_ends_stalled_subscriptions() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), busy).await.expect("measured and ended");
+    tokio::time::timeout(Duration::from_secs(30), busy)
+        .await
+        .expect("the stalled subscription ends");
     assert_eq!(slow.closed(), Some(Closed::Stalled(Duration::from_millis(500))));
 }
 
 /// A peer that was added to the transport but is not connected yet.
 #[derive(Debug)]
-struct About(NodeId);
+struct ConnectingPeer(NodeId);
 
-impl Expected for About {
+impl ExpectedPeers for ConnectingPeer {
     fn peers(&self) -> Vec<NodeId> {
         vec![self.0.clone()]
     }
@@ -607,66 +613,66 @@ impl Expected for About {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_is_about_to_be_connected_is_waited_for() {
-    let world = World::of(&["a"]);
-    let hub = &world.hubs[&node("a")];
-    hub.expect(Box::new(About(node("b"))));
-    let feed = world.pubsub("a").subscribe("feed").unwrap();
+    let cluster = TestCluster::of(&["a"]);
+    let hub = &cluster.hubs[&node("a")];
+    hub.set_expected_peers(Box::new(ConnectingPeer(node("b"))));
+    let feed = cluster.pubsub("a").subscribe("feed").unwrap();
     let within = Duration::from_secs(5);
-    assert!(!feed.propagated(within).await, "b may publish before it has heard");
+    assert!(!feed.propagated(within).await, "b has not acknowledged the subscription");
 
     let known = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        hub.peer_up(&node("b"), world.port(&node("a"), &node("b")));
-        let say = |frame: InterestFrame| {
-            hub.on_interest(&node("b"), &frame.encode(), || world.port(&node("a"), &node("b")));
+        hub.peer_up(&node("b"), cluster.port(&node("a"), &node("b")));
+        let receive = |frame: InterestFrame| {
+            hub.on_interest(&node("b"), &frame.encode(), || cluster.port(&node("a"), &node("b")));
         };
-        say(InterestFrame::Ask);
+        receive(InterestFrame::SnapshotRequest);
         hub.flush_interest();
         let version = hub.announcer.lock().version();
-        say(InterestFrame::Known { version });
+        receive(InterestFrame::Ack { version });
     };
     assert!(tokio::join!(feed.propagated(within), known).0);
 }
 
 /// Publishes `messages` of 1,000 bytes and returns how many were accepted.
-fn flood(world: &World, topic: &str, messages: usize) -> usize {
-    let pubsub = world.pubsub("a");
+fn flood(cluster: &TestCluster, topic: &str, messages: usize) -> usize {
+    let pubsub = cluster.pubsub("a");
     (0..messages)
         .filter(|_| {
             let taken = pubsub.publish(topic, vec![b'x'; 1_000]).unwrap().nodes == 1;
-            world.deliver();
-            world.hubs.values().for_each(|hub| hub.flush_allowances());
-            world.deliver();
+            cluster.deliver();
+            cluster.hubs.values().for_each(|hub| hub.flush_allowances());
+            cluster.deliver();
             taken
         })
         .count()
 }
 
 #[test]
-fn a_slow_subscriber_holds_up_its_own_topic_and_no_other() {
-    let world = World::of(&["a", "b"]);
+fn a_slow_subscriber_blocks_only_its_own_topic() {
+    let cluster = TestCluster::of(&["a", "b"]);
     let push_back = || SubscribeOptions::new(Overflow::push_back()).messages_max(10);
-    let mut slow = world.pubsub("b").subscribe_with("slow", push_back()).unwrap();
-    let mut quick = world.pubsub("b").subscribe_with("quick", push_back()).unwrap();
-    world.settle();
+    let mut slow = cluster.pubsub("b").subscribe_with("slow", push_back()).unwrap();
+    let mut quick = cluster.pubsub("b").subscribe_with("quick", push_back()).unwrap();
+    cluster.settle();
 
-    let taken = flood(&world, "slow", 5_000);
+    let taken = flood(&cluster, "slow", 5_000);
     assert!((1_000..2_500).contains(&taken), "bounded by one window of 2 MiB: {taken}");
-    assert_eq!(flood(&world, "quick", 5), 5);
+    assert_eq!(flood(&cluster, "quick", 5), 5);
     assert_eq!(bodies(&mut quick).len(), 5);
 
     // Even a subscriber that reads only a few messages per second lets its publisher progress.
     slow.try_recv().unwrap();
-    world.hubs.values().for_each(|hub| hub.renew_allowances());
-    world.deliver();
-    assert!(flood(&world, "slow", 1) == 1, "one was read, so one more is taken");
+    cluster.hubs.values().for_each(|hub| hub.renew_allowances());
+    cluster.deliver();
+    assert!(flood(&cluster, "slow", 1) == 1, "one was read, so one more is taken");
 
     let received: Vec<_> = std::iter::from_fn(|| slow.try_recv()).collect();
     assert_eq!(received.len(), taken);
     let missed: u64 = received.iter().map(Delivery::missed).sum();
-    assert_eq!(missed, 5_000 - taken as u64, "counted where they are missing");
+    assert_eq!(missed, 5_000 - taken as u64, "every skipped message is counted");
     assert_eq!(received.last().unwrap().missed(), missed);
-    world.hubs.values().for_each(|hub| hub.flush_allowances());
-    world.deliver();
-    assert_eq!(flood(&world, "slow", 100), 100, "it goes on when there is room");
+    cluster.hubs.values().for_each(|hub| hub.flush_allowances());
+    cluster.deliver();
+    assert_eq!(flood(&cluster, "slow", 100), 100, "publishing resumes after the queue drains");
 }

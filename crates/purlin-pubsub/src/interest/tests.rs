@@ -49,18 +49,18 @@ impl Pair {
         let mut out = Vec::new();
         self.announcer.flush(at(self.now), &mut out);
         self.to_listener.extend(out.into_iter().map(|send| send.frame));
-        self.to_announcer.extend(self.listener.question(at(self.now)));
+        self.to_announcer.extend(self.listener.snapshot_request(at(self.now)));
     }
 
     fn deliver_one(&mut self) -> bool {
         if let Some(frame) = self.to_listener.pop_front() {
             let frame = InterestFrame::decode(&frame.encode()).unwrap();
-            self.to_announcer.extend(self.listener.apply(at(self.now), frame).answer);
+            self.to_announcer.extend(self.listener.apply(at(self.now), frame).reply);
             return true;
         }
         match self.to_announcer.pop_front() {
-            Some(InterestFrame::Ask) => self.announcer.resend(&node("b"), true),
-            Some(InterestFrame::Known { version }) => {
+            Some(InterestFrame::SnapshotRequest) => self.announcer.resend(&node("b"), true),
+            Some(InterestFrame::Ack { version }) => {
                 self.announcer.known(at(self.now), &node("b"), version)
             }
             Some(other) => panic!("a listener never sends {other:?}"),
@@ -79,7 +79,7 @@ impl Pair {
 }
 
 #[test]
-fn a_peer_hears_nothing_before_it_asks_and_everything_after() {
+fn interest_is_announced_only_after_a_peer_requests_it() {
     let mut pair = Pair::connected();
     pair.announcer.subscribed(&pattern("a"));
     let mut out = Vec::new();
@@ -88,11 +88,11 @@ fn a_peer_hears_nothing_before_it_asks_and_everything_after() {
     pair.announcer.resend(&node("b"), true);
     pair.announcer.flush(at(0), &mut out);
     let frame = InterestFrame::Snapshot { version: 2, part: 0, last: true, entries: text(&["a"]) };
-    assert_eq!(out, [Send { to: node("b"), frame }]);
+    assert_eq!(out, [OutgoingFrame { to: node("b"), frame }]);
 }
 
 #[test]
-fn only_the_first_and_the_last_subscriber_of_a_topic_are_announced() {
+fn only_changes_of_the_set_of_topics_are_announced() {
     let mut announcer = Announcer::new(LIMITS);
     assert!(announcer.subscribed(&pattern("a")));
     assert!(!announcer.subscribed(&pattern("a")));
@@ -113,7 +113,7 @@ fn changes_of_one_flush_travel_in_one_delta() {
     assert_eq!(pair.to_listener, [delta]);
     pair.run();
     assert!(pair.listener.wants("a") && !pair.listener.wants("gone"));
-    assert!(pair.announcer.is_known_everywhere(2, &[]));
+    assert!(pair.announcer.is_acknowledged_by_all(2, &[]));
 }
 
 #[test]
@@ -126,13 +126,13 @@ fn a_lost_delta_is_noticed_by_the_next_one() {
     pair.announcer.subscribed(&pattern("next"));
     pair.flush();
     assert!(pair.deliver_one());
-    assert_eq!(pair.to_announcer, [InterestFrame::Ask]);
+    assert_eq!(pair.to_announcer, [InterestFrame::SnapshotRequest]);
     pair.run();
     assert!(pair.listener.wants("lost") && pair.listener.wants("next"));
 }
 
 #[test]
-fn a_lost_last_delta_is_noticed_by_its_missing_answer() {
+fn a_lost_last_delta_is_detected_by_its_missing_ack() {
     let mut pair = Pair::connected();
     pair.run();
     pair.announcer.subscribed(&pattern("lost"));
@@ -145,7 +145,7 @@ fn a_lost_last_delta_is_noticed_by_its_missing_answer() {
 }
 
 #[test]
-fn a_node_that_stops_wants_nothing_any_more() {
+fn a_stopping_node_withdraws_its_interest() {
     let mut pair = Pair::connected();
     pair.announcer.subscribed(&pattern("a"));
     pair.run();
@@ -157,7 +157,7 @@ fn a_node_that_stops_wants_nothing_any_more() {
 }
 
 #[test]
-fn above_the_bound_a_node_announces_everything_and_comes_back() {
+fn a_node_announces_all_topics_while_it_exceeds_the_interest_limit() {
     let mut pair = Pair::connected();
     let topics: Vec<Pattern> = (0..9).map(|i| pattern(&format!("t{i}"))).collect();
     for topic in &topics {
@@ -187,7 +187,7 @@ fn a_listener_with_a_lower_bound_takes_everything_rather_than_losing_some() {
 }
 
 #[test]
-fn junk_entries_are_counted_and_the_rest_is_kept() {
+fn invalid_entries_do_not_discard_a_snapshot() {
     let mut listener = PeerInterest::new(LIMITS);
     let frame =
         InterestFrame::Snapshot { version: 1, part: 0, last: true, entries: text(&["a//b", "ok"]) };
@@ -212,10 +212,10 @@ fn a_snapshot_of_many_parts_counts_only_when_complete() {
         last: part == 1,
         entries: entries(part),
     };
-    listener.question(at(0));
-    assert_eq!(listener.apply(at(0), part(0)), Applied::default());
+    listener.snapshot_request(at(0));
+    assert_eq!(listener.apply(at(0), part(0)), InterestUpdate::default());
     assert!(!listener.wants("a") && !listener.is_known());
-    assert_eq!(listener.apply(at(0), part(1)).answer, Some(InterestFrame::Known { version: 7 }));
+    assert_eq!(listener.apply(at(0), part(1)).reply, Some(InterestFrame::Ack { version: 7 }));
     assert!(listener.wants("a") && listener.wants("b"));
 }
 
@@ -250,7 +250,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     /// Malformed frames from a peer cause neither a panic nor unbounded memory use.
     #[test]
-    fn junk_frames_are_refused_or_applied_within_bounds(frames in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..20)) {
+    fn random_frames_never_exceed_the_interest_limit(frames in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..64), 0..20)) {
         let mut listener = PeerInterest::new(LIMITS);
         for frame in frames {
             if let Some(frame) = InterestFrame::decode(&frame) {
@@ -278,13 +278,13 @@ proptest! {
                     pair.to_listener.clear();
                     pair.to_announcer.clear();
                     pair.announcer.resend(&node("b"), false);
-                    pair.listener.doubt();
+                    pair.listener.mark_stale();
                 }
                 Step::Wait => pair.now += 700,
             }
         }
         pair.run();
-        prop_assert!(pair.announcer.is_known_everywhere(pair.announcer.version(), &[]));
+        prop_assert!(pair.announcer.is_acknowledged_by_all(pair.announcer.version(), &[]));
         prop_assert!(!pair.announcer.is_waiting());
         let wanted: Vec<Pattern> = (0..NAMES.len()).filter(|i| counts[*i] > 0).map(|i| pattern(NAMES[i])).collect();
         for topic in ["a", "b", "c/d", "c/x", "e", "e/x/y", "f", "g", "h", "i", "j/k", "l", "m", "z"] {

@@ -45,7 +45,7 @@ fn text(items: &[(&str, u64)]) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn the_oldest_makes_room_and_the_gap_is_reported_where_it_is() {
+fn drop_oldest_reports_a_gap_at_its_position() {
     let mut queue = queue(Overflow::DropOldest, 2, 1000);
     for payload in ["1", "2", "3", "4"] {
         queue.push(&message(payload));
@@ -61,7 +61,7 @@ fn bytes_count_against_the_bound_like_messages_do() {
     let mut queue = queue(Overflow::DropOldest, 100, 10);
     queue.push(&message("aaaa"));
     queue.push(&message("bbbb"));
-    assert_eq!(queue.push(&message("cccccc")), Pushed::Queued { lost: 1 });
+    assert_eq!(queue.push(&message("cccccc")), PushResult::Queued { lost: 1 });
     assert_eq!(queue.bytes(), 10);
     assert_eq!(take_all(&mut queue), text(&[("bbbb", 1), ("cccccc", 0)]));
 }
@@ -70,12 +70,12 @@ fn bytes_count_against_the_bound_like_messages_do() {
 fn one_message_above_the_byte_bound_still_arrives() {
     let mut queue = queue(Overflow::DropOldest, 100, 4);
     queue.push(&message("1"));
-    assert_eq!(queue.push(&message("0123456789")), Pushed::Queued { lost: 1 });
+    assert_eq!(queue.push(&message("0123456789")), PushResult::Queued { lost: 1 });
     assert_eq!(take_all(&mut queue), text(&[("0123456789", 1)]));
 }
 
 #[test]
-fn a_newer_value_takes_the_place_of_the_older_one_of_its_key() {
+fn a_newer_message_replaces_the_queued_message_with_the_same_key() {
     let mut queue = queue(Overflow::ConflateByKey, 10, 1000);
     for (key, payload) in [("a", "a1"), ("b", "b1"), ("a", "a2"), ("a", "a3"), ("c", "c1")] {
         queue.push(&keyed("t", Some(key), payload));
@@ -84,7 +84,7 @@ fn a_newer_value_takes_the_place_of_the_older_one_of_its_key() {
     assert_eq!(take_all(&mut queue), text(&[("a3", 2), ("b1", 0), ("c1", 0)]));
     assert_eq!(
         queue.push(&keyed("t", Some("a"), "a4")),
-        Pushed::Queued { lost: 0 },
+        PushResult::Queued { lost: 0 },
         "a taken key starts afresh"
     );
 }
@@ -109,27 +109,27 @@ fn conflation_keeps_to_its_bounds_with_too_many_or_growing_keys() {
 }
 
 #[test]
-fn an_overflow_ends_a_subscription_that_must_not_miss_one() {
+fn an_overflow_ends_a_subscription_with_the_disconnect_policy() {
     let mut queue = queue(Overflow::Disconnect, 2, 1000);
     queue.push(&message("1"));
     queue.push(&message("2"));
-    assert_eq!(queue.push(&message("3")), Pushed::Closed);
+    assert_eq!(queue.push(&message("3")), PushResult::Closed);
     assert_eq!(queue.closed(), Some(Closed::Overflow { messages: 2, bytes: 2 }));
     assert_eq!(queue.lagged(), 1);
     assert_eq!(take_all(&mut queue), text(&[("1", 0), ("2", 0)]), "what was queued is not lost");
 }
 
 #[test]
-fn push_back_refuses_here_and_holds_credit_there() {
+fn a_full_push_back_queue_accepts_only_messages_that_hold_credit() {
     let mut queue = queue(Overflow::push_back(), 2, 1000);
     let credit = Rc::new(());
     assert_eq!(
         queue.push_held(&message("1"), || Some(Rc::clone(&credit))),
-        Pushed::Queued { lost: 0 }
+        PushResult::Queued { lost: 0 }
     );
     queue.push(&message("2"));
     assert_eq!(Rc::strong_count(&credit), 1, "below the bound nothing is held");
-    assert_eq!(queue.push(&message("3")), Pushed::Full);
+    assert_eq!(queue.push(&message("3")), PushResult::Full);
     queue.push_held(&message("3"), || Some(Rc::clone(&credit)));
     assert_eq!(Rc::strong_count(&credit), 2, "above the bound the sender waits");
     assert_eq!(take_all(&mut queue), text(&[("1", 0), ("2", 0), ("3", 0)]));
@@ -138,13 +138,13 @@ fn push_back_refuses_here_and_holds_credit_there() {
 }
 
 #[test]
-fn a_stalled_push_back_queue_gives_the_credit_back_and_ends() {
+fn closing_a_stalled_queue_releases_its_credit() {
     let mut queue = queue(Overflow::PushBack { stall_max: Duration::from_secs(5) }, 1, 1000);
     let credit = Rc::new(());
     queue.push_held(&message("1"), || Some(Rc::clone(&credit)));
     queue.push_held(&message("2"), || Some(Rc::clone(&credit)));
     let mut released = Vec::new();
-    assert!(!queue.close_if_stalled(at(1), &mut released), "the first look starts the patience");
+    assert!(!queue.close_if_stalled(at(1), &mut released), "the first check starts the timeout");
     assert!(!queue.close_if_stalled(at(5), &mut released));
     assert!(queue.close_if_stalled(at(6), &mut released));
     assert_eq!(
@@ -156,7 +156,7 @@ fn a_stalled_push_back_queue_gives_the_credit_back_and_ends() {
 }
 
 #[test]
-fn a_subscriber_that_receives_now_and_then_is_not_stalled() {
+fn a_subscriber_that_reads_occasionally_is_not_stalled() {
     let mut queue = queue(Overflow::PushBack { stall_max: Duration::from_secs(5) }, 1, 1000);
     for payload in ["1", "2", "3"] {
         queue.push_held(&message(payload), || None);
@@ -184,7 +184,7 @@ proptest! {
     /// The queue always stays within its limits and in order, and every message is either taken or
     /// counted.
     #[test]
-    fn nothing_vanishes_uncounted(
+    fn every_message_is_delivered_or_counted(
         steps in steps(),
         overflow in proptest::sample::select(vec![Overflow::DropOldest, Overflow::ConflateByKey, Overflow::Disconnect, Overflow::push_back()]),
         messages_max in 1_usize..6,
@@ -193,7 +193,7 @@ proptest! {
         let mut queue = queue(overflow, messages_max, bytes_max);
         let (mut pushed, mut refused, mut taken, mut missed) = (0_u64, 0, 0, 0);
         let mut newest = HashMap::new();
-        let mut account = |queue: &Queue<Rc<()>>, got: Taken| -> Result<(), TestCaseError> {
+        let mut account = |queue: &Queue<Rc<()>>, got: Dequeued| -> Result<(), TestCaseError> {
             taken += 1;
             missed += got.missed;
             let body = String::from_utf8(got.message.payload().to_vec()).unwrap();
@@ -209,9 +209,9 @@ proptest! {
                     let body = format!("{pushed}{}", "x".repeat(len));
                     pushed += 1;
                     match queue.push(&keyed("t", Some(&key.to_string()), &body)) {
-                        Pushed::Queued { .. } => {}
-                        Pushed::Full => refused += 1,
-                        Pushed::Closed => refused += 1,
+                        PushResult::Queued { .. } => {}
+                        PushResult::Full => refused += 1,
+                        PushResult::Closed => refused += 1,
                     }
                     prop_assert!(queue.len() <= messages_max);
                     prop_assert!(queue.bytes() <= bytes_max || queue.len() == 1);
@@ -223,7 +223,7 @@ proptest! {
             account(&queue, got)?;
         }
         prop_assert_eq!(queue.bytes(), 0);
-        prop_assert!(queue.places.is_empty());
+        prop_assert!(queue.positions.is_empty());
         prop_assert_eq!(taken + missed + refused, pushed);
         if matches!(overflow, Overflow::DropOldest | Overflow::ConflateByKey) {
             prop_assert_eq!(queue.lagged(), missed);

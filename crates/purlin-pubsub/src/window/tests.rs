@@ -18,11 +18,11 @@ fn a_topic_is_limited_only_when_half_a_window_is_held() {
 }
 
 #[test]
-fn a_topic_that_was_quick_for_some_ticks_is_limited_no_more() {
+fn a_limit_is_lifted_after_several_ticks_of_low_backlog() {
     let mut account = Account::default();
     account.hold(WINDOW, WINDOW);
     account.release(WINDOW, WINDOW);
-    for _ in 1..CALM_TICKS {
+    for _ in 1..LOW_BACKLOG_TICKS {
         account.tick(WINDOW);
         assert_eq!(account.due.take(), Some(Allowance::Bytes(WINDOW)));
     }
@@ -32,56 +32,59 @@ fn a_topic_that_was_quick_for_some_ticks_is_limited_no_more() {
 }
 
 #[test]
-fn many_slow_topics_share_what_one_peer_may_have_here() {
-    let intake = Arc::new(Intake::new(Arc::default(), 1 << 20));
-    let one = intake.hold(&topic("t/0"), 1);
-    let alone = intake.window_bytes();
-    let _others: Vec<_> = (1..100).map(|n| intake.hold(&topic(&format!("t/{n}")), 1)).collect();
-    assert!(intake.window_bytes() * 100 <= 2 << 20 && intake.window_bytes() < alone);
-    assert!(!intake.is_full());
-    let _more = intake.hold(&topic("t/0"), 2 << 20);
-    assert!(intake.is_full(), "from here on, the transport's credit is held");
+fn slow_topics_share_the_budget_of_their_peer() {
+    let receive_windows = Arc::new(ReceiveWindows::new(Arc::default(), 1 << 20));
+    let one = receive_windows.hold(&topic("t/0"), 1);
+    let alone = receive_windows.window_bytes();
+    let _others: Vec<_> =
+        (1..100).map(|n| receive_windows.hold(&topic(&format!("t/{n}")), 1)).collect();
+    assert!(
+        receive_windows.window_bytes() * 100 <= 2 << 20 && receive_windows.window_bytes() < alone
+    );
+    assert!(!receive_windows.is_full());
+    let _more = receive_windows.hold(&topic("t/0"), 2 << 20);
+    assert!(receive_windows.is_full(), "from here on, the transport's credit is held");
     drop(one);
 }
 
 #[test]
-fn windows_of_topics_that_nobody_holds_are_forgotten() {
-    let intake = Arc::new(Intake::new(Arc::default(), 1 << 20));
-    drop(intake.hold(&topic("small"), 1));
-    let large = intake.hold(&topic("large"), 1 << 20);
-    intake.tick();
-    assert_eq!(intake.windows.lock().keys().collect::<Vec<_>>(), [&topic("large")]);
+fn idle_windows_are_removed() {
+    let receive_windows = Arc::new(ReceiveWindows::new(Arc::default(), 1 << 20));
+    drop(receive_windows.hold(&topic("small"), 1));
+    let large = receive_windows.hold(&topic("large"), 1 << 20);
+    receive_windows.tick();
+    assert_eq!(receive_windows.windows.lock().keys().collect::<Vec<_>>(), [&topic("large")]);
     drop(large);
-    for _ in 0..CALM_TICKS {
-        intake.tick();
+    for _ in 0..LOW_BACKLOG_TICKS {
+        receive_windows.tick();
     }
-    intake.take_due(&mut Vec::new());
-    intake.tick();
-    assert!(intake.windows.lock().is_empty());
+    receive_windows.take_due(&mut Vec::new());
+    receive_windows.tick();
+    assert!(receive_windows.windows.lock().is_empty());
 }
 
 proptest! {
     /// Interleaves a sender, its frames and a subscriber arbitrarily, with lost connections. The
     /// held bytes stay bounded, and the sender can always resume.
     #[test]
-    fn a_limited_sender_never_exceeds_twice_the_window_and_never_stops(
+    fn a_limited_sender_progresses_within_twice_the_window(
         steps in proptest::collection::vec((0_u8..6, 1_u64..200), 0..300),
     ) {
         let mut account = Account::default();
         account.hold(WINDOW, WINDOW);
-        let (mut left, mut on_the_way) = (0_i64, std::collections::VecDeque::new());
+        let (mut left, mut in_flight) = (0_i64, std::collections::VecDeque::new());
         for (step, bytes) in steps {
             match step {
                 0 | 1 if left > 0 => {
                     left -= signed(bytes);
-                    on_the_way.push_back(bytes);
+                    in_flight.push_back(bytes);
                 }
-                2 => if let Some(bytes) = on_the_way.pop_front() {
+                2 => if let Some(bytes) = in_flight.pop_front() {
                     account.arrived(bytes, WINDOW);
                     account.hold(bytes, WINDOW);
                 },
                 3 => account.release(bytes.min(account.held), WINDOW),
-                4 => on_the_way.clear(),
+                4 => in_flight.clear(),
                 _ => {}
             }
             if step == 5 && let Some(Allowance::Bytes(bytes)) = account.due.take() {
@@ -89,7 +92,7 @@ proptest! {
             }
             prop_assert!(account.held <= 2 * WINDOW + 200, "{} held", account.held);
         }
-        on_the_way.clear();
+        in_flight.clear();
         let held = account.held;
         account.release(held, WINDOW);
         account.tick(WINDOW);

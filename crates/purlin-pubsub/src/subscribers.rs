@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 
 use crate::inbox::Inbox;
 
-/// Subscribers per chunk: the square root of a large roster (4,096), so that both copies are small.
+/// Subscribers per chunk: the square root of a large list (4,096), so that both copies are small.
 const CHUNK: usize = 64;
 
 type Chunk = Arc<[Arc<Inbox>]>;
 
 /// A copy-on-write list of the subscribers of one topic or pattern.
 #[derive(Debug, Default)]
-pub(crate) struct Roster {
+pub(crate) struct SubscriberList {
     chunks: ArcSwap<Vec<Chunk>>,
     editing: Mutex<()>,
     pushing_back: AtomicUsize,
 }
 
-impl Roster {
+impl SubscriberList {
     pub(crate) fn add(&self, inbox: Arc<Inbox>) {
         let _editing = self.editing.lock();
         let pushing_back = usize::from(inbox.pushes_back());
@@ -40,14 +40,14 @@ impl Roster {
         self.pushing_back.fetch_add(pushing_back, Ordering::Relaxed);
     }
 
-    /// Removes `inbox` and moves the last subscriber into its position. A roster is unordered.
+    /// Removes `inbox` and moves the last subscriber into its position. The list is unordered.
     pub(crate) fn remove(&self, inbox: &Arc<Inbox>) {
         let _editing = self.editing.lock();
         let mut chunks = Vec::clone(&self.chunks.load());
-        let place = chunks.iter().enumerate().find_map(|(at, chunk)| {
+        let position = chunks.iter().enumerate().find_map(|(at, chunk)| {
             Some((at, chunk.iter().position(|other| Arc::ptr_eq(other, inbox))?))
         });
-        let Some((at, within)) = place else { return };
+        let Some((at, within)) = position else { return };
         let last = chunks.pop().expect("the subscriber was found in some chunk");
         let (mover, rest) = last.split_last().expect("a chunk is never empty");
         let mut rest: Vec<_> = rest.to_vec();
@@ -106,25 +106,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_roster_holds_what_was_added_and_not_removed(steps in proptest::collection::vec((0_u64..200, any::<bool>()), 0..400)) {
+        fn a_subscriber_list_behaves_like_a_set(steps in proptest::collection::vec((0_u64..200, any::<bool>()), 0..400)) {
             let inboxes: Vec<_> = (0..200).map(inbox).collect();
-            let roster = Roster::default();
+            let subscribers = SubscriberList::default();
             let mut model = BTreeSet::new();
             for (id, add) in steps {
                 let inbox = &inboxes[usize::try_from(id).unwrap()];
                 if add && model.insert(id) {
-                    roster.add(Arc::clone(inbox));
+                    subscribers.add(Arc::clone(inbox));
                 } else if !add {
                     model.remove(&id);
-                    roster.remove(inbox);
+                    subscribers.remove(inbox);
                 }
-                prop_assert_eq!(roster.len(), model.len());
-                prop_assert_eq!(roster.is_empty(), model.is_empty());
+                prop_assert_eq!(subscribers.len(), model.len());
+                prop_assert_eq!(subscribers.is_empty(), model.is_empty());
             }
             let mut held = BTreeSet::new();
-            roster.for_each(|inbox| assert!(held.insert(inbox.id.0), "listed once"));
+            subscribers.for_each(|inbox| assert!(held.insert(inbox.id.0), "listed once"));
             prop_assert_eq!(held, model);
-            prop_assert!(roster.chunks.load().iter().all(|chunk| !chunk.is_empty() && chunk.len() <= CHUNK));
+            prop_assert!(subscribers.chunks.load().iter().all(|chunk| !chunk.is_empty() && chunk.len() <= CHUNK));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Pubsub over real transports: mutual TLS on loopback, several nodes in one process.
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests do")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
-#[path = "../../purlin-net/tests/loopback/mod.rs"]
+#[path = "../../../purlin-net/tests/loopback/mod.rs"]
 mod loopback;
 
 use std::{sync::Arc, time::Duration};
@@ -59,19 +59,19 @@ async fn cluster_with<const N: usize>(credit_bytes: u32) -> [Node; N] {
     for (at, node) in nodes.iter().enumerate() {
         nodes[..at].iter().for_each(|earlier| node.join(earlier));
     }
-    until("everybody knows everybody's interest", || {
+    until("all nodes have exchanged their interest", || {
         nodes.iter().all(|node| {
             let peers = node.pubsub.stats().peers;
             peers.len() == N - 1 && peers.iter().all(|peer| peer.interest_known)
         })
     })
     .await;
-    nodes.try_into().unwrap_or_else(|_| unreachable!("as many as asked for"))
+    nodes.try_into().unwrap_or_else(|_| unreachable!("N nodes were started"))
 }
 
 async fn subscribe(node: &Node, pattern: &str, options: SubscribeOptions) -> Subscription {
     let subscription = node.pubsub.subscribe_with(pattern, options).unwrap();
-    assert!(subscription.propagated(PATIENCE).await, "everybody knows of the subscription");
+    assert!(subscription.propagated(PATIENCE).await, "all peers acknowledge the subscription");
     subscription
 }
 
@@ -115,14 +115,14 @@ async fn a_node_without_subscribers_receives_nothing() {
     }
     expect_numbers(&mut feed, 1_000).await;
     assert_eq!((n1.sent_to(&n2), n1.sent_to(&n3)), (1_000, 0));
-    assert_eq!(n3.pubsub.stats().received, 0, "counted where they would arrive, too");
+    assert_eq!(n3.pubsub.stats().received, 0, "n3 receives no message");
     drop((feed, other));
     until("the last unsubscribe is known", || n1.pubsub.interested("feed/a").unwrap().is_empty())
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_thousand_messages_arrive_complete_and_in_order_on_two_nodes() {
+async fn a_hundred_thousand_messages_arrive_in_sequence_on_two_nodes() {
     let [n1, n2, n3] = cluster().await;
     let mut on_n2 = subscribe(&n2, "feed", push_back()).await;
     let mut on_n3 = subscribe(&n3, "**", push_back()).await;
@@ -138,7 +138,7 @@ async fn a_hundred_thousand_messages_arrive_complete_and_in_order_on_two_nodes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_push_back_subscriber_slows_its_publisher_and_loses_nothing() {
+async fn a_slow_push_back_subscriber_loses_no_remote_messages() {
     let [n1, n2] = cluster_with(64 << 10).await;
     let mut slow = subscribe(&n2, "feed", push_back().messages_max(8)).await;
     let publisher = n1.pubsub.clone();
@@ -159,16 +159,16 @@ async fn a_slow_push_back_subscriber_slows_its_publisher_and_loses_nothing() {
     }
     publishing.await.unwrap();
     assert_eq!(slow.lagged(), 0);
-    assert!(most_waiting <= 8 + 2 * 64, "bound and credit limit what waits: {most_waiting}");
+    assert!(most_waiting <= 8 + 2 * 64, "the queue exceeds its limit plus credit: {most_waiting}");
     assert!(n1.pubsub.stats().peers[0].full > 0, "the publisher did have to wait");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_that_never_reads_slows_nobody_who_does() {
+async fn a_subscriber_that_never_reads_does_not_slow_other_subscribers() {
     let [n1, n2] = cluster_with(64 << 10).await;
-    let mut lazy = subscribe(&n2, "feed", SubscribeOptions::default().messages_max(10)).await;
-    let keen = SubscribeOptions::new(Overflow::Disconnect).messages_max(5);
-    let keen = subscribe(&n2, "feed", keen).await;
+    let mut unread = subscribe(&n2, "feed", SubscribeOptions::default().messages_max(10)).await;
+    let disconnecting = SubscribeOptions::new(Overflow::Disconnect).messages_max(5);
+    let disconnecting = subscribe(&n2, "feed", disconnecting).await;
     let mut busy = subscribe(&n2, "feed", push_back()).await;
     let publisher = n1.pubsub.clone();
     let publishing = tokio::spawn(async move {
@@ -178,17 +178,17 @@ async fn a_subscriber_that_never_reads_slows_nobody_who_does() {
     });
     expect_numbers(&mut busy, 20_000).await;
     publishing.await.unwrap();
-    assert_eq!((lazy.lagged(), lazy.waiting()), (19_990, 10));
-    let first = lazy.recv().await.unwrap();
+    assert_eq!((unread.lagged(), unread.waiting()), (19_990, 10));
+    let first = unread.recv().await.unwrap();
     assert_eq!((first.missed(), first.payload()), (19_990, &"19990".into()));
     assert_eq!(
-        keen.closed().map(|why| matches!(why, Closed::Overflow { messages: 5, .. })),
+        disconnecting.closed().map(|why| matches!(why, Closed::Overflow { messages: 5, .. })),
         Some(true)
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_push_back_subscriber_that_stalls_is_ended_and_the_others_go_on() {
+async fn ending_a_stalled_subscriber_unblocks_the_others() {
     let [n1, n2] = cluster_with(16 << 10).await;
     let stalling = SubscribeOptions::new(Overflow::PushBack { stall_max: Duration::from_secs(1) })
         .messages_max(4);
@@ -213,12 +213,12 @@ async fn a_push_back_subscriber_that_stalls_is_ended_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interest_is_known_again_after_a_peer_was_away_and_after_it_restarted() {
+async fn interest_is_restored_after_a_peer_reconnects_or_restarts() {
     let [n1, n2] = cluster().await;
     let mut feed = subscribe(&n2, "feed", push_back()).await;
     let n2_addr = n2.transport.local_addr();
 
-    until("both have forgotten the other", || {
+    until("both nodes have removed their peer", || {
         // Remove repeatedly, because one node may be redialling while the other removes it.
         n2.transport.remove_peer(n1.id());
         n1.transport.remove_peer(n2.id());
@@ -238,19 +238,19 @@ async fn interest_is_known_again_after_a_peer_was_away_and_after_it_restarted() 
 
     n2.transport.close();
     until("the peer is down", || n1.pubsub.interested("feed").unwrap().is_empty()).await;
-    let again = Node::start("n2", 2, 8 << 20).await;
-    again.join(&n1);
-    let mut anew = again.pubsub.subscribe("feed").unwrap();
-    until("the new life's interest is known", || {
-        n1.pubsub.interested("feed").unwrap() == [again.id().clone()]
+    let restarted = Node::start("n2", 2, 8 << 20).await;
+    restarted.join(&n1);
+    let mut resubscribed = restarted.pubsub.subscribe("feed").unwrap();
+    until("the new incarnation's interest is known", || {
+        n1.pubsub.interested("feed").unwrap() == [restarted.id().clone()]
     })
     .await;
-    n1.pubsub.publish("feed", "anew").unwrap();
-    assert_eq!(next(&mut anew).await, "anew");
+    n1.pubsub.publish("feed", "restarted").unwrap();
+    assert_eq!(next(&mut resubscribed).await, "restarted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn direct_and_local_messages_stay_where_they_belong() {
+async fn scoped_messages_reach_only_their_target_nodes() {
     let [n1, n2, n3] = cluster().await;
     let mut here = subscribe(&n1, "t", push_back()).await;
     let mut there = subscribe(&n2, "t", push_back()).await;
@@ -268,21 +268,31 @@ async fn direct_and_local_messages_stay_where_they_belong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_message_crosses_and_one_above_the_limit_is_refused_here() {
+async fn a_message_at_the_size_limit_reaches_another_node() {
     let [n1, n2] = cluster().await;
     let mut feed = subscribe(&n2, "feed", push_back()).await;
     n1.pubsub.publish("feed", vec![7; 1 << 20]).unwrap();
     let delivery = tokio::time::timeout(PATIENCE, feed.recv()).await.unwrap().unwrap();
     assert_eq!(delivery.payload().len(), 1 << 20);
+}
+
+#[tokio::test]
+async fn a_message_above_the_limit_is_refused_by_the_publisher() {
+    let [n1] = cluster().await;
     let error = n1.pubsub.publish("feed", vec![7; (1 << 20) + 1]).unwrap_err();
     assert_eq!(error.to_string(), "payload of 1048577 bytes exceeds limit 1048576");
+}
+
+#[tokio::test]
+async fn a_message_limit_above_the_channel_limit_fails_the_start() {
+    let [n1] = cluster().await;
     let limits = Limits { message_bytes_max: (4 << 20).try_into().unwrap(), ..Limits::default() };
     let error = PubSub::start(&n1.transport, limits).unwrap_err();
     assert!(error.to_string().starts_with("message_bytes_max of 4194304 with "), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_dropped_is_gone_for_the_others() {
+async fn dropping_a_node_disconnects_it_from_its_peers() {
     let (a, b) = (Node::start("a", 1, 1 << 20).await, Node::start("b", 1, 1 << 20).await);
     a.join(&b);
     let connected = async |wanted: bool| {
@@ -295,5 +305,5 @@ async fn a_node_that_is_dropped_is_gone_for_the_others() {
     };
     assert!(connected(true).await);
     drop(a);
-    assert!(connected(false).await, "somebody holds what was dropped");
+    assert!(connected(false).await, "the dropped node is still connected");
 }

@@ -1,0 +1,4 @@
+//! Integration tests of pubsub between nodes.
+#![cfg(feature = "cluster")]
+
+mod cluster;
