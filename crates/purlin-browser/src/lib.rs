@@ -25,13 +25,15 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+mod deprecated;
+
 /// The environment variable that `cargo xtask test` sets to make a missing browser a failure.
 pub const REQUIRED: &str = "PURLIN_BROWSER_REQUIRED";
 
 /// The timeout of every wait. It is generous because loaded machines are slow.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval at which a condition is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A browser process with a temporary profile. Dropping it kills the process.
 pub struct Browser {
@@ -70,7 +72,7 @@ struct State {
     /// Pending requests: each id with the channel for its reply.
     waiting: Vec<(u64, Sender<Value>)>,
     /// Errors reported by pages, each with its session id.
-    complaints: Vec<(String, String)>,
+    errors: Vec<(String, String)>,
 }
 
 impl Browser {
@@ -84,8 +86,8 @@ impl Browser {
     pub fn start() -> Result<Self, NoBrowser> {
         let found = Command::new("chromium").arg("--version").output();
         if !found.is_ok_and(|output| output.status.success()) {
-            let why = "no `chromium` runs here; install the package chromium".to_owned();
-            assert!(std::env::var_os(REQUIRED).is_none(), "{why}, which {REQUIRED} asks for");
+            let why = "cannot run `chromium`: install the package chromium".to_owned();
+            assert!(std::env::var_os(REQUIRED).is_none(), "{why} ({REQUIRED} is set)");
             return Err(NoBrowser(why));
         }
         let profile = tempfile::tempdir().expect("a temporary directory can be made");
@@ -108,15 +110,15 @@ impl Browser {
         let stdin = child.stdin.take().expect("stdin was piped above");
         let stdout = child.stdout.take().expect("stdout was piped above");
         let pipe = Arc::new(Pipe { stdin: Mutex::new(stdin), state: Mutex::default() });
-        let hearing = Arc::clone(&pipe);
+        let reader = Arc::clone(&pipe);
         thread::spawn(move || {
             for message in BufReader::new(stdout).split(0).map_while(Result::ok) {
                 if let Ok(message) = serde_json::from_slice(&message) {
-                    hearing.hear(message);
+                    reader.dispatch(message);
                 }
             }
             // The pipe is closed. Dropping the senders fails all pending requests.
-            lock(&hearing.state).waiting.clear();
+            lock(&reader.state).waiting.clear();
         });
         let browser = Self { child, pipe, _profile: profile };
         browser.pipe.call(None, "Browser.getVersion", &json!({}));
@@ -138,7 +140,7 @@ impl Browser {
         for domain in ["Page", "Runtime", "Log"] {
             page.call(&format!("{domain}.enable"), &json!({}));
         }
-        page.go(url);
+        page.navigate(url);
         page
     }
 }
@@ -152,52 +154,57 @@ impl Drop for Browser {
 }
 
 impl Pipe {
-    fn hear(&self, message: Value) {
+    fn dispatch(&self, message: Value) {
         let mut state = lock(&self.state);
         if let Some(id) = message["id"].as_u64() {
             if let Some(at) = state.waiting.iter().position(|(waiting, _)| *waiting == id) {
-                let (_, tell) = state.waiting.swap_remove(at);
+                let (_, sender) = state.waiting.swap_remove(at);
                 // The caller may have timed out and dropped the receiver.
-                drop(tell.send(message));
+                drop(sender.send(message));
             }
             return;
         }
-        let about = &message["params"];
-        let complaint = match message["method"].as_str() {
+        let params = &message["params"];
+        let error = match message["method"].as_str() {
             Some("Runtime.exceptionThrown") => {
-                let details = &about["exceptionDetails"];
+                let details = &params["exceptionDetails"];
                 let text = details["exception"]["description"].as_str();
                 text.or_else(|| details["text"].as_str()).map(str::to_owned)
             }
-            Some("Runtime.consoleAPICalled") if about["type"] == "error" => {
-                Some(about["args"].to_string())
+            Some("Runtime.consoleAPICalled") if params["type"] == "error" => {
+                Some(params["args"].to_string())
             }
-            Some("Log.entryAdded") if about["entry"]["level"] == "error" => {
-                let entry = &about["entry"];
+            Some("Log.entryAdded") if params["entry"]["level"] == "error" => {
+                let entry = &params["entry"];
                 Some(format!("{} {}", entry["text"], entry["url"]))
             }
             _ => None,
         };
-        if let Some(complaint) = complaint {
+        if let Some(error) = error {
             let session = message["sessionId"].as_str().unwrap_or_default().to_owned();
-            state.complaints.push((session, complaint));
+            state.errors.push((session, error));
         }
     }
 
     fn call(&self, session: Option<&str>, method: &str, params: &Value) -> Value {
-        let answer = self.ask(session, method, params);
-        let mut answer = answer.unwrap_or_else(|why| panic!("{method}: {why}"));
-        assert!(answer["error"].is_null(), "{method}: {}", answer["error"]);
-        answer["result"].take()
+        let response = self.request(session, method, params);
+        let mut response = response.unwrap_or_else(|why| panic!("{method}: {why}"));
+        assert!(response["error"].is_null(), "{method}: {}", response["error"]);
+        response["result"].take()
     }
 
-    fn ask(&self, session: Option<&str>, method: &str, params: &Value) -> Result<Value, String> {
-        let (tell, told): (_, Receiver<Value>) = channel();
+    fn request(
+        &self,
+        session: Option<&str>,
+        method: &str,
+        params: &Value,
+    ) -> Result<Value, String> {
+        let (sender, receiver): (_, Receiver<Value>) = channel();
         let id = {
             let mut state = lock(&self.state);
             state.next += 1;
             let id = state.next;
-            state.waiting.push((id, tell));
+            state.waiting.push((id, sender));
             id
         };
         let mut message = json!({"id": id, "method": method, "params": params});
@@ -207,11 +214,11 @@ impl Pipe {
         let mut bytes = message.to_string().into_bytes();
         bytes.push(0);
         let mut stdin = lock(&self.stdin);
-        stdin.write_all(&bytes).map_err(|error| format!("the browser has ended: {error}"))?;
+        stdin.write_all(&bytes).map_err(|error| format!("the browser has exited: {error}"))?;
         drop(stdin);
-        told.recv_timeout(PATIENCE).map_err(|error| match error {
-            RecvTimeoutError::Timeout => format!("no answer within {PATIENCE:?}"),
-            RecvTimeoutError::Disconnected => "the browser has ended".to_owned(),
+        receiver.recv_timeout(TIMEOUT).map_err(|error| match error {
+            RecvTimeoutError::Timeout => format!("no response within {TIMEOUT:?}"),
+            RecvTimeoutError::Disconnected => "the browser has exited".to_owned(),
         })
     }
 }
@@ -237,9 +244,9 @@ impl Page {
     ///
     /// # Panics
     /// If `url` cannot be loaded.
-    pub fn go(&self, url: &str) {
-        let went = self.call("Page.navigate", &json!({"url": url}));
-        assert!(went["errorText"].is_null(), "{url}: {}", went["errorText"]);
+    pub fn navigate(&self, url: &str) {
+        let navigation = self.call("Page.navigate", &json!({"url": url}));
+        assert!(navigation["errorText"].is_null(), "{url}: {}", navigation["errorText"]);
         self.until(&format!("{url} is loaded"), "document.readyState === 'complete'");
     }
 
@@ -255,12 +262,12 @@ impl Page {
     /// Like [`Page::eval`], but returns an error if the page navigated during the evaluation.
     fn try_eval(&self, script: &str) -> Result<Value, String> {
         let params = json!({"expression": script, "awaitPromise": true, "returnByValue": true});
-        let answer = self.pipe.ask(Some(&self.session), "Runtime.evaluate", &params);
-        let mut answer = answer.unwrap_or_else(|why| panic!("{script}: {why}"));
-        if !answer["error"].is_null() {
-            return Err(answer["error"].to_string());
+        let response = self.pipe.request(Some(&self.session), "Runtime.evaluate", &params);
+        let mut response = response.unwrap_or_else(|why| panic!("{script}: {why}"));
+        if !response["error"].is_null() {
+            return Err(response["error"].to_string());
         }
-        let mut done = answer["result"].take();
+        let mut done = response["result"].take();
         let thrown = &done["exceptionDetails"];
         assert!(thrown.is_null(), "{script}: {}", thrown["exception"]["description"]);
         Ok(done["result"]["value"].take())
@@ -271,15 +278,15 @@ impl Page {
     /// # Panics
     /// On timeout. The message includes the text of the page.
     pub fn until(&self, what: &str, script: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.try_eval(&format!("Boolean({script})")) != Ok(json!(true)) {
             assert!(
                 Instant::now() < deadline,
-                "waited in vain until {what}; the page says:\n{}\nit complained of {:?}",
+                "timed out waiting until {what}; page text:\n{}\npage errors: {:?}",
                 self.text(),
-                self.complaints()
+                self.errors()
             );
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -287,23 +294,23 @@ impl Page {
     ///
     /// # Panics
     /// If that does not happen within a minute.
-    pub fn sees(&self, selector: &str, text: &str) {
-        self.until(&format!("{selector} says {text:?}"), &says(selector, text));
+    pub fn wait_for_text(&self, selector: &str, text: &str) {
+        self.until(&format!("{selector} contains {text:?}"), &contains_text_script(selector, text));
     }
 
     /// Whether the element matching `selector` contains `text` now.
     #[must_use]
     pub fn shows(&self, selector: &str, text: &str) -> bool {
-        self.try_eval(&says(selector, text)) == Ok(json!(true))
+        self.try_eval(&contains_text_script(selector, text)) == Ok(json!(true))
     }
 
     /// Waits until the element matching `selector` is absent or does not contain `text`.
     ///
     /// # Panics
     /// If that does not happen within a minute.
-    pub fn sees_no(&self, selector: &str, text: &str) {
-        let script = format!("!({})", says(selector, text));
-        self.until(&format!("{selector} no longer says {text:?}"), &script);
+    pub fn wait_for_no_text(&self, selector: &str, text: &str) {
+        let script = format!("!({})", contains_text_script(selector, text));
+        self.until(&format!("{selector} no longer contains {text:?}"), &script);
     }
 
     /// Waits for the element matching `selector` and clicks it.
@@ -312,7 +319,7 @@ impl Page {
     /// If the element does not appear within a minute.
     pub fn click(&self, selector: &str) {
         let found = format!("document.querySelector({})", json!(selector));
-        self.until(&format!("{selector} is there"), &found);
+        self.until(&format!("{selector} exists"), &found);
         drop(self.eval(&format!("{found}.click()")));
     }
 
@@ -320,9 +327,9 @@ impl Page {
     ///
     /// # Panics
     /// If the element does not appear within a minute.
-    pub fn types(&self, selector: &str, text: &str) {
+    pub fn type_text(&self, selector: &str, text: &str) {
         let found = format!("document.querySelector({})", json!(selector));
-        self.until(&format!("{selector} is there"), &found);
+        self.until(&format!("{selector} exists"), &found);
         drop(self.eval(&format!("{{ const it = {found}; it.focus(); it.select?.(); }}")));
         self.call("Input.insertText", &json!({"text": text}));
     }
@@ -347,14 +354,14 @@ impl Page {
 
     /// Returns the page's errors so far: exceptions, console errors and failed loads.
     #[must_use]
-    pub fn complaints(&self) -> Vec<String> {
+    pub fn errors(&self) -> Vec<String> {
         let state = lock(&self.pipe.state);
-        let mine = state.complaints.iter().filter(|(session, _)| *session == self.session);
-        mine.map(|(_, complaint)| complaint.clone()).collect()
+        let mine = state.errors.iter().filter(|(session, _)| *session == self.session);
+        mine.map(|(_, error)| error.clone()).collect()
     }
 
     /// Sets the viewport size and selects the dark or light colour scheme.
-    pub fn show(&self, width: u32, height: u32, dark: bool) {
+    pub fn set_viewport(&self, width: u32, height: u32, dark: bool) {
         let size =
             json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", &size);
@@ -378,18 +385,18 @@ impl Page {
     ///
     /// # Panics
     /// When the file cannot be written.
-    pub fn picture(&self, path: &Path) {
+    pub fn screenshot(&self, path: &Path) {
         let shot = self.call(
             "Page.captureScreenshot",
             &json!({"format": "png", "captureBeyondViewport": true}),
         );
         let bytes = base64(shot["data"].as_str().unwrap_or_default());
-        fs::write(path, bytes).expect("a picture can be written");
+        fs::write(path, bytes).expect("the screenshot can be written");
     }
 }
 
 /// Builds an expression that is true if the element matching `selector` contains `text`.
-fn says(selector: &str, text: &str) -> String {
+fn contains_text_script(selector: &str, text: &str) -> String {
     let found = format!("document.querySelector({})", json!(selector));
     format!("Boolean({found}?.innerText.includes({}))", json!(text))
 }
@@ -426,36 +433,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_read_with_and_without_padding() {
+    fn base64_is_decoded_with_or_without_padding() {
         assert_eq!(base64("cHVybGlu"), b"purlin");
         assert_eq!(base64("cHVybGk="), b"purli");
         assert_eq!(base64("cHVybA=="), b"purl");
     }
 
     #[test]
-    fn a_page_is_read_typed_into_and_pictured_and_its_complaints_are_heard() {
+    fn a_test_can_drive_a_page_with_a_form() {
         let browser = match Browser::start() {
             Ok(browser) => browser,
             Err(why) => return println!("skipped: {why}"),
         };
-        let html = "<p id=said></p><form><input id=box></form><script>\
-            document.forms[0].onsubmit = (e) => { e.preventDefault(); said.innerText = box.value; };\
-            setTimeout(() => nobody(), 0);</script>";
+        let html = "<p id=output></p><form><input id=box></form><script>\
+            document.forms[0].onsubmit = (e) => { e.preventDefault(); output.innerText = box.value; };\
+            setTimeout(() => missing(), 0);</script>";
         let page = browser.open(&format!("data:text/html,{}", html.replace('#', "%23")));
-        page.types("#box", "hello");
+        page.type_text("#box", "hello");
         page.enter();
-        page.sees("#said", "hello");
-        page.sees_no("#said", "bye");
-        let deadline = Instant::now() + PATIENCE;
-        while !page.complaints().iter().any(|it| it.contains("nobody is not defined")) {
-            assert!(Instant::now() < deadline, "{:?}", page.complaints());
-            thread::sleep(LOOK_EVERY);
+        page.wait_for_text("#output", "hello");
+        page.wait_for_no_text("#output", "bye");
+        let deadline = Instant::now() + TIMEOUT;
+        while !page.errors().iter().any(|it| it.contains("missing is not defined")) {
+            assert!(Instant::now() < deadline, "{:?}", page.errors());
+            thread::sleep(POLL_INTERVAL);
         }
-        page.show(400, 300, true);
+        page.set_viewport(400, 300, true);
         assert!(page.fits());
         let folder = tempfile::tempdir().expect("a temporary directory can be made");
         let file = folder.path().join("page.png");
-        page.picture(&file);
+        page.screenshot(&file);
         assert!(fs::read(&file).expect("it was written").starts_with(b"\x89PNG"));
     }
 }

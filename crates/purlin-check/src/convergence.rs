@@ -19,7 +19,7 @@ pub struct Diverged<N: fmt::Debug + fmt::Display> {
 }
 
 /// The maximum number of differing entries that an error lists per replica.
-const NAMED_MAX: usize = 5;
+const LISTED_MAX: usize = 5;
 
 /// Checks that all `replicas`, each a list of entries in the same order, are equal.
 ///
@@ -35,7 +35,7 @@ where
         if ours != theirs {
             let only = |side: &str, these: &[E], those: &[E]| -> Vec<String> {
                 let missing = these.iter().filter(|entry| !those.contains(entry));
-                missing.take(NAMED_MAX).map(|entry| format!("{side} {entry:?}")).collect()
+                missing.take(LISTED_MAX).map(|entry| format!("{side} {entry:?}")).collect()
             };
             let mut differences = only("only the first has", ours, theirs);
             differences.extend(only("only the second has", theirs, ours));
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_difference_in_the_last_replica_is_caught_and_named() {
+    fn a_forged_difference_in_the_last_replica_is_reported() {
         let error = check(&[("a", vec![1, 2]), ("b", vec![1, 2]), ("c", vec![1, 3])]).unwrap_err();
         assert_eq!(
             error.to_string(),

@@ -20,45 +20,49 @@ use purlin_core::Outcome;
 
 use crate::{
     fencing,
-    linearizability::{self, Act, Operation, Violation},
-    ownership::{self, Held},
+    linearizability::{self, Action, Operation, Violation},
+    ownership::{self, OwnershipPeriod},
 };
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::{Asked, Ended, How, Taken};
 
 /// A client's operation on a key, with its outcome.
 #[derive(Debug, Clone)]
-pub struct Asked<K, V> {
+pub struct Invocation<K, V> {
     /// The key operated on.
     pub key: K,
     /// The requested operation. The result inside it is ignored.
-    pub act: Act<V>,
+    pub act: Action<V>,
     /// The invocation time. All times in this module are measured from the start of the history on
     /// one observer's clock.
     pub invoked: Duration,
     /// The completion, or `None` if none was recorded. `None` counts as an unknown outcome.
-    pub ended: Option<Ended<V>>,
+    pub ended: Option<Completion<V>>,
 }
 
 /// The completion of an operation.
 #[derive(Debug, Clone)]
-pub struct Ended<V> {
+pub struct Completion<V> {
     /// The time at which the operation returned.
     pub at: Duration,
     /// The outcome.
-    pub how: How<V>,
+    pub how: OperationOutcome<V>,
 }
 
 /// The outcome of an operation.
 #[derive(Debug, Clone)]
-pub enum How<V> {
+pub enum OperationOutcome<V> {
     /// The operation was done. Holds its result, and the store's revision if the reply had one.
-    Done(Act<V>, Option<u64>),
+    Done(Action<V>, Option<u64>),
     /// Nothing was done, and never will be.
     NotDone,
     /// The operation may have taken effect, or may still take effect.
     Unknown,
 }
 
-impl<V> From<Outcome> for How<V> {
+impl<V> From<Outcome> for OperationOutcome<V> {
     fn from(outcome: Outcome) -> Self {
         match outcome {
             Outcome::NotDone => Self::NotDone,
@@ -97,7 +101,7 @@ pub struct Accepted {
 
 /// A number that a client took from a sequence.
 #[derive(Debug, Clone, Copy)]
-pub struct Taken {
+pub struct SequenceDraw {
     /// The number.
     pub number: u64,
     /// The time at which the number was requested.
@@ -110,13 +114,13 @@ pub struct Taken {
 #[derive(Debug, Clone)]
 pub struct History<K, V> {
     /// Operations on keys.
-    pub asked: Vec<Asked<K, V>>,
+    pub asked: Vec<Invocation<K, V>>,
     /// Locks that were held.
     pub grants: Vec<Grant>,
     /// Writes under locks.
     pub accepted: Vec<Accepted>,
     /// Numbers of one sequence.
-    pub taken: Vec<Taken>,
+    pub taken: Vec<SequenceDraw>,
 }
 
 impl<K, V> Default for History<K, V> {
@@ -132,28 +136,30 @@ where
     V: Ord + Clone + Debug,
 {
     /// Records the invocation of an operation. Returns its index, to be passed to [`History::end`].
-    pub fn ask(&mut self, key: K, act: Act<V>, invoked: Duration) -> usize {
-        self.asked.push(Asked { key, act, invoked, ended: None });
+    pub fn invoke(&mut self, key: K, act: Action<V>, invoked: Duration) -> usize {
+        self.asked.push(Invocation { key, act, invoked, ended: None });
         self.asked.len() - 1
     }
 
     /// Records the outcome of the operation with index `number`.
-    pub fn end(&mut self, number: usize, at: Duration, how: How<V>) {
-        self.asked[number].ended = Some(Ended { at, how });
+    pub fn end(&mut self, number: usize, at: Duration, how: OperationOutcome<V>) {
+        self.asked[number].ended = Some(Completion { at, how });
     }
 
     /// Counts the operations by outcome: `(done, not done, unknown)`.
     #[must_use]
-    pub fn ends(&self) -> (u64, u64, u64) {
-        let mut ends = (0, 0, 0);
+    pub fn outcome_counts(&self) -> (u64, u64, u64) {
+        let mut outcome_counts = (0, 0, 0);
         for asked in &self.asked {
             match &asked.ended {
-                Some(Ended { how: How::Done(..), .. }) => ends.0 += 1,
-                Some(Ended { how: How::NotDone, .. }) => ends.1 += 1,
-                Some(Ended { how: How::Unknown, .. }) | None => ends.2 += 1,
+                Some(Completion { how: OperationOutcome::Done(..), .. }) => outcome_counts.0 += 1,
+                Some(Completion { how: OperationOutcome::NotDone, .. }) => outcome_counts.1 += 1,
+                Some(Completion { how: OperationOutcome::Unknown, .. }) | None => {
+                    outcome_counts.2 += 1
+                }
             }
         }
-        ends
+        outcome_counts
     }
 
     /// Checks revisions, sequence numbers, locks and linearizability. Returns `Some` with an
@@ -173,11 +179,15 @@ where
     }
 
     fn operations(&self) -> Vec<Operation<K, V>> {
-        let operation = |asked: &Asked<K, V>| {
+        let operation = |asked: &Invocation<K, V>| {
             let (act, returned) = match &asked.ended {
-                Some(Ended { how: How::NotDone, .. }) => return None,
-                Some(Ended { at, how: How::Done(act, _) }) => (act.clone(), Some(*at)),
-                Some(Ended { how: How::Unknown, .. }) | None => (asked.act.clone(), None),
+                Some(Completion { how: OperationOutcome::NotDone, .. }) => return None,
+                Some(Completion { at, how: OperationOutcome::Done(act, _) }) => {
+                    (act.clone(), Some(*at))
+                }
+                Some(Completion { how: OperationOutcome::Unknown, .. }) | None => {
+                    (asked.act.clone(), None)
+                }
             };
             let (key, invoked) = (asked.key.clone(), asked.invoked);
             Some(Operation { key, act, invoked, returned })
@@ -188,17 +198,19 @@ where
     /// Checks, across all keys, that no operation returns a revision below one returned before its
     /// invocation.
     fn check_revisions(&self) -> Result<(), String> {
-        let mut told = Vec::new();
+        let mut revisions = Vec::new();
         for asked in &self.asked {
-            if let Some(Ended { at, how: How::Done(act, Some(revision)) }) = &asked.ended {
-                told.push((asked, *at, act, *revision));
+            if let Some(Completion { at, how: OperationOutcome::Done(act, Some(revision)) }) =
+                &asked.ended
+            {
+                revisions.push((asked, *at, act, *revision));
             }
         }
-        let known = Known::of(told.iter().map(|(_, at, _, revision)| (*at, *revision)));
-        told.iter().try_for_each(|(asked, at, act, revision)| match known.before(asked.invoked) {
+        let known = RunningMax::of(revisions.iter().map(|(_, at, _, revision)| (*at, *revision)));
+        revisions.iter().try_for_each(|(asked, at, act, revision)| match known.before(asked.invoked) {
             Some(newest) if *revision < newest => Err(format!(
-                "{act:?} of {:?} from {:?} to {at:?} was told revision {revision}, when {newest} had \
-                 been told before it began",
+                "{act:?} of {:?} from {:?} to {at:?} returned revision {revision}, but revision \
+                 {newest} was returned before its invocation",
                 asked.key, asked.invoked
             )),
             _ => Ok(()),
@@ -207,15 +219,15 @@ where
 
     /// Checks that sequence numbers are unique and increase in real-time order.
     fn check_numbers(&self) -> Result<(), String> {
-        let known = Known::of(self.taken.iter().map(|taken| (taken.heard, taken.number)));
+        let known = RunningMax::of(self.taken.iter().map(|taken| (taken.heard, taken.number)));
         let mut seen = BTreeSet::new();
         self.taken.iter().try_for_each(|taken| {
             if !seen.insert(taken.number) {
-                return Err(format!("a sequence gave out {taken:?}, and the same number before"));
+                return Err(format!("a sequence issued a duplicate number: {taken:?}"));
             }
             match known.before(taken.asked) {
                 Some(before) if taken.number < before => {
-                    Err(format!("a sequence gave out {taken:?} after {before}"))
+                    Err(format!("a sequence issued {taken:?} after {before}"))
                 }
                 _ => Ok(()),
             }
@@ -225,10 +237,10 @@ where
     /// Checks that a lock has one holder at a time, that tokens increase, and that no stale token
     /// is accepted.
     fn check_locks(&self) -> Result<(), String> {
-        let held: Vec<Held<&str, (&str, u64)>> = self
+        let held: Vec<OwnershipPeriod<&str, (&str, u64)>> = self
             .grants
             .iter()
-            .map(|grant| Held {
+            .map(|grant| OwnershipPeriod {
                 resource: grant.lock.as_str(),
                 owner: (grant.host.as_str(), grant.token),
                 from: grant.from,
@@ -242,7 +254,7 @@ where
             locks.entry(&grant.lock).or_default().push(grant);
         }
         for grants in locks.values() {
-            let known = Known::of(grants.iter().map(|grant| (grant.from, grant.token)));
+            let known = RunningMax::of(grants.iter().map(|grant| (grant.from, grant.token)));
             for late in grants {
                 if let Some(before) = known.before(late.asked)
                     && late.token <= before
@@ -251,48 +263,48 @@ where
                 }
             }
         }
-        fencing::check(&self.story()).map_err(|violation| violation.to_string())
+        fencing::check(&self.fencing_events()).map_err(|violation| violation.to_string())
     }
 
     /// Builds the history for the fencing checker: the recorded grants in token order, then the
     /// accepted writes in revision order. The service must have processed each kind in that order.
     /// Tokens may have gaps, because a grant may never have reached its client.
-    fn story(&self) -> Vec<fencing::Event<&str>> {
+    fn fencing_events(&self) -> Vec<fencing::Event<&str>> {
         let mut tokens: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-        let heard = self.grants.iter().map(|grant| (grant.lock.as_str(), grant.token));
-        for (lock, token) in heard {
+        let received = self.grants.iter().map(|grant| (grant.lock.as_str(), grant.token));
+        for (lock, token) in received {
             tokens.entry(lock).or_default().push(token);
         }
-        let mut story = Vec::new();
+        let mut fencing_events = Vec::new();
         for (resource, mut tokens) in tokens {
             tokens.sort_unstable();
-            story.extend(
+            fencing_events.extend(
                 tokens.into_iter().map(|token| fencing::Event::Granted { resource, token }),
             );
         }
         let mut accepted: Vec<&Accepted> = self.accepted.iter().collect();
         accepted.sort_by_key(|accepted| accepted.revision);
-        story.extend(accepted.into_iter().map(|accepted| {
+        fencing_events.extend(accepted.into_iter().map(|accepted| {
             let (resource, token) = (accepted.lock.as_str(), accepted.token);
             fencing::Event::Accepted { resource, token }
         }));
-        story
+        fencing_events
     }
 }
 
 /// The running maximum of the numbers received, sorted by time of receipt.
-struct Known(Vec<(Duration, u64)>);
+struct RunningMax(Vec<(Duration, u64)>);
 
-impl Known {
-    fn of(heard: impl Iterator<Item = (Duration, u64)>) -> Self {
-        let mut heard: Vec<_> = heard.collect();
-        heard.sort_unstable();
+impl RunningMax {
+    fn of(received: impl Iterator<Item = (Duration, u64)>) -> Self {
+        let mut received: Vec<_> = received.collect();
+        received.sort_unstable();
         let mut greatest = 0;
-        for (_, number) in &mut heard {
+        for (_, number) in &mut received {
             greatest = greatest.max(*number);
             *number = greatest;
         }
-        Self(heard)
+        Self(received)
     }
 
     /// Returns the greatest number received strictly before `moment`.
@@ -306,52 +318,60 @@ impl Known {
 mod tests {
     use super::*;
 
-    type Book = History<&'static str, u32>;
+    type TestHistory = History<&'static str, u32>;
 
     fn at(millis: u64) -> Duration {
         Duration::from_millis(millis)
     }
 
-    fn done(book: &mut Book, key: &'static str, act: Act<u32>, from: u64, to: u64, revision: u64) {
-        let number = book.ask(key, act.clone(), at(from));
-        book.end(number, at(to), How::Done(act, Some(revision)));
+    fn done(
+        history: &mut TestHistory,
+        key: &'static str,
+        act: Action<u32>,
+        from: u64,
+        to: u64,
+        revision: u64,
+    ) {
+        let number = history.invoke(key, act.clone(), at(from));
+        history.end(number, at(to), OperationOutcome::Done(act, Some(revision)));
     }
 
     #[test]
-    fn a_read_of_the_past_is_caught_by_its_value_and_by_its_revision() {
-        let mut book = Book::default();
-        done(&mut book, "a", Act::Write(Some(1)), 0, 10, 1);
-        done(&mut book, "a", Act::Read(Some(1)), 11, 20, 1);
-        assert_eq!(book.check(), Ok(None));
-        done(&mut book, "b", Act::Read(None), 21, 30, 0);
-        assert!(book.check().unwrap_err().contains("was told revision 0"));
-        book.asked.pop();
-        done(&mut book, "a", Act::Read(None), 21, 30, 1);
-        assert!(book.check().unwrap_err().contains("not linearizable"));
+    fn a_stale_read_is_caught_by_its_value_or_revision() {
+        let mut history = TestHistory::default();
+        done(&mut history, "a", Action::Write(Some(1)), 0, 10, 1);
+        done(&mut history, "a", Action::Read(Some(1)), 11, 20, 1);
+        assert_eq!(history.check(), Ok(None));
+        done(&mut history, "b", Action::Read(None), 21, 30, 0);
+        assert!(history.check().unwrap_err().contains("returned revision 0"));
+        history.asked.pop();
+        done(&mut history, "a", Action::Read(None), 21, 30, 1);
+        assert!(history.check().unwrap_err().contains("not linearizable"));
     }
 
     #[test]
-    fn what_nobody_can_tell_explains_what_was_read_and_what_was_not_done_does_not() {
-        let mut book = Book::default();
-        let number = book.ask("a", Act::Write(Some(1)), at(0));
-        book.end(number, at(5), How::Unknown);
-        done(&mut book, "a", Act::Read(Some(1)), 11, 20, 1);
-        assert_eq!(book.check(), Ok(None));
-        book.end(number, at(5), How::NotDone);
-        assert!(book.check().is_err());
+    fn only_a_write_that_may_have_happened_can_explain_a_read() {
+        let mut history = TestHistory::default();
+        let number = history.invoke("a", Action::Write(Some(1)), at(0));
+        history.end(number, at(5), OperationOutcome::Unknown);
+        done(&mut history, "a", Action::Read(Some(1)), 11, 20, 1);
+        assert_eq!(history.check(), Ok(None));
+        history.end(number, at(5), OperationOutcome::NotDone);
+        assert!(history.check().is_err());
     }
 
     #[test]
-    fn numbers_that_come_twice_or_shrink_are_caught() {
-        let taken = |number, asked, heard| Taken { number, asked: at(asked), heard: at(heard) };
-        let of = |taken: Vec<Taken>| Book { taken, ..Book::default() }.check();
+    fn duplicate_or_decreasing_sequence_numbers_are_caught() {
+        let taken =
+            |number, asked, heard| SequenceDraw { number, asked: at(asked), heard: at(heard) };
+        let of = |taken: Vec<SequenceDraw>| TestHistory { taken, ..TestHistory::default() }.check();
         assert_eq!(of(vec![taken(2, 0, 10), taken(1, 5, 9), taken(3, 11, 12)]), Ok(None));
         assert!(of(vec![taken(2, 0, 10), taken(2, 5, 9)]).is_err());
         assert!(of(vec![taken(2, 0, 10), taken(1, 11, 12)]).is_err());
     }
 
     #[test]
-    fn two_holders_at_once_and_tokens_of_the_past_are_caught() {
+    fn overlapping_holders_or_stale_tokens_are_caught() {
         let grant = |token, asked, from, last| Grant {
             lock: "l".to_owned(),
             host: format!("n{token}"),
@@ -362,7 +382,7 @@ mod tests {
         };
         let accepted = |token, revision| Accepted { lock: "l".to_owned(), token, revision };
         let of = |grants: Vec<Grant>, accepted: Vec<Accepted>| {
-            Book { grants, accepted, ..Book::default() }.check()
+            TestHistory { grants, accepted, ..TestHistory::default() }.check()
         };
         let apart = vec![grant(1, 0, 5, 10), grant(2, 3, 11, 20)];
         assert_eq!(of(apart.clone(), vec![accepted(1, 1), accepted(2, 2)]), Ok(None));

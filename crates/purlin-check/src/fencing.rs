@@ -66,7 +66,7 @@ pub enum Violation<R: std::fmt::Debug> {
 }
 
 #[derive(Default)]
-struct Seen {
+struct TokenState {
     granted: Vec<u64>,
     accepted: Option<u64>,
 }
@@ -76,7 +76,7 @@ struct Seen {
 /// # Errors
 /// The first [`Violation`].
 pub fn check<R: Ord + Clone + std::fmt::Debug>(history: &[Event<R>]) -> Result<(), Violation<R>> {
-    let mut seen: BTreeMap<&R, Seen> = BTreeMap::new();
+    let mut seen: BTreeMap<&R, TokenState> = BTreeMap::new();
     for (at, event) in history.iter().enumerate() {
         match event {
             Event::Granted { resource, token } => {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_nobody_was_given_is_caught() {
+    fn a_token_that_was_never_granted_is_caught() {
         assert!(matches!(check(&[accepted(5)]), Err(Violation::Forged { token: 5, .. })));
     }
 }

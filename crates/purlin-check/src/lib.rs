@@ -16,6 +16,7 @@
 
 pub mod convergence;
 pub mod coordination;
+mod deprecated;
 pub mod fencing;
 pub mod linearizability;
 pub mod ownership;

@@ -24,13 +24,17 @@ use std::{
     time::Duration,
 };
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Act;
+
 /// The maximum number of search states memoised for one key before the check gives up. They take a
 /// few hundred megabytes at worst.
 pub const STATES_MAX: usize = 2_000_000;
 
 /// An action on a key, with its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Act<V> {
+pub enum Action<V> {
     /// A read that returned this value, or `None` if the key was absent.
     Read(Option<V>),
     /// A write of this value, or `None` for a removal.
@@ -52,7 +56,7 @@ pub struct Operation<K, V> {
     /// The key operated on.
     pub key: K,
     /// The action and its result.
-    pub act: Act<V>,
+    pub act: Action<V>,
     /// The invocation time, measured from the start of the history on one observer's clock.
     pub invoked: Duration,
     /// The return time, or `None` if the outcome is unknown: the operation timed out or the caller
@@ -66,7 +70,7 @@ pub enum Violation<K: Debug, V: Debug> {
     /// The operations on a key have no valid linearization.
     #[error(
         "{key:?} is not linearizable: {placed} of {operations} operations fit one order, which \
-         leaves {value:?}; then operation {stuck} ({act:?}) fits nowhere"
+         leaves {value:?}; then operation {stuck} ({act:?}) cannot be linearized"
     )]
     NotLinearizable {
         /// The key.
@@ -80,7 +84,7 @@ pub enum Violation<K: Debug, V: Debug> {
         /// The history index of the operation that had to come next but could not.
         stuck: usize,
         /// The action of that operation.
-        act: Act<V>,
+        act: Action<V>,
     },
     /// An operation returned before it was invoked.
     #[error("operation {at} returned at {returned:?}, before it was invoked at {invoked:?}")]
@@ -136,7 +140,7 @@ where
             return Err(Violation::Backwards { at, invoked, returned });
         }
         // A read with an unknown outcome constrains nothing, so skip it.
-        if operation.returned.is_some() || !matches!(operation.act, Act::Read(_)) {
+        if operation.returned.is_some() || !matches!(operation.act, Action::Read(_)) {
             keys.entry(&operation.key).or_default().push((at, operation));
         }
     }
@@ -158,15 +162,15 @@ type Numbered<'a, K, V> = (usize, &'a Operation<K, V>);
 
 /// Returns the value after applying `act` to `value`, or `None` if `act` cannot have happened on
 /// that value.
-fn apply<V: Clone + Eq>(value: &Option<V>, act: &Act<V>, is_known: bool) -> Option<Option<V>> {
+fn apply<V: Clone + Eq>(value: &Option<V>, act: &Action<V>, is_known: bool) -> Option<Option<V>> {
     match act {
-        Act::Read(seen) => (seen == value).then(|| value.clone()),
-        Act::Write(new) => Some(new.clone()),
-        Act::CompareAndSet { expected, new, .. } if !is_known => {
+        Action::Read(seen) => (seen == value).then(|| value.clone()),
+        Action::Write(new) => Some(new.clone()),
+        Action::CompareAndSet { expected, new, .. } if !is_known => {
             // Consider only success: a failed attempt has the same effect as no attempt.
             (expected == value).then(|| new.clone())
         }
-        Act::CompareAndSet { expected, new, done } => match (expected == value, done) {
+        Action::CompareAndSet { expected, new, done } => match (expected == value, done) {
             (true, true) => Some(new.clone()),
             (false, false) => Some(value.clone()),
             (true, false) | (false, true) => None,
@@ -183,9 +187,9 @@ enum Event {
 
 /// A set of operations, one bit each.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Placed(Vec<u64>);
+struct OperationSet(Vec<u64>);
 
-impl Placed {
+impl OperationSet {
     fn toggle(&mut self, at: usize) {
         self.0[at / 64] ^= 1 << (at % 64);
     }
@@ -230,49 +234,49 @@ where
                 Event::Return(n) => returns[n] = Some(at),
             }
         }
-        let ends = events.len();
-        let next = (1..=ends).chain([0]).collect();
-        let before = std::iter::once(ends).chain(0..ends).collect();
+        let sentinel = events.len();
+        let next = (1..=sentinel).chain([0]).collect();
+        let before = std::iter::once(sentinel).chain(0..sentinel).collect();
         Self { operations, events, calls, returns, next, before, states_max }
     }
 
-    fn take_out(&mut self, at: usize) {
+    fn unlink(&mut self, at: usize) {
         let (before, next) = (self.before[at], self.next[at]);
         self.next[before] = next;
         self.before[next] = before;
     }
 
-    fn put_back(&mut self, at: usize) {
+    fn relink(&mut self, at: usize) {
         let (before, next) = (self.before[at], self.next[at]);
         self.next[before] = at;
         self.before[next] = at;
     }
 
-    fn place(&mut self, n: usize) {
-        self.take_out(self.calls[n]);
+    fn linearize(&mut self, n: usize) {
+        self.unlink(self.calls[n]);
         if let Some(at) = self.returns[n] {
-            self.take_out(at);
+            self.unlink(at);
         }
     }
 
-    fn unplace(&mut self, n: usize) {
+    fn backtrack(&mut self, n: usize) {
         if let Some(at) = self.returns[n] {
-            self.put_back(at);
+            self.relink(at);
         }
-        self.put_back(self.calls[n]);
+        self.relink(self.calls[n]);
     }
 
     fn run(mut self, key: &K) -> Result<(), Violation<K, V>> {
-        let ends = self.events.len();
-        let mut placed = Placed(vec![0; self.operations.len().div_ceil(64)]);
+        let sentinel = self.events.len();
+        let mut placed = OperationSet(vec![0; self.operations.len().div_ceil(64)]);
         let mut value: Option<V> = None;
-        let mut seen: BTreeSet<(Placed, Option<V>)> = BTreeSet::new();
+        let mut seen: BTreeSet<(OperationSet, Option<V>)> = BTreeSet::new();
         let mut order: Vec<(usize, Option<V>)> = Vec::new();
         let mut longest: Option<(usize, Option<V>, usize)> = None;
-        let mut at = self.next[ends];
+        let mut at = self.next[sentinel];
         // At the end of the list, only operations with unknown outcomes remain. They need not have
         // happened.
-        while at != ends {
+        while at != sentinel {
             match self.events[at] {
                 Event::Call(n) => {
                     let operation = self.operations[n].1;
@@ -287,30 +291,30 @@ where
                             return Err(Violation::Undecided { key: key.clone(), states });
                         }
                         order.push((n, std::mem::replace(&mut value, after)));
-                        self.place(n);
-                        at = self.next[ends];
+                        self.linearize(n);
+                        at = self.next[sentinel];
                     } else {
                         placed.toggle(n);
                         at = self.next[at];
                     }
                 }
                 Event::Return(stuck) => {
-                    if longest.as_ref().is_none_or(|(many, ..)| order.len() > *many) {
+                    if longest.as_ref().is_none_or(|(length, ..)| order.len() > *length) {
                         longest = Some((order.len(), value.clone(), stuck));
                     }
                     let Some((n, was)) = order.pop() else {
-                        let (many, value, stuck) = longest.expect("it was stuck just now");
-                        let (place, operation) = self.operations[stuck];
+                        let (length, value, stuck) = longest.expect("`longest` was set above");
+                        let (index, operation) = self.operations[stuck];
                         return Err(Violation::NotLinearizable {
                             key: key.clone(),
                             operations: self.operations.len(),
-                            placed: many,
+                            placed: length,
                             value,
-                            stuck: place,
+                            stuck: index,
                             act: operation.act.clone(),
                         });
                     };
-                    self.unplace(n);
+                    self.backtrack(n);
                     placed.toggle(n);
                     value = was;
                     at = self.next[self.calls[n]];
@@ -329,21 +333,21 @@ mod tests {
 
     type Op = Operation<&'static str, u8>;
 
-    fn op(key: &'static str, act: Act<u8>, invoked: u64, returned: Option<u64>) -> Op {
+    fn op(key: &'static str, act: Action<u8>, invoked: u64, returned: Option<u64>) -> Op {
         let at = Duration::from_millis;
         Operation { key, act, invoked: at(invoked), returned: returned.map(at) }
     }
 
     fn write(value: u8, invoked: u64, returned: u64) -> Op {
-        op("k", Act::Write(Some(value)), invoked, Some(returned))
+        op("k", Action::Write(Some(value)), invoked, Some(returned))
     }
 
     fn read(seen: Option<u8>, invoked: u64, returned: u64) -> Op {
-        op("k", Act::Read(seen), invoked, Some(returned))
+        op("k", Action::Read(seen), invoked, Some(returned))
     }
 
     fn swap(from: Option<u8>, to: u8, done: bool, invoked: u64, returned: u64) -> Op {
-        let act = Act::CompareAndSet { expected: from, new: Some(to), done };
+        let act = Action::CompareAndSet { expected: from, new: Some(to), done };
         op("k", act, invoked, Some(returned))
     }
 
@@ -367,12 +371,12 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_stale_read_is_caught_and_named() {
+    fn a_forged_stale_read_is_reported() {
         let history = [write(1, 0, 10), write(2, 20, 30), read(Some(1), 40, 50)];
         assert_eq!(
             check(&history).unwrap_err().to_string(),
             "\"k\" is not linearizable: 2 of 3 operations fit one order, which leaves Some(2); \
-             then operation 2 (Read(Some(1))) fits nowhere"
+             then operation 2 (Read(Some(1))) cannot be linearized"
         );
     }
 
@@ -390,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_value_that_nobody_wrote_is_caught() {
+    fn a_value_that_was_never_written_is_caught() {
         assert_eq!(stuck_at(&[write(1, 0, 10), read(Some(7), 5, 30)]), 1);
     }
 
@@ -409,7 +413,7 @@ mod tests {
 
     #[test]
     fn an_unknown_write_may_happen_late_or_never_but_only_once() {
-        let lost = op("k", Act::Write(Some(9)), 5, None);
+        let lost = op("k", Action::Write(Some(9)), 5, None);
         let with = |rest: &[Op]| {
             let mut history = vec![write(1, 0, 10), lost.clone()];
             history.extend_from_slice(rest);
@@ -424,29 +428,29 @@ mod tests {
 
     #[test]
     fn an_unknown_compare_and_set_happens_only_where_it_could() {
-        let act = Act::CompareAndSet { expected: Some(1), new: Some(2), done: false };
+        let act = Action::CompareAndSet { expected: Some(1), new: Some(2), done: false };
         let lost = op("k", act, 5, None);
         assert_eq!(check(&[write(1, 0, 10), lost.clone(), read(Some(2), 20, 30)]), Ok(()));
         assert!(check(&[write(3, 0, 10), lost, read(Some(2), 20, 30)]).is_err());
     }
 
     #[test]
-    fn keys_are_checked_by_themselves() {
+    fn keys_are_checked_independently() {
         let other = |act, invoked, returned| op("j", act, invoked, Some(returned));
-        let mut history = vec![write(1, 0, 10), other(Act::Write(Some(5)), 0, 10)];
-        history.extend([read(Some(1), 20, 30), other(Act::Read(Some(5)), 20, 30)]);
+        let mut history = vec![write(1, 0, 10), other(Action::Write(Some(5)), 0, 10)];
+        history.extend([read(Some(1), 20, 30), other(Action::Read(Some(5)), 20, 30)]);
         assert_eq!(check(&history), Ok(()));
-        history.push(other(Act::Read(Some(1)), 40, 50));
+        history.push(other(Action::Read(Some(1)), 40, 50));
         assert!(matches!(check(&history), Err(Violation::NotLinearizable { key: "j", .. })));
     }
 
     #[test]
-    fn a_return_before_the_invocation_is_no_history() {
+    fn a_return_before_its_invocation_is_rejected() {
         assert!(matches!(check(&[write(1, 10, 5)]), Err(Violation::Backwards { at: 0, .. })));
     }
 
     #[test]
-    fn the_search_gives_up_at_its_bound_and_says_so() {
+    fn the_search_reports_undecided_at_its_state_limit() {
         let mut history: Vec<Op> = (0..20).map(|n| write(n, 0, 100)).collect();
         history.push(read(Some(200), 200, 300));
         let undecided = check_within(&history, 1_000).unwrap_err();
@@ -459,16 +463,16 @@ mod tests {
     #[test]
     fn a_key_that_is_undecided_hides_no_violation_of_another() {
         let mut history: Vec<Op> =
-            (0..40).map(|n| op("a", Act::Write(Some(n)), 0, Some(1_000))).collect();
-        history.push(op("a", Act::Read(Some(200)), 2_000, Some(2_001)));
+            (0..40).map(|n| op("a", Action::Write(Some(n)), 0, Some(1_000))).collect();
+        history.push(op("a", Action::Read(Some(200)), 2_000, Some(2_001)));
         assert!(matches!(check_within(&history, 1_000), Err(Violation::Undecided { .. })));
-        history.push(op("b", Act::Read(Some(1)), 0, Some(1)));
+        history.push(op("b", Action::Read(Some(1)), 0, Some(1)));
         let violation = check_within(&history, 1_000).unwrap_err();
         assert!(matches!(violation, Violation::NotLinearizable { key: "b", .. }), "{violation}");
     }
 
     #[test]
-    fn thousands_of_operations_in_turns_take_a_moment() {
+    fn thousands_of_sequential_operations_are_decided() {
         let mut history = Vec::new();
         for n in 0..5_000_u64 {
             let value = u8::try_from(n % 200).unwrap();
@@ -480,13 +484,13 @@ mod tests {
         assert!(check(&history).is_err());
     }
 
-    fn acts() -> impl Strategy<Value = Act<u8>> {
+    fn acts() -> impl Strategy<Value = Action<u8>> {
         let value = || prop::option::weighted(0.8, 0..3_u8);
         prop_oneof![
-            value().prop_map(Act::Read),
-            value().prop_map(Act::Write),
+            value().prop_map(Action::Read),
+            value().prop_map(Action::Write),
             (value(), value(), any::<bool>())
-                .prop_map(|(expected, new, done)| Act::CompareAndSet { expected, new, done }),
+                .prop_map(|(expected, new, done)| Action::CompareAndSet { expected, new, done }),
         ]
     }
 
@@ -511,10 +515,10 @@ mod tests {
                 others().all(|op| op.returned.is_none_or(|returned| returned >= first.invoked));
             let rest: Vec<Op> = others().cloned().collect();
             let after = apply(value, &first.act, first.returned.is_some());
-            let reads_nothing = first.returned.is_none() && matches!(first.act, Act::Read(_));
-            let goes_on = |value: &Option<u8>| by_brute_force(&rest, value);
-            may_be_first && !reads_nothing && after.is_some_and(|after| goes_on(&after))
-                || first.returned.is_none() && goes_on(value)
+            let reads_nothing = first.returned.is_none() && matches!(first.act, Action::Read(_));
+            let is_linearizable = |value: &Option<u8>| by_brute_force(&rest, value);
+            may_be_first && !reads_nothing && after.is_some_and(|after| is_linearizable(&after))
+                || first.returned.is_none() && is_linearizable(value)
         })
     }
 
@@ -522,7 +526,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_agrees_with_trying_every_order(history in operations()) {
+        fn the_search_agrees_with_brute_force(history in operations()) {
             prop_assert_eq!(check(&history).is_ok(), by_brute_force(&history, &None));
         }
     }

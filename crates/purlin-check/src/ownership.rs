@@ -6,9 +6,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Held;
+
 /// A period during which an owner believed that it held a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Held<R, O> {
+pub struct OwnershipPeriod<R, O> {
     /// The resource that was held.
     pub resource: R,
     /// The owner that held it.
@@ -38,19 +42,19 @@ pub struct TwoOwners<R: std::fmt::Debug, O: std::fmt::Debug> {
 ///
 /// # Errors
 /// [`TwoOwners`] with the earliest overlap.
-pub fn check<R, O>(held: &[Held<R, O>]) -> Result<(), TwoOwners<R, O>>
+pub fn check<R, O>(held: &[OwnershipPeriod<R, O>]) -> Result<(), TwoOwners<R, O>>
 where
     R: Ord + Clone + std::fmt::Debug,
     O: PartialEq + Clone + std::fmt::Debug,
 {
-    let mut of: BTreeMap<&R, Vec<&Held<R, O>>> = BTreeMap::new();
+    let mut of: BTreeMap<&R, Vec<&OwnershipPeriod<R, O>>> = BTreeMap::new();
     for one in held {
         of.entry(&one.resource).or_default().push(one);
     }
     let mut first: Option<TwoOwners<R, O>> = None;
     for (resource, mut periods) in of {
         periods.sort_by_key(|period| period.from);
-        let mut longest: Option<&Held<R, O>> = None;
+        let mut longest: Option<&OwnershipPeriod<R, O>> = None;
         for period in periods {
             if let Some(before) = longest
                 && before.owner != period.owner
@@ -64,7 +68,7 @@ where
                     at: period.from,
                 });
             }
-            let lasts = |held: &Held<R, O>| held.until.unwrap_or(Duration::MAX);
+            let lasts = |held: &OwnershipPeriod<R, O>| held.until.unwrap_or(Duration::MAX);
             if longest.is_none_or(|before| lasts(before) < lasts(period)) {
                 longest = Some(period);
             }
@@ -81,9 +85,9 @@ mod tests {
         owner: &'static str,
         from: u64,
         until: Option<u64>,
-    ) -> Held<&'static str, &'static str> {
+    ) -> OwnershipPeriod<&'static str, &'static str> {
         let until = until.map(Duration::from_secs);
-        Held { resource: "lock", owner, from: Duration::from_secs(from), until }
+        OwnershipPeriod { resource: "lock", owner, from: Duration::from_secs(from), until }
     }
 
     #[test]
@@ -99,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_never_let_go_is_caught() {
+    fn an_overlap_with_an_open_ended_period_is_caught() {
         assert!(check(&[held("a", 0, None), held("b", 100, Some(101))]).is_err());
     }
 

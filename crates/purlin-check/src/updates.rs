@@ -10,12 +10,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps a released path")]
+pub use crate::deprecated::Did;
+
 /// The index of an operation in its history.
 pub type Op = usize;
 
 /// A write or removal of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Did<K> {
+pub struct Update<K> {
     /// The key operated on.
     pub key: K,
     /// `true` for a write, `false` for a removal.
@@ -41,7 +45,9 @@ pub enum Concurrent {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Violation<K: std::fmt::Debug> {
     /// A write is not readable, although no operation that had seen it overwrote or removed it.
-    #[error("write {op} of {key:?} is lost: nobody who had seen it overwrote or removed it")]
+    #[error(
+        "write {op} of {key:?} is lost: no operation that had observed it overwrote or removed it"
+    )]
     Lost {
         /// The write.
         op: Op,
@@ -49,7 +55,7 @@ pub enum Violation<K: std::fmt::Debug> {
         key: K,
     },
     /// A write is readable, although an operation that had seen it overwrote or removed it.
-    #[error("write {op} of {key:?} came back: operation {by} had seen it and put an end to it")]
+    #[error("write {op} of {key:?} reappeared after operation {by} overwrote or removed it")]
     Resurrected {
         /// The write.
         op: Op,
@@ -59,7 +65,7 @@ pub enum Violation<K: std::fmt::Debug> {
         by: Op,
     },
     /// A key shows a value that was never written to it.
-    #[error("{key:?} shows write {op}, which is none of that key")]
+    #[error("{key:?} shows write {op}, which is not a write of that key")]
     Invented {
         /// The operation that the key shows as its write.
         op: Op,
@@ -68,35 +74,36 @@ pub enum Violation<K: std::fmt::Debug> {
     },
 }
 
-/// Checks a store's final state against the history `did`. `readable` lists the visible writes per
-/// key.
+/// Checks a store's final state against the history `history`. `readable` lists the visible writes
+/// per key.
 ///
 /// # Errors
 /// The first [`Violation`].
 pub fn check<K: Ord + Clone + std::fmt::Debug>(
-    did: &[Did<K>],
+    history: &[Update<K>],
     readable: &BTreeMap<K, BTreeSet<Op>>,
     concurrent: Concurrent,
 ) -> Result<(), Violation<K>> {
     // The operations that overwrote or removed `op`, including those that may have been lost.
-    let enders = |op: Op| {
-        did.iter()
+    let superseding = |op: Op| {
+        history
+            .iter()
             .enumerate()
-            .filter(move |(_, later)| later.key == did[op].key && later.seen.contains(&op))
+            .filter(move |(_, later)| later.key == history[op].key && later.seen.contains(&op))
     };
     for (key, ops) in readable {
         for &op in ops {
-            if did.get(op).is_none_or(|write| !write.wrote || write.key != *key) {
+            if history.get(op).is_none_or(|write| !write.wrote || write.key != *key) {
                 return Err(Violation::Invented { op, key: key.clone() });
             }
-            if let Some((by, _)) = enders(op).find(|(_, later)| !later.may_be_missing) {
+            if let Some((by, _)) = superseding(op).find(|(_, later)| !later.may_be_missing) {
                 return Err(Violation::Resurrected { op, key: key.clone(), by });
             }
         }
     }
     let none = BTreeSet::new();
-    for (op, write) in did.iter().enumerate() {
-        if !write.wrote || write.may_be_missing || enders(op).next().is_some() {
+    for (op, write) in history.iter().enumerate() {
+        if !write.wrote || write.may_be_missing || superseding(op).next().is_some() {
             continue;
         }
         let read = readable.get(&write.key).unwrap_or(&none);
@@ -115,8 +122,8 @@ pub fn check<K: Ord + Clone + std::fmt::Debug>(
 mod tests {
     use super::*;
 
-    fn did(key: &'static str, wrote: bool, seen: &[Op]) -> Did<&'static str> {
-        Did { key, wrote, seen: seen.iter().copied().collect(), may_be_missing: false }
+    fn update(key: &'static str, wrote: bool, seen: &[Op]) -> Update<&'static str> {
+        Update { key, wrote, seen: seen.iter().copied().collect(), may_be_missing: false }
     }
 
     fn readable(entries: &[(&'static str, &[Op])]) -> BTreeMap<&'static str, BTreeSet<Op>> {
@@ -125,27 +132,27 @@ mod tests {
 
     #[test]
     fn an_add_survives_a_remove_that_had_not_seen_it() {
-        let history = [did("k", true, &[]), did("k", false, &[])];
+        let history = [update("k", true, &[]), update("k", false, &[])];
         assert_eq!(check(&history, &readable(&[("k", &[0])]), Concurrent::Kept), Ok(()));
     }
 
     #[test]
     fn a_forged_loss_is_caught() {
-        let history = [did("k", true, &[]), did("other", false, &[0])];
+        let history = [update("k", true, &[]), update("other", false, &[0])];
         let error = check(&history, &readable(&[]), Concurrent::OneWins).unwrap_err();
         assert_eq!(error, Violation::Lost { op: 0, key: "k" });
     }
 
     #[test]
     fn a_forged_resurrection_is_caught() {
-        let history = [did("k", true, &[]), did("k", false, &[0])];
+        let history = [update("k", true, &[]), update("k", false, &[0])];
         let error = check(&history, &readable(&[("k", &[0])]), Concurrent::Kept).unwrap_err();
         assert_eq!(error, Violation::Resurrected { op: 0, key: "k", by: 1 });
     }
 
     #[test]
     fn one_of_two_concurrent_writes_may_win_only_where_that_is_the_promise() {
-        let history = [did("k", true, &[]), did("k", true, &[])];
+        let history = [update("k", true, &[]), update("k", true, &[])];
         let read = readable(&[("k", &[1])]);
         assert_eq!(check(&history, &read, Concurrent::OneWins), Ok(()));
         let error = check(&history, &read, Concurrent::Kept).unwrap_err();
@@ -153,16 +160,16 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_author_lost_its_memory_may_be_missing_or_there() {
-        let mut history = [did("k", true, &[])];
+    fn a_write_whose_author_lost_its_state_may_be_missing() {
+        let mut history = [update("k", true, &[])];
         history[0].may_be_missing = true;
         assert_eq!(check(&history, &readable(&[]), Concurrent::Kept), Ok(()));
         assert_eq!(check(&history, &readable(&[("k", &[0])]), Concurrent::Kept), Ok(()));
     }
 
     #[test]
-    fn a_forged_value_that_nobody_wrote_is_caught() {
-        let history = [did("k", true, &[]), did("j", true, &[])];
+    fn a_value_that_was_never_written_is_caught() {
+        let history = [update("k", true, &[]), update("j", true, &[])];
         let error = check(&history, &readable(&[("k", &[0, 1])]), Concurrent::Kept).unwrap_err();
         assert_eq!(error, Violation::Invented { op: 1, key: "k" });
     }

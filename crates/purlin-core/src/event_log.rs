@@ -17,7 +17,7 @@ use crate::watch;
 /// Only the events are lost: the current state is complete and can be read again. The next call
 /// continues with the oldest retained event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("events {first} to {last} are no longer remembered, read anew what you care for")]
+#[error("events {first} to {last} are no longer retained: read the current state again")]
 pub struct Missed {
     /// The number of the first missed event.
     pub first: u64,
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_in_order_from_any_remembered_number() {
+    fn events_are_read_in_order_from_any_retained_number() {
         let log = log_of(4, 10);
         assert_eq!(log.last(), 4);
         assert_eq!(read(&mut log.follow(0)), [Ok(1), Ok(2), Ok(3), Ok(4)]);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_slow_is_told_what_is_gone_and_goes_on() {
+    fn a_lagging_reader_resumes_after_one_missed_error() {
         let log = log_of(13, 10);
         let mut reader = log.follow(0);
         assert_eq!(reader.try_next(), Some(Err(Missed { first: 1, last: 3 })));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_wanted_is_passed_over() {
+    fn a_filter_skips_events_that_do_not_match() {
         let log = log_of(7, 10);
         let mut reader = log.follow(1);
         let even = |number: &u64| number.is_multiple_of(2);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_waits_for_what_comes() {
+    fn a_reader_waits_for_the_next_event() {
         let log = EventLog::new(10);
         let mut reader = log.follow(0);
         let mut next = pin!(reader.next());

@@ -151,7 +151,7 @@ pub enum HlcError {
     },
     /// The next timestamp would pass the durable high-water mark, so that a restart could issue
     /// it a second time. Persist a higher mark and call [`Hlc::raise_ceiling`].
-    #[error("the durable high-water mark {ceiling:?} is used up; persist a higher one")]
+    #[error("the durable high-water mark {ceiling:?} has been reached: persist a higher one")]
     CeilingReached {
         /// The current high-water mark.
         ceiling: WallTime,
@@ -170,7 +170,8 @@ pub enum HlcError {
 /// start the next incarnation from that mark ([`Hlc::resume`]).
 ///
 /// ```
-/// use purlin_core::{Hlc, Incarnation, NodeId, NodeName, WallTime};
+/// # mod purlin { pub use purlin_core as core; }
+/// use purlin::core::{Hlc, Incarnation, NodeId, NodeName, WallTime};
 /// let node = NodeId::new(NodeName::parse("n1")?, Incarnation(1));
 /// let clock = Hlc::new(&node);
 /// let wall = WallTime::from_millis(1_000);
@@ -180,11 +181,11 @@ pub enum HlcError {
 /// ```
 #[derive(Debug)]
 pub struct Hlc {
-    last: Last,
+    last: LastTime,
     /// No time at or above this is issued.
     ceiling: AtomicU64,
     /// Set when a thread reaches the ceiling, so that further calls stop incrementing `last`.
-    met_ceiling: AtomicBool,
+    is_at_ceiling: AtomicBool,
     node: NodeTag,
     drift_max: Duration,
 }
@@ -195,7 +196,7 @@ pub struct Hlc {
 /// this cache line, and processors prefetch the adjacent line with it.
 #[derive(Debug)]
 #[repr(align(128))]
-struct Last(AtomicU64);
+struct LastTime(AtomicU64);
 
 /// The ceiling of a clock without a durable mark, in the year 10889. The margin above it keeps the
 /// value from wrapping when several threads increment past the ceiling at once.
@@ -206,9 +207,9 @@ impl Hlc {
     #[must_use]
     pub fn new(node: &NodeId) -> Self {
         Self {
-            last: Last(AtomicU64::new(0)),
+            last: LastTime(AtomicU64::new(0)),
             ceiling: AtomicU64::new(NO_CEILING),
-            met_ceiling: AtomicBool::new(false),
+            is_at_ceiling: AtomicBool::new(false),
             node: NodeTag::of(node),
             drift_max: DRIFT_MAX_DEFAULT,
         }
@@ -219,7 +220,7 @@ impl Hlc {
     #[must_use]
     pub fn resume(node: &NodeId, high_water: WallTime) -> Self {
         let mark = pack(high_water).min(NO_CEILING);
-        let last = Last(AtomicU64::new(mark));
+        let last = LastTime(AtomicU64::new(mark));
         Self { last, ceiling: AtomicU64::new(mark), ..Self::new(node) }
     }
 
@@ -233,7 +234,7 @@ impl Hlc {
     /// lowered.
     pub fn raise_ceiling(&self, mark: WallTime) {
         self.ceiling.fetch_max(pack(mark).min(NO_CEILING), Ordering::AcqRel);
-        self.met_ceiling.store(false, Ordering::Release);
+        self.is_at_ceiling.store(false, Ordering::Release);
     }
 
     /// Returns the durable high-water mark. No timestamp at or above it is issued.
@@ -265,7 +266,7 @@ impl Hlc {
     /// - [`HlcError::CeilingReached`] as for [`Hlc::now`]. The clock still records `remote`, and
     ///   issues nothing until the mark is above it.
     pub fn observe(&self, remote: HlcTimestamp, wall: WallTime) -> Result<HlcTimestamp, HlcError> {
-        within_drift(remote, wall, self.drift_max)?;
+        check_drift(remote, wall, self.drift_max)?;
         // Record `remote` even if it is above the mark. Failing until the mark is raised is better
         // than issuing a timestamp below an observed one.
         self.last.0.fetch_max(remote.time.min(NO_CEILING), Ordering::AcqRel);
@@ -279,7 +280,7 @@ impl Hlc {
     #[inline]
     fn advance(&self, wall: u64, at_least: u64) -> Result<HlcTimestamp, HlcError> {
         let floor = wall.max(at_least);
-        if !self.met_ceiling.load(Ordering::Acquire) {
+        if !self.is_at_ceiling.load(Ordering::Acquire) {
             let ceiling = self.ceiling.load(Ordering::Acquire);
             // Adding one to a full counter carries into the milliseconds: the clock borrows from
             // the next millisecond instead of refusing.
@@ -296,8 +297,8 @@ impl Hlc {
         let mut last = self.last.0.load(Ordering::Relaxed);
         loop {
             let ceiling = self.ceiling.load(Ordering::Acquire);
-            let Some(next) = after(last, floor, ceiling) else {
-                self.met_ceiling.store(true, Ordering::Release);
+            let Some(next) = next_time(last, floor, ceiling) else {
+                self.is_at_ceiling.store(true, Ordering::Release);
                 let ceiling = WallTime::from_millis(ceiling >> COUNTER_BITS);
                 return Err(HlcError::CeilingReached { ceiling });
             };
@@ -305,7 +306,7 @@ impl Hlc {
                 self.last.0.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Relaxed);
             match set {
                 Ok(_) => {
-                    self.met_ceiling.store(false, Ordering::Release);
+                    self.is_at_ceiling.store(false, Ordering::Release);
                     return Ok(HlcTimestamp { time: next, node: self.node });
                 }
                 Err(newer) => last = newer,
@@ -316,12 +317,12 @@ impl Hlc {
 
 /// Returns the first time after `last` that is at least `floor`, or `None` if it reaches `ceiling`.
 #[inline]
-fn after(last: u64, floor: u64, ceiling: u64) -> Option<u64> {
+fn next_time(last: u64, floor: u64, ceiling: u64) -> Option<u64> {
     let next = floor.max(last.saturating_add(1));
     (next < ceiling).then_some(next)
 }
 
-fn within_drift(remote: HlcTimestamp, wall: WallTime, bound: Duration) -> Result<(), HlcError> {
+fn check_drift(remote: HlcTimestamp, wall: WallTime, bound: Duration) -> Result<(), HlcError> {
     let ahead = remote.millis().as_millis().saturating_sub(wall.as_millis());
     let ahead = Duration::from_millis(ahead);
     if ahead > bound { Err(HlcError::FutureDrift { ahead, bound }) } else { Ok(()) }
@@ -333,7 +334,8 @@ fn within_drift(remote: HlcTimestamp, wall: WallTime, bound: Duration) -> Result
 /// its owner must use a new incarnation after every restart. Otherwise it behaves like [`Hlc`].
 ///
 /// ```
-/// use purlin_core::{Incarnation, LocalHlc, NodeId, NodeName, WallTime};
+/// # mod purlin { pub use purlin_core as core; }
+/// use purlin::core::{Incarnation, LocalHlc, NodeId, NodeName, WallTime};
 /// let mut clock = LocalHlc::new(&NodeId::new(NodeName::parse("n1")?, Incarnation(1)));
 /// let wall = WallTime::from_millis(1_000);
 /// let first = clock.now(wall)?;
@@ -378,13 +380,13 @@ impl LocalHlc {
         remote: HlcTimestamp,
         wall: WallTime,
     ) -> Result<HlcTimestamp, HlcError> {
-        within_drift(remote, wall, self.drift_max)?;
+        check_drift(remote, wall, self.drift_max)?;
         self.advance(pack(wall).max(remote.time.saturating_add(1)))
     }
 
     #[inline]
     fn advance(&mut self, floor: u64) -> Result<HlcTimestamp, HlcError> {
-        let Some(time) = after(self.last, floor, NO_CEILING) else {
+        let Some(time) = next_time(self.last, floor, NO_CEILING) else {
             let ceiling = WallTime::from_millis(NO_CEILING >> COUNTER_BITS);
             return Err(HlcError::CeilingReached { ceiling });
         };
@@ -433,11 +435,17 @@ mod tests {
     }
 
     #[test]
-    fn a_remote_time_within_the_drift_is_passed_and_beyond_it_refused() {
+    fn a_remote_timestamp_within_the_drift_limit_is_accepted() {
         let here = Hlc::new(&node("n1")).with_drift_max(Duration::from_millis(100));
         let there = Hlc::new(&node("n2"));
         let near = there.now(wall(1_100)).unwrap();
         assert!(here.observe(near, wall(1_000)).unwrap() > near);
+    }
+
+    #[test]
+    fn a_remote_timestamp_beyond_the_drift_limit_is_rejected() {
+        let here = Hlc::new(&node("n1")).with_drift_max(Duration::from_millis(100));
+        let there = Hlc::new(&node("n2"));
         let far = there.now(wall(1_101)).unwrap();
         assert_eq!(
             here.observe(far, wall(1_000)),
@@ -450,14 +458,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_observed_above_the_mark_is_never_undercut() {
+    fn no_timestamp_is_issued_below_an_observed_one_that_exceeds_the_ceiling() {
         let here = Hlc::resume(&node("n1"), wall(0));
         here.raise_ceiling(wall(5_000));
         let remote = Hlc::new(&node("n2")).now(wall(6_000)).unwrap();
         let reached = HlcError::CeilingReached { ceiling: wall(5_000) };
         assert_eq!(here.observe(remote, wall(1_000)), Err(reached));
-        assert_eq!(here.now(wall(1_000)), Err(reached), "better none than one that is older");
-        assert!(here.high_water() > wall(6_000), "whoever raises the mark knows how far");
+        assert_eq!(
+            here.now(wall(1_000)),
+            Err(reached),
+            "no timestamp may be below an observed one"
+        );
+        assert!(here.high_water() > wall(6_000), "the high-water mark covers the observed time");
         here.raise_ceiling(wall(7_000));
         assert!(here.now(wall(1_000)).unwrap() > remote);
     }
@@ -496,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_meet_the_ceiling_issue_nothing_above_it_and_go_on_when_it_rises() {
+    fn concurrent_threads_issue_timestamps_only_below_a_rising_ceiling() {
         let clock = Hlc::resume(&node("n1"), wall(0));
         let mut all = Vec::new();
         for mark in 1..=10 {
@@ -520,11 +532,11 @@ mod tests {
         let count = all.len();
         all.sort_unstable();
         all.dedup();
-        assert_eq!(all.len(), count, "none twice");
+        assert_eq!(all.len(), count, "timestamps are unique");
     }
 
     #[test]
-    fn a_clock_at_the_end_of_time_refuses_and_does_not_start_anew() {
+    fn a_clock_at_its_maximum_does_not_wrap_around() {
         let end = WallTime::from_millis((NO_CEILING >> COUNTER_BITS) - 1);
         let clock = Hlc::new(&node("n1"));
         let mut last = clock.now(end).unwrap();
@@ -578,7 +590,7 @@ mod tests {
         }
 
         #[test]
-        fn bytes_and_text_keep_value_and_order(a: (u64, u64), b: (u64, u64)) {
+        fn encodings_preserve_a_timestamp(a: (u64, u64), b: (u64, u64)) {
             let [a, b] = [a, b].map(|(time, tag)| HlcTimestamp { time, node: NodeTag(tag) });
             prop_assert_eq!(HlcTimestamp::from_bytes(a.to_bytes()), a);
             prop_assert_eq!(a.to_bytes().cmp(&b.to_bytes()), a.cmp(&b));

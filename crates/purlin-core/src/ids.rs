@@ -34,7 +34,8 @@ pub enum NameError {
     },
     /// The name contains a character that is not safe in certificates, file names and URLs.
     #[error(
-        "{what} {name:?} has {found:?} at byte {at}; allowed are ASCII letters, digits and `-`, and not at either end `-`"
+        "{what} {name:?} has {found:?} at byte {at}; use only ASCII letters, digits and `-`, \
+         with no `-` at either end"
     )]
     Character {
         /// The kind of name: `node name` or `cluster name`.
@@ -49,7 +50,8 @@ pub enum NameError {
     /// The name has only digits. A node's certificate carries its name as a DNS name, and a DNS
     /// name may not end in a label of digits (it would look like a part of an address).
     #[error(
-        "{what} {name:?} has only digits, which no certificate can carry as a DNS name: add a letter, as in \"n{name}\""
+        "{what} {name:?} has only digits, so it is not a valid DNS name for a certificate: add a \
+         letter, as in \"n{name}\""
     )]
     Digits {
         /// The kind of name: `node name` or `cluster name`.
@@ -242,13 +244,13 @@ impl fmt::Debug for NodeId {
 #[non_exhaustive]
 pub enum NodeIdError {
     /// There is no `@` between name and incarnation.
-    #[error("node id {0:?} has no `@`; it looks like `n1@1763617920000`")]
+    #[error("node id {0:?} has no `@`: expected the form `n1@1763617920000`")]
     NoIncarnation(String),
     /// The part before `@` is not a node name.
     #[error(transparent)]
     Name(#[from] NameError),
     /// The part after `@` is not a number.
-    #[error("node id {0:?} does not end in a number; it looks like `n1@1763617920000`")]
+    #[error("node id {0:?} does not end in a number: expected the form `n1@1763617920000`")]
     Incarnation(String),
 }
 
@@ -296,7 +298,7 @@ mod tests {
     use crate::WallTime;
 
     #[test]
-    fn a_name_outside_the_bounds_says_which_bound() {
+    fn an_invalid_name_reports_the_violated_rule() {
         assert_eq!(
             NodeName::parse("").unwrap_err().to_string(),
             "node name is empty; it needs 1 to 63 characters"
@@ -314,15 +316,23 @@ mod tests {
     }
 
     #[test]
-    fn a_node_name_of_digits_is_refused_when_it_is_chosen_and_read_when_it_was_recorded() {
+    fn a_new_node_name_of_only_digits_is_rejected() {
         let refused = NodeName::parse("17").unwrap_err().to_string();
         assert!(refused.contains("only digits") && refused.contains("\"n17\""), "{refused}");
+    }
+
+    #[test]
+    fn a_stored_node_name_of_only_digits_is_accepted() {
         assert_eq!(serde_json::from_str::<NodeName>("\"17\"").unwrap().as_str(), "17");
         assert_eq!("17@3".parse::<NodeId>().unwrap().name.as_str(), "17");
+    }
+
+    #[test]
+    fn other_names_with_digits_are_accepted() {
         for name in ["n17", "1a", "1-2"] {
             assert!(NodeName::parse(name).is_ok(), "{name}");
         }
-        assert!(ClusterName::parse("17").is_ok(), "no certificate carries it as a DNS name");
+        assert!(ClusterName::parse("17").is_ok(), "a cluster name is not used as a DNS name");
     }
 
     #[test]
@@ -347,7 +357,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_a_name_or_a_typed_refusal(text: String) {
+        fn parsing_any_text_as_a_name_preserves_it_or_fails(text: String) {
             if let Ok(name) = NodeName::parse(&text) {
                 prop_assert_eq!(name.as_str(), text.as_str());
             }

@@ -50,7 +50,7 @@ impl Rng {
     /// # Panics
     /// When `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
-        assert!(bound > 0, "a draw below 0 has no answer");
+        assert!(bound > 0, "the bound must be greater than 0");
         rand::RngExt::random_range(&mut self.0, 0..bound)
     }
 

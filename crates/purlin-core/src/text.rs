@@ -6,7 +6,7 @@
 //! errors.
 
 /// The UTF-8 byte-order mark.
-const MARK: &[u8] = b"\xef\xbb\xbf";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// The reason why a file is not valid text. It never quotes the content, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum TextError {
     #[error("the file is UTF-16 or UTF-32 text; save it as UTF-8")]
     Wide,
     /// The file contains a byte that is not valid UTF-8.
-    #[error("the file is no UTF-8 text: see byte {at}")]
+    #[error("the file is not valid UTF-8 at byte {at}")]
     NotUtf8 {
         /// The offset of that byte in the file.
         at: usize,
@@ -30,7 +30,8 @@ pub enum TextError {
 /// Line numbers are preserved.
 ///
 /// ```
-/// use purlin_core::text::{TextError, decode};
+/// # mod purlin { pub use purlin_core as core; }
+/// use purlin::core::text::{TextError, decode};
 /// assert_eq!(decode(b"\xef\xbb\xbfone\r\ntwo\r\n\r\n"), Ok("one\ntwo\n".to_owned()));
 /// assert_eq!(decode(b"\xff\xfeo\0n\0e\0"), Err(TextError::Wide));
 /// ```
@@ -41,8 +42,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     if is_wide(bytes) {
         return Err(TextError::Wide);
     }
-    let (skipped, content) = match bytes.strip_prefix(MARK) {
-        Some(content) => (MARK.len(), content),
+    let (skipped, content) = match bytes.strip_prefix(BYTE_ORDER_MARK) {
+        Some(content) => (BYTE_ORDER_MARK.len(), content),
         None => (0, bytes),
     };
     let text = std::str::from_utf8(content)
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_reads_alike_however_it_was_saved() {
+    fn line_endings_or_a_byte_order_mark_do_not_change_the_text() {
         let saved =
             ["a\nb", "a\nb\n", "a\r\nb\r\n", "\u{feff}a\nb\n\n \n", "\u{feff}a\r\nb\r\n\r\n"];
         for text in saved {
@@ -93,17 +94,20 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_refused_by_name_with_and_without_a_mark() {
+    fn utf_16_is_rejected_with_or_without_a_byte_order_mark() {
         for bytes in
             [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", b"\xff\xfe\0\0a\0\0\0", b"a\0b\0", b"\0a\0b"]
         {
-            let said = decode(bytes).unwrap_err().to_string();
-            assert!(said.contains("UTF-16") && said.contains("save it as UTF-8"), "{said}");
+            let message = decode(bytes).unwrap_err().to_string();
+            assert!(
+                message.contains("UTF-16") && message.contains("save it as UTF-8"),
+                "{message}"
+            );
         }
     }
 
     #[test]
-    fn another_encoding_is_refused_by_the_place_and_not_by_the_content() {
+    fn an_encoding_error_reports_the_offset_without_the_content() {
         let refused = decode(b"\xef\xbb\xbfsecret gr\xfcn").unwrap_err();
         assert_eq!(refused, TextError::NotUtf8 { at: 12 });
         assert!(!format!("{refused} {refused:?}").contains("secret"));

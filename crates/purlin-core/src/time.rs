@@ -108,7 +108,7 @@ pub trait Clock: Send + Sync + fmt::Debug {
 
 /// The longest interval between clock readings in [`reached`]. One long timer is not enough,
 /// because a suspension delays a timer by the time spent suspended.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Completes when the [continuous](Clock::continuous) time of `clock` reaches `at`. `sleep` creates
 /// a timer on the caller's runtime.
@@ -127,7 +127,8 @@ pub fn reached<'a, S: Future<Output = ()> + Send + 'a>(
     let mut timer: Option<Pin<Box<S>>> = None;
     poll_fn(move |cx| {
         while let Some(left) = end.remaining(clock.continuous()) {
-            let running = timer.get_or_insert_with(|| Box::pin(sleep(left.min(LOOK_EVERY))));
+            let running =
+                timer.get_or_insert_with(|| Box::pin(sleep(left.min(CLOCK_POLL_INTERVAL))));
             ready!(running.as_mut().poll(cx));
             timer = None;
         }
@@ -164,9 +165,11 @@ fn read_continuous() -> Option<Duration> {
 impl SystemClock {
     /// A clock that starts now.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "the one place where real time enters")]
+    #[expect(clippy::disallowed_methods, reason = "only `SystemClock` reads the monotonic clock")]
     pub fn new() -> Self {
-        Self { start: std::time::Instant::now(), continuous_start: read_continuous() }
+        // Read the continuous clock first, so that it is never behind the monotonic clock.
+        let continuous_start = read_continuous();
+        Self { start: std::time::Instant::now(), continuous_start }
     }
 }
 
@@ -188,7 +191,7 @@ impl Clock for SystemClock {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the one place where wall time enters")]
+    #[expect(clippy::disallowed_methods, reason = "only `SystemClock` reads the wall clock")]
     fn wall(&self) -> WallTime {
         // A time before 1970 reads as 0. Incarnations and HLC timestamps still increase in that
         // case.
@@ -264,9 +267,9 @@ mod tests {
 
     /// The clock of a suspended machine: continuous time advances, timers stand still.
     #[derive(Debug, Default)]
-    struct Suspended(std::sync::atomic::AtomicU64);
+    struct SuspendedClock(std::sync::atomic::AtomicU64);
 
-    impl Clock for Suspended {
+    impl Clock for SuspendedClock {
         fn now(&self) -> Instant {
             Instant::ZERO
         }
@@ -283,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_moment_is_reached_at_the_first_poll_after_a_suspension_although_no_timer_has_fired() {
-        let clock = Suspended::default();
+        let clock = SuspendedClock::default();
         let end = Instant::from_start(Duration::from_secs(10));
         let mut waiting = std::pin::pin!(reached(&clock, end, |_| std::future::pending::<()>()));
         let mut cx = std::task::Context::from_waker(std::task::Waker::noop());

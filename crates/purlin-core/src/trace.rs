@@ -87,7 +87,7 @@ pub struct TraceState(String);
 
 /// The text is not a valid `tracestate` header. The receiver drops it and keeps the `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a tracestate: expected at most 32 different `key=value`, divided by commas")]
+#[error("not a tracestate: expected at most 32 distinct `key=value` entries, separated by commas")]
 pub struct TraceStateError;
 
 impl TraceState {
@@ -157,12 +157,12 @@ mod tests {
     const EXAMPLE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn the_example_of_the_specification_reads_and_writes() {
+    fn the_example_of_the_specification_round_trips() {
         assert_eq!(EXAMPLE.parse::<TraceContext>().unwrap().to_string(), EXAMPLE);
     }
 
     #[test]
-    fn flags_that_level_1_does_not_know_are_not_passed_on() {
+    fn flags_undefined_in_level_1_are_not_propagated() {
         let unknown = EXAMPLE.replace("-01", "-ff");
         assert_eq!(unknown.parse::<TraceContext>().unwrap().to_string(), EXAMPLE);
         let context = TraceContext { flags: 0xfe, ..EXAMPLE.parse().unwrap() };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_tracestate_loses_its_long_entries_and_then_its_last_ones() {
+    fn a_long_tracestate_drops_long_entries_before_trailing_ones() {
         let long = format!("long={}", "x".repeat(200));
         let short: Vec<String> = (0..10).map(|n| format!("k{n}={}", "v".repeat(60))).collect();
         let text = format!("{},{long},{}", short[0], short[1..].join(","));

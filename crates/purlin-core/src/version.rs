@@ -68,7 +68,7 @@ impl<N: Ord + Clone> VersionVector<N> {
 
     /// Records `dot` as seen. Returns false, and changes nothing, when an earlier event of the same
     /// node is missing, because a vector cannot have gaps. Recording a dot twice is harmless.
-    #[must_use = "false means the dot was not noted"]
+    #[must_use = "false means the dot was not recorded"]
     pub fn advance(&mut self, dot: &Dot<N>) -> bool {
         let seen = self.get(&dot.node);
         if dot.counter == seen + 1 {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn two_lives_of_one_node_count_apart() {
+    fn two_incarnations_of_one_node_are_counted_separately() {
         let mut seen = VersionVector::new();
         assert_eq!(seen.next_dot(&node(1)).counter, 1);
         assert_eq!(seen.next_dot(&node(2)).counter, 1);
@@ -157,18 +157,18 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_not_noted() {
+    fn a_dot_after_a_gap_is_not_recorded() {
         let mut seen = VersionVector::new();
         assert!(!seen.advance(&Dot { node: node(1), counter: 2 }));
         assert!(seen.is_empty());
         assert!(seen.advance(&Dot { node: node(1), counter: 1 }));
-        assert!(seen.advance(&Dot { node: node(1), counter: 1 }), "twice is harmless");
+        assert!(seen.advance(&Dot { node: node(1), counter: 1 }), "advancing is idempotent");
         assert_eq!(seen.get(&node(1)), 1);
     }
 
     proptest! {
         #[test]
-        fn join_is_commutative_associative_and_idempotent(a in vectors(), b in vectors(), c in vectors()) {
+        fn join_obeys_the_semilattice_laws(a in vectors(), b in vectors(), c in vectors()) {
             prop_assert_eq!(joined(&a, &b), joined(&b, &a));
             prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
             prop_assert_eq!(joined(&a, &a), a);
@@ -182,8 +182,8 @@ mod tests {
 
         #[test]
         fn the_order_is_antisymmetric(a in vectors(), b in vectors()) {
-            let turned = b.partial_cmp(&a).map(Ordering::reverse);
-            prop_assert_eq!(a.partial_cmp(&b), turned);
+            let reversed = b.partial_cmp(&a).map(Ordering::reverse);
+            prop_assert_eq!(a.partial_cmp(&b), reversed);
             prop_assert_eq!(a.partial_cmp(&b) == Some(Ordering::Equal), a == b);
         }
     }

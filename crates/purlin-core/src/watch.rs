@@ -324,9 +324,9 @@ mod tests {
 
     use super::*;
 
-    struct Named(usize, Arc<Mutex<Vec<usize>>>);
+    struct RecordingWaker(usize, Arc<Mutex<Vec<usize>>>);
 
-    impl Wake for Named {
+    impl Wake for RecordingWaker {
         fn wake(self: Arc<Self>) {
             self.1.lock().unwrap().push(self.0);
         }
@@ -343,7 +343,7 @@ mod tests {
         let mut receivers: Vec<_> = (0..20).map(|_| sender.subscribe()).collect();
         let mut waits: Vec<_> = receivers.iter_mut().map(|r| Box::pin(r.changed())).collect();
         let wakers: Vec<Waker> =
-            (0..20).map(|n| Arc::new(Named(n, Arc::clone(&woken))).into()).collect();
+            (0..20).map(|n| Arc::new(RecordingWaker(n, Arc::clone(&woken))).into()).collect();
         for (wait, waker) in waits.iter_mut().zip(&wakers) {
             assert!(poll(wait.as_mut(), waker).is_pending());
         }
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_before_the_wait_is_not_missed_and_a_seen_one_is_not_told_again() {
+    fn a_receiver_waits_only_when_it_has_seen_the_latest_change() {
         let (sender, mut receiver) = channel(0);
         sender.send_modify(|value| *value += 1);
         assert_eq!(*receiver.borrow(), 1);
@@ -391,7 +391,7 @@ mod tests {
         let (sender, woken) = (Sender::new(0), Arc::default());
         let mut receivers: Vec<_> = (0..3).map(|_| sender.subscribe()).collect();
         for (n, receiver) in receivers.iter_mut().enumerate() {
-            let waker = Arc::new(Named(n, Arc::clone(&woken))).into();
+            let waker = Arc::new(RecordingWaker(n, Arc::clone(&woken))).into();
             assert!(poll_stream(receiver, &waker).is_pending());
         }
         drop(receivers.remove(1));
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_a_value_ends_with_it_or_with_the_sender() {
+    fn wait_for_completes_on_a_match_or_when_the_sender_is_dropped() {
         let (sender, mut receiver) = channel(0);
         let mut other = receiver.clone();
         {

@@ -1,5 +1,7 @@
 //! The stable hash function for keys.
 
+use purlin_core::Fnv1a;
+
 /// A position on the ring: 64 uniformly spread bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
@@ -11,10 +13,7 @@ pub struct KeyHash(pub u64);
 /// that chooses its keys can overload one node.
 #[must_use]
 pub fn key_hash(key: &[u8]) -> KeyHash {
-    let fnv = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
-    KeyHash(mix(fnv))
+    KeyHash(mix(Fnv1a::hash(key)))
 }
 
 /// The 64-bit finalizer of MurmurHash3 (Appleby, public domain): every input bit affects every

@@ -68,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_new_bucket_takes_keys_and_nobody_else_does(key: u64, buckets in 1..5_000_u32) {
+        fn keys_move_only_to_a_new_bucket(key: u64, buckets in 1..5_000_u32) {
             let before = jump(KeyHash(key), among(buckets));
             let after = jump(KeyHash(key), among(buckets + 1));
             prop_assert!(after == before || after == buckets);

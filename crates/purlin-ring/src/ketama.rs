@@ -21,7 +21,7 @@ use md5::{Digest as _, Md5};
 
 use crate::{
     KeyHash, Ring, RingError,
-    ring::{Bucket, bounded, sort},
+    ring::{Bucket, sort, total_points},
 };
 
 /// The number of MD5 digests for a server of average weight. Each digest gives four points.
@@ -41,7 +41,8 @@ pub fn hash(key: &[u8]) -> KeyHash {
 /// As [`Ring::new`].
 ///
 /// ```
-/// use purlin_ring::{Bucket, ketama};
+/// # mod purlin { pub use purlin_ring as ring; }
+/// use purlin::ring::{Bucket, ketama};
 /// let servers = ["10.0.1.1:11211", "10.0.1.2:11211"].map(Bucket::new).to_vec();
 /// let ring = ketama::ring(servers)?;
 /// let owner = ring.owner(ketama::hash(b"cart:42")).expect("the ring has servers");
@@ -56,15 +57,15 @@ pub fn ring<N: AsRef<str>>(mut nodes: Vec<Bucket<N>>) -> Result<Ring<N>, RingErr
         let share = u128::from(node.weight) * u128::from(DIGESTS) * count / weights.max(1);
         u64::try_from(share).unwrap_or(u64::MAX)
     };
-    let total = bounded(nodes.iter().map(|node| digests(node).saturating_mul(4)))?;
-    let mut places = Vec::with_capacity(total);
+    let total = total_points(nodes.iter().map(|node| digests(node).saturating_mul(4)))?;
+    let mut owned_points = Vec::with_capacity(total);
     for (owner, node) in (0_u32..).zip(&nodes) {
         for n in 0..digests(node) {
             let text = format!("{}-{n}", node.node.as_ref());
-            places.extend(points(text.as_bytes()).map(|point| (point, owner)));
+            owned_points.extend(points(text.as_bytes()).map(|point| (point, owner)));
         }
     }
-    Ok(Ring::of_places(nodes, places))
+    Ok(Ring::from_points(nodes, owned_points))
 }
 
 /// Splits the MD5 digest of `text` into four 32-bit points. Each goes in the upper half of a `u64`,
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_that_libketama_publishes_over_a_million_keys_comes_out() {
+    fn a_million_keys_match_the_digest_of_libketama() {
         let ring = ring(servers(":11211")).unwrap();
         let mut md5 = Md5::new_with_prefix("\n");
         let mut line = String::new();
@@ -125,8 +126,8 @@ mod tests {
             ("6,cEI`F_P>", 3_972_869_246, 3_974_773_167, 6),
         ] {
             let (found, owner) = ring.owning_point(hash(key.as_bytes())).unwrap();
-            let told = (hash(key.as_bytes()).0 >> 32, found >> 32, owner.node.clone());
-            assert_eq!(told, (hashed, point, format!("10.0.1.{server}")), "{key}");
+            let actual = (hash(key.as_bytes()).0 >> 32, found >> 32, owner.node.clone());
+            assert_eq!(actual, (hashed, point, format!("10.0.1.{server}")), "{key}");
         }
         let (least, _) = ring.owning_point(KeyHash(0)).unwrap();
         let around = ring.owning_point(hash(b"VDEAAAAA")).unwrap();
@@ -160,10 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_without_weight_owns_nothing_and_absurd_weights_are_no_more_points() {
+    fn a_ketama_ring_without_weight_has_no_owner() {
         let idle = Bucket { weight: 0, ..Bucket::new("a") };
-        assert_eq!(ring(vec![idle.clone()]).unwrap().owner(KeyHash(7)), None);
+        assert_eq!(ring(vec![idle]).unwrap().owner(KeyHash(7)), None);
         assert_eq!(ring(Vec::<Bucket<&str>>::new()).unwrap().owner(KeyHash(7)), None);
+    }
+
+    #[test]
+    fn huge_weights_do_not_exceed_the_point_limit() {
+        let idle = Bucket { weight: 0, ..Bucket::new("a") };
         let heavy = vec![Bucket { weight: u32::MAX, ..Bucket::new("a") }, idle];
         assert!(matches!(ring(heavy.clone()), Err(RingError::Twice(_))));
         let heavy = vec![heavy[0].clone(), Bucket { weight: u32::MAX, ..Bucket::new("b") }];

@@ -92,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_logarithm_is_one(bits in 0..1_u64 << 53) {
+        fn the_logarithm_agrees_with_the_standard_library(bits in 0..1_u64 << 53) {
             let x = (bits as f64 + 0.5) / (1_u64 << 53) as f64;
             let (ours, exact) = (ln(x), x.ln());
             prop_assert!((ours - exact).abs() <= 4e-16 * (1.0 + exact.abs()), "{ours} {exact}");

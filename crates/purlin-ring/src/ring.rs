@@ -55,7 +55,8 @@ pub enum RingError {
 /// and build a new one when they change.
 ///
 /// ```
-/// use purlin_ring::{Bucket, Ring, key_hash};
+/// # mod purlin { pub use purlin_ring as ring; }
+/// use purlin::ring::{Bucket, Ring, key_hash};
 /// let ring = Ring::new(["n1", "n2", "n3"].map(Bucket::new).to_vec())?;
 /// let owner = ring.owner(key_hash(b"cart:42")).expect("the ring has nodes");
 /// assert!(["n1", "n2", "n3"].contains(&owner.node));
@@ -94,21 +95,21 @@ impl<N: AsRef<str>> Ring<N> {
     ) -> Result<Self, RingError> {
         let count = |node: &Bucket<N>| u64::from(node.weight) * u64::from(per_weight);
         sort(&mut nodes)?;
-        let total = bounded(nodes.iter().map(count))?;
-        let mut places: Vec<(u64, u32)> = Vec::with_capacity(total);
+        let total = total_points(nodes.iter().map(count))?;
+        let mut owned_points: Vec<(u64, u32)> = Vec::with_capacity(total);
         for (owner, node) in (0_u32..).zip(&nodes) {
             let seed = key_hash(node.node.as_ref().as_bytes()).0;
-            places.extend((1..=count(node)).map(|n| (mix(seed ^ mix(n)), owner)));
+            owned_points.extend((1..=count(node)).map(|n| (mix(seed ^ mix(n)), owner)));
         }
-        Ok(Self::of_places(nodes, places))
+        Ok(Self::from_points(nodes, owned_points))
     }
 
     /// Builds a ring from `nodes`, sorted by name, and pairs of a point and its owner's index.
-    pub(crate) fn of_places(nodes: Vec<Bucket<N>>, mut places: Vec<(u64, u32)>) -> Self {
+    pub(crate) fn from_points(nodes: Vec<Bucket<N>>, mut owned_points: Vec<(u64, u32)>) -> Self {
         // If two nodes hash to the same point, the sort gives it to the smaller name on every node.
-        places.sort_unstable();
-        places.dedup_by_key(|&mut (point, _)| point);
-        let (points, owners): (Vec<u64>, Vec<u32>) = places.into_iter().unzip();
+        owned_points.sort_unstable();
+        owned_points.dedup_by_key(|&mut (point, _)| point);
+        let (points, owners): (Vec<u64>, Vec<u32>) = owned_points.into_iter().unzip();
         let (index, index_shift) = index(&points);
         Self { nodes, points, owners, index, index_shift }
     }
@@ -122,14 +123,14 @@ impl<N: AsRef<str>> Ring<N> {
     /// Returns the owner of `key`, or `None` if the ring has no points.
     #[must_use]
     pub fn owner(&self, key: KeyHash) -> Option<&Bucket<N>> {
-        let owner = *self.owners.get(self.place(key))?;
+        let owner = *self.owners.get(self.position(key))?;
         Some(&self.nodes[usize::try_from(owner).expect("fewer nodes than points")])
     }
 
     /// Returns the point that `key` maps to, and its owner.
     #[cfg(test)]
     pub(crate) fn owning_point(&self, key: KeyHash) -> Option<(u64, &Bucket<N>)> {
-        Some((*self.points.get(self.place(key))?, self.owner(key)?))
+        Some((*self.points.get(self.position(key))?, self.owner(key)?))
     }
 
     /// Returns `replicas` distinct nodes for `key`, the owner first. They are chosen in ring order
@@ -165,19 +166,19 @@ impl<N: AsRef<str>> Ring<N> {
     /// Iterates over the nodes of non-zero weight in ring order from `key`, each once: the owner,
     /// then its fallbacks. Use it to skip nodes by your own criteria.
     pub fn walk(&self, key: KeyHash) -> impl Iterator<Item = &Bucket<N>> {
-        let mut met = vec![false; self.nodes.len()];
-        let start = self.place(key);
+        let mut visited = vec![false; self.nodes.len()];
+        let start = self.position(key);
         self.owners[start.min(self.owners.len())..]
             .iter()
             .chain(&self.owners[..start.min(self.owners.len())])
             .filter_map(move |&owner| {
                 let owner = usize::try_from(owner).expect("fewer nodes than points");
-                (!std::mem::replace(&mut met[owner], true)).then(|| &self.nodes[owner])
+                (!std::mem::replace(&mut visited[owner], true)).then(|| &self.nodes[owner])
             })
     }
 
     /// Returns the index of the first point not below `key`, wrapping around to 0.
-    fn place(&self, key: KeyHash) -> usize {
+    fn position(&self, key: KeyHash) -> usize {
         if self.points.is_empty() {
             return 0;
         }
@@ -196,13 +197,13 @@ impl<N: AsRef<str>> Ring<N> {
 pub(crate) fn sort<N: AsRef<str>>(nodes: &mut [Bucket<N>]) -> Result<(), RingError> {
     nodes.sort_by(|a, b| a.node.as_ref().cmp(b.node.as_ref()));
     match nodes.windows(2).find(|two| two[0].node.as_ref() == two[1].node.as_ref()) {
-        Some(twin) => Err(RingError::Twice(twin[0].node.as_ref().to_owned())),
+        Some(duplicate) => Err(RingError::Twice(duplicate[0].node.as_ref().to_owned())),
         None => Ok(()),
     }
 }
 
 /// Sums `points`, and fails if the sum exceeds `POINTS_MAX`.
-pub(crate) fn bounded(points: impl Iterator<Item = u64>) -> Result<usize, RingError> {
+pub(crate) fn total_points(points: impl Iterator<Item = u64>) -> Result<usize, RingError> {
     let points = usize::try_from(points.fold(0, u64::saturating_add)).unwrap_or(usize::MAX);
     if points > POINTS_MAX { Err(RingError::TooManyPoints { points }) } else { Ok(points) }
 }

@@ -20,8 +20,9 @@ pub const SHARDS_MAX: u32 = 1 << 20;
 /// The assignment of shards to nodes at one epoch. Immutable: a change returns a new table.
 ///
 /// ```
+/// # mod purlin { pub use purlin_ring as ring; }
 /// use std::num::NonZeroU32;
-/// use purlin_ring::{ShardMap, key_hash};
+/// use purlin::ring::{ShardMap, key_hash};
 /// let shards = NonZeroU32::new(64).expect("64 is not 0");
 /// let map = ShardMap::new(shards, vec!["n1", "n2"])?;
 /// let grown = map.with_nodes(vec!["n1", "n2", "n3"])?;
@@ -45,8 +46,8 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
     /// # Errors
     /// [`RingError::Twice`], and [`RingError::TooManyPoints`] beyond [`SHARDS_MAX`].
     pub fn new(shards: NonZeroU32, nodes: Vec<N>) -> Result<Self, RingError> {
-        let nobody = Self { epoch: 0, nodes: Vec::new(), owners: Vec::new() };
-        nobody.next(shards, nodes)
+        let empty = Self { epoch: 0, nodes: Vec::new(), owners: Vec::new() };
+        empty.next(shards, nodes)
     }
 
     /// Returns the next table, rebalanced over `nodes` with the fewest possible moves. The shard
@@ -74,26 +75,26 @@ impl<N: AsRef<str> + Clone + PartialEq> ShardMap<N> {
             return Err(RingError::TooManyPoints { points: count });
         }
         nodes.sort_by(|a, b| a.as_ref().cmp(b.as_ref()));
-        if let Some(twin) = nodes.windows(2).find(|two| two[0].as_ref() == two[1].as_ref()) {
-            return Err(RingError::Twice(twin[0].as_ref().to_owned()));
+        if let Some(duplicate) = nodes.windows(2).find(|two| two[0].as_ref() == two[1].as_ref()) {
+            return Err(RingError::Twice(duplicate[0].as_ref().to_owned()));
         }
         let epoch = self.epoch + 1;
         if nodes.is_empty() {
             return Ok(Self { epoch, nodes, owners: vec![None; count] });
         }
-        let place: BTreeMap<&str, u32> = nodes.iter().map(AsRef::as_ref).zip(0..).collect();
-        let stays = |shard: u32| place.get(self.owner(shard)?.as_ref()).copied();
+        let position: BTreeMap<&str, u32> = nodes.iter().map(AsRef::as_ref).zip(0..).collect();
+        let stays = |shard: u32| position.get(self.owner(shard)?.as_ref()).copied();
         let mut owners: Vec<Option<u32>> = (0..shards.get()).map(stays).collect();
         let quotas = quotas(&owners, nodes.len());
-        let mut room = quotas.clone();
+        let mut remaining = quotas.clone();
         for owner in &mut owners {
-            let left = owner.and_then(|owner| room.get_mut(index(owner)));
+            let left = owner.and_then(|owner| remaining.get_mut(index(owner)));
             match left {
                 Some(left) if *left > 0 => *left -= 1,
                 Some(_) | None => *owner = None,
             }
         }
-        let mut free = (0_u32..).zip(room).flat_map(|(n, left)| std::iter::repeat_n(n, left));
+        let mut free = (0_u32..).zip(remaining).flat_map(|(n, left)| std::iter::repeat_n(n, left));
         for owner in owners.iter_mut().filter(|owner| owner.is_none()) {
             *owner = free.next();
         }
@@ -215,7 +216,7 @@ mod tests {
         }
 
         #[test]
-        fn a_change_of_shards_moves_keys_to_new_shards_and_from_ended_ones_only(
+        fn resharding_moves_keys_only_to_added_or_from_removed_shards(
             before in 1..300_u32, after in 1..300_u32, keys in prop::collection::vec(any::<u64>(), 50),
         ) {
             let nodes = names(&(0..5).collect());
@@ -240,13 +241,18 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_nodes_says_so_and_bad_ones_are_refused() {
+    fn a_table_without_nodes_has_no_owners() {
         let map = ShardMap::new(many(4), vec!["a"]).unwrap();
         let empty = map.with_nodes(vec![]).unwrap();
         assert_eq!((empty.owner(0), empty.epoch()), (None, 2));
         assert_eq!(map.moves_to(&empty).moves.len(), 4);
         assert_eq!(empty.with_nodes(vec!["b"]).unwrap().owner(3), Some(&"b"));
         assert_eq!(map.owner(4), None);
+    }
+
+    #[test]
+    fn an_invalid_table_is_rejected() {
+        let map = ShardMap::new(many(4), vec!["a"]).unwrap();
         assert_eq!(map.with_nodes(vec!["a", "a"]), Err(RingError::Twice("a".into())));
         let points = usize::try_from(SHARDS_MAX).unwrap() + 1;
         assert_eq!(map.with_shards(many(SHARDS_MAX + 1)), Err(RingError::TooManyPoints { points }));

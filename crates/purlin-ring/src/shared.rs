@@ -21,7 +21,8 @@ pub struct Snapshot<N> {
 /// the membership, should replace the ring.
 ///
 /// ```
-/// use purlin_ring::{Bucket, Ring, SharedRing, key_hash};
+/// # mod purlin { pub use purlin_ring as ring; }
+/// use purlin::ring::{Bucket, Ring, SharedRing, key_hash};
 /// let shared = SharedRing::new(Ring::new(vec![Bucket::new("n1")])?);
 /// let before = shared.replace(Ring::new(["n1", "n2"].map(Bucket::new).to_vec())?);
 /// let now = shared.load();
@@ -31,20 +32,20 @@ pub struct Snapshot<N> {
 /// ```
 #[derive(Debug)]
 pub struct SharedRing<N> {
-    present: ArcSwap<Snapshot<N>>,
+    current: ArcSwap<Snapshot<N>>,
 }
 
 impl<N> SharedRing<N> {
     /// Creates a shared ring with `ring` at epoch 1.
     #[must_use]
     pub fn new(ring: Ring<N>) -> Self {
-        Self { present: ArcSwap::from_pointee(Snapshot { epoch: 1, ring: Arc::new(ring) }) }
+        Self { current: ArcSwap::from_pointee(Snapshot { epoch: 1, ring: Arc::new(ring) }) }
     }
 
     /// Returns the current snapshot. Lock-free.
     #[must_use]
     pub fn load(&self) -> Guard<Arc<Snapshot<N>>> {
-        self.present.load()
+        self.current.load()
     }
 
     /// Replaces the current ring with `ring` and returns the previous snapshot. Pass both rings to
@@ -54,7 +55,7 @@ impl<N> SharedRing<N> {
         let next = |now: &Arc<Snapshot<N>>| {
             Arc::new(Snapshot { epoch: now.epoch + 1, ring: Arc::clone(&ring) })
         };
-        self.present.rcu(next)
+        self.current.rcu(next)
     }
 }
 
@@ -64,7 +65,7 @@ mod tests {
     use crate::{Bucket, key_hash};
 
     #[test]
-    fn readers_see_whole_rings_and_epochs_that_only_grow() {
+    fn readers_see_consistent_snapshots_in_epoch_order() {
         let ring = |count: u64| {
             let nodes = (0..count).map(|n| Bucket::new(format!("n{n}"))).collect();
             Ring::with_virtual_nodes(nodes, 8).unwrap()

@@ -41,7 +41,7 @@ fn owners_are_the_same_on_every_release() {
 }
 
 #[test]
-fn ten_equal_nodes_share_within_a_quarter() {
+fn ten_equal_nodes_have_loads_within_a_quarter_of_the_mean() {
     let held = spread_over(&Ring::new(names(10)).unwrap(), 100_000);
     assert!(held.values().all(|&count| (7_500..12_500).contains(&count)), "{held:?}");
 }
@@ -64,15 +64,19 @@ fn a_ring_without_weight_owns_nothing() {
 }
 
 #[test]
-fn a_ring_refuses_twins_and_absurd_weights() {
-    let twins = vec![Bucket::new("a"), Bucket::new("a")];
-    assert_eq!(Ring::new(twins).unwrap_err(), RingError::Twice("a".into()));
+fn a_ring_rejects_duplicate_nodes() {
+    let duplicates = vec![Bucket::new("a"), Bucket::new("a")];
+    assert_eq!(Ring::new(duplicates).unwrap_err(), RingError::Twice("a".into()));
+}
+
+#[test]
+fn a_ring_rejects_weights_that_need_too_many_points() {
     let heavy = vec![Bucket { node: "a", weight: u32::MAX, zone: None }];
     assert!(matches!(Ring::new(heavy), Err(RingError::TooManyPoints { .. })));
 }
 
 #[test]
-fn one_node_more_moves_about_its_share_and_only_to_it() {
+fn adding_a_node_moves_only_its_share_of_the_keys() {
     let (before, after) = (Ring::new(names(10)).unwrap(), Ring::new(names(11)).unwrap());
     let plan = MovePlan::between(&before, &after, keys(100_000), replicas(1));
     assert!((6_000..12_500).contains(&plan.moves.len()), "{}", plan.moves.len());
@@ -81,7 +85,7 @@ fn one_node_more_moves_about_its_share_and_only_to_it() {
 }
 
 #[test]
-fn bounded_loads_are_never_exceeded_and_lose_no_key() {
+fn bounded_loads_are_never_exceeded() {
     let ring = Ring::new(names(7)).unwrap();
     let mut held: BTreeMap<String, u64> = BTreeMap::new();
     for (total, (_, hash)) in (0..).zip(keys(7_000)) {
@@ -96,7 +100,7 @@ fn bounded_loads_are_never_exceeded_and_lose_no_key() {
 
 proptest! {
     #[test]
-    fn nobody_who_stays_trades_keys_with_another_who_stays(
+    fn no_key_moves_between_two_remaining_nodes(
         before in prop::collection::btree_set(0..12_u8, 1..8),
         after in prop::collection::btree_set(0..12_u8, 1..8),
     ) {
@@ -113,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn replicas_are_distinct_and_as_evenly_over_zones_as_can_be(count in 1..9_usize, zones in 1..4_usize, wanted in 1..6_usize, key: u64) {
+    fn distinct_replicas_are_spread_evenly_over_zones(count in 1..9_usize, zones in 1..4_usize, wanted in 1..6_usize, key: u64) {
         let nodes: Vec<_> = names(count).into_iter().enumerate()
             .map(|(n, bucket)| Bucket { zone: Some(format!("z{}", n % zones)), ..bucket })
             .collect();

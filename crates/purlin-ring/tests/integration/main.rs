@@ -1,0 +1,3 @@
+//! Integration tests of key placement.
+
+mod placement;
