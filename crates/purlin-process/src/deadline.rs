@@ -2,7 +2,7 @@
 //!
 //! Every call has a deadline, but almost none expires. Registering and cancelling a runtime timer
 //! would be a large share of the cost of a local call. Instead, a sweeper task checks the mailboxes
-//! that hold calls every [`TICK`]. Each mailbox keeps a lower bound of its deadlines, so a check is
+//! that hold calls every 10 ms. Each mailbox keeps a lower bound of its deadlines, so a check is
 //! one comparison until a deadline is due. The sweeper sleeps while no calls are pending.
 
 use std::{

@@ -428,13 +428,13 @@ mod tests {
         let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
         let (log, _) = Log::open(disk, dir.path(), config.clone(), |_, _| {}).unwrap();
         assert!(log.prepare().unwrap());
-        let (done, on_flushed) = mpsc::channel();
+        let (done, results) = mpsc::channel();
         let done = Box::new(move |result: Result<RecordLocation, _>| done.send(result).unwrap());
         assert!(log.append_with(b"acknowledged", None, done).is_ok());
         seen.recv().unwrap();
         assert!(log.prepare().unwrap());
         let _late = resume_sender.send(());
-        on_flushed.recv().unwrap().unwrap();
+        results.recv().unwrap().unwrap();
         drop(log);
         let mut found = Vec::new();
         let each = |_, payload: &[u8]| found.push(payload.to_vec());

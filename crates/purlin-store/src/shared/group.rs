@@ -167,19 +167,19 @@ impl Group {
             bytes,
         };
         let group = Arc::clone(self);
-        let on_flushed = Box::new(move |result: Result<RecordLocation, AppendError>| {
-            let result = group.on_flushed(pending_record, result);
+        let on_result = Box::new(move |result: Result<RecordLocation, AppendError>| {
+            let result = group.on_result(pending_record, result);
             done(result);
         });
         let refusals = (state.in_flight > 0).then_some(state.refusals_at_submit);
-        match log.append_with(&payload, refusals, on_flushed) {
+        match log.append_with(&payload, refusals, on_result) {
             Ok(refusals) => {
                 state.refusals_at_submit = refusals;
                 state.in_flight += 1;
                 state.in_flight_bytes += bytes;
                 self.apply_visible(&mut state, change);
             }
-            Err((error, on_flushed)) => {
+            Err((error, on_result)) => {
                 // The record was never queued, so restore the pending metadata that it included.
                 if let Op::Entries { metadata, .. } | Op::MetadataSet(metadata) = op {
                     let given = match &change {
@@ -191,7 +191,7 @@ impl Group {
                     }
                 }
                 drop(state);
-                on_flushed(Err(error));
+                on_result(Err(error));
             }
         }
         bytes as u64
@@ -227,7 +227,7 @@ impl Group {
         self: &Arc<Self>,
         log: &Log,
         from: Lsn,
-        on_flushed: impl FnOnce() -> L,
+        on_result: impl FnOnce() -> L,
     ) -> u64 {
         let state = self.lock();
         if state.is_removed || !state.durable.has_state_before(from) {
@@ -235,8 +235,8 @@ impl Group {
         }
         let metadata = state.meta.iter().map(|(key, value)| (*key, value.clone())).collect();
         let op = Op::State { first: state.first, mark: state.mark.clone(), metadata };
-        let on_flushed = on_flushed();
-        let done = Box::new(move |result: Result<(), AppendError>| on_flushed(result.is_err()));
+        let on_result = on_result();
+        let done = Box::new(move |result: Result<(), AppendError>| on_result(result.is_err()));
         self.submit(log, state, &op, Change::Nothing, done)
     }
 
@@ -248,7 +248,7 @@ impl Group {
         reader: &Reader,
         segment: Lsn,
         bytes_max: u64,
-        on_flushed: impl FnOnce() -> L,
+        on_result: impl FnOnce() -> L,
     ) -> Result<u64, ReadError> {
         let (run, end, truncations) = {
             let state = self.lock();
@@ -278,8 +278,8 @@ impl Group {
         if entries.is_empty() {
             return Ok(0);
         }
-        let on_flushed = on_flushed();
-        let done = Box::new(move |result: Result<(), AppendError>| on_flushed(result.is_err()));
+        let on_result = on_result();
+        let done = Box::new(move |result: Result<(), AppendError>| on_result(result.is_err()));
         let op = Op::Carried { first, entries };
         Ok(self.submit(log, state, &op, Change::Nothing, done))
     }
@@ -326,7 +326,7 @@ impl Group {
         self.count(held, state.tail_bytes);
     }
 
-    fn on_flushed(
+    fn on_result(
         &self,
         pending_record: PendingRecord,
         result: Result<RecordLocation, AppendError>,

@@ -148,9 +148,9 @@ impl Maintenance {
         let padding_bytes = inner.config.segment_bytes.min(8 * WITNESS_PADDING_BYTES) / 8;
         padding.resize(usize::try_from(padding_bytes).unwrap_or(usize::MAX), 0);
         for payload in [padding, witness] {
-            let on_flushed = self.pending_record(inner);
+            let on_result = self.track_record(inner);
             let done = Box::new(move |result: Result<RecordLocation, AppendError>| {
-                on_flushed(result.is_err())
+                on_result(result.is_err())
             });
             if let Err((error, done)) = inner.log.append_with(&payload, None, done) {
                 done(Err(error));
@@ -177,7 +177,7 @@ impl Maintenance {
 
     /// Counts a record as in flight and returns its completion callback. The callback's argument is
     /// `true` if the record failed.
-    fn pending_record(&self, inner: &Inner) -> impl FnOnce(bool) + Send + 'static + use<> {
+    fn track_record(&self, inner: &Inner) -> impl FnOnce(bool) + Send + 'static + use<> {
         let (carrying, refused) = (Arc::clone(&self.carrying), Arc::clone(&self.refused));
         let log_state = Arc::clone(&inner.log_state);
         carrying.fetch_add(1, Ordering::AcqRel);
@@ -220,9 +220,9 @@ impl Maintenance {
         if group.lock().durable.oldest().is_none_or(|segment| segment > oldest) {
             return 0;
         }
-        let on_flushed = || self.pending_record(inner);
-        let state = group.carry_state(&inner.log, next, on_flushed);
-        let entries = group.carry_entries(&inner.log, &inner.reader, oldest, bytes_max, on_flushed);
+        let on_result = || self.track_record(inner);
+        let state = group.carry_state(&inner.log, next, on_result);
+        let entries = group.carry_entries(&inner.log, &inner.reader, oldest, bytes_max, on_result);
         match entries {
             Ok(entries) => state + entries,
             Err(error) => {
