@@ -10,11 +10,20 @@
 //! bounded queue and chooses what happens when it is full ([`Overflow`]).
 //!
 //! In reading order: [`topic`] and [`pattern`] (names), [`message`], `queue` (a subscriber's
-//! bounded queue, pure) and `inbox` (its lock and waker), `roster` and `registry` (subscriber lists
-//! and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow control
-//! between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport` and
-//! `driver` (the I/O shells), [`typed`].
+//! bounded queue, pure) and `inbox` (its lock and waker), `subscribers` and `registry` (subscriber
+//! lists and routes), `interest` (which node wants which topics, pure), `window` (per-topic flow
+//! control between two nodes), `hub` (publishing, delivery, incoming frames), `wire`, `transport`
+//! and `driver` (the I/O shells), [`typed`].
+//!
+//! Delivery between nodes needs the default cargo feature `cluster`.
 
+#![cfg_attr(
+    not(feature = "cluster"),
+    allow(dead_code, reason = "only the transport calls the code that handles peers")
+)]
+
+mod delivery;
+mod deprecated;
 mod driver;
 mod error;
 mod hub;
@@ -23,31 +32,33 @@ mod interest;
 mod limits;
 pub mod message;
 mod metrics;
+mod options;
 pub mod pattern;
 mod peer;
 mod pubsub;
 mod queue;
 mod registry;
-mod roster;
 mod stats;
+mod subscribers;
 mod subscription;
 pub mod topic;
+#[cfg(feature = "cluster")]
 mod transport;
 pub mod typed;
 mod window;
 mod wire;
 
+pub use delivery::{Delivery, Published};
 pub use error::{PublishError, SubscribeError};
-pub use hub::Published;
 pub use limits::Limits;
 pub use message::{Headers, HeadersError, Message, Publication};
+pub use options::{METADATA_BYTES_MAX, SubscribeOptions, SubscriptionId};
 pub use pattern::{Pattern, PatternTree};
 pub use pubsub::{PubSub, TopicHandle};
 pub use queue::{Closed, Overflow};
 pub use stats::{PeerStats, Stats, SubscriptionStats, TopicStats};
-pub use subscription::{
-    Delivery, METADATA_BYTES_MAX, SubscribeOptions, Subscription, SubscriptionId,
-};
+pub use subscription::Subscription;
 pub use topic::{TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, Topic, TopicError};
+#[cfg(feature = "cluster")]
 pub use transport::StartError;
 pub use typed::{TypedSubscription, TypedTopic};

@@ -1,0 +1,252 @@
+//! Publishes a message to local subscribers and interested peers.
+
+use std::{
+    cell::Cell,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use purlin_core::{Deadline, NodeId};
+
+use crate::{
+    delivery::Published,
+    error::PublishError,
+    hub::Hub,
+    inbox::{DeliveryCounts, Inbox},
+    message::{Message, Publication},
+    options::SubscriptionId,
+    peer::{Destination, SendFailure},
+    queue::PushResult,
+    registry::{Route, TopicSlot},
+    wire,
+};
+
+thread_local! {
+    /// A per-thread buffer that avoids an allocation when a message head is encoded.
+    static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// The nodes that a publish targets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Scope<'a> {
+    Cluster,
+    Local,
+    Node(&'a NodeId),
+}
+
+/// The receivers that refused a message because they were full. A waiting publisher retries them.
+#[derive(Debug, Default)]
+pub(crate) struct FullReceivers {
+    peers: Vec<Destination>,
+    inboxes: Vec<Arc<Inbox>>,
+    message: Option<Message>,
+}
+
+impl Hub {
+    /// Delivers a publication to every receiver that is not full. Full receivers are counted, and
+    /// are added to `refused` if the caller wants to wait for them.
+    pub(crate) fn publish(
+        &self,
+        slot: &TopicSlot,
+        publication: Publication,
+        scope: Scope<'_>,
+        skip: Option<SubscriptionId>,
+        mut refused: Option<&mut FullReceivers>,
+    ) -> Result<Published, PublishError> {
+        let (payload, headers) = publication.into_parts();
+        self.check(&payload)?;
+        headers.check()?;
+        let published_at =
+            self.hlc.now(self.clock.wall()).expect("a clock without a durable mark always issues");
+        let route = self.route(slot);
+        let mut published = Published::default();
+        let mut head = HEAD.take();
+        head.clear();
+        let mut send = |peer: &Destination| {
+            if head.is_empty() {
+                wire::encode_head(slot.topic.as_str(), published_at, &headers, &mut head);
+            }
+            match peer.send(&slot.topic, &head, &payload) {
+                Ok(()) => published.nodes += 1,
+                Err(SendFailure::Unreachable) => published.unreachable += 1,
+                Err(SendFailure::Full) => {
+                    published.full += 1;
+                    match &mut refused {
+                        Some(refused) => refused.peers.push(peer.clone()),
+                        None => peer.link.skipped(&slot.topic),
+                    }
+                }
+            }
+        };
+        let mut here = true;
+        match scope {
+            Scope::Cluster => route.peers.iter().for_each(send),
+            Scope::Local => {}
+            Scope::Node(node) if *node == self.node => {}
+            Scope::Node(node) => {
+                here = false;
+                self.destination(node, slot)?.iter().for_each(&mut send);
+            }
+        }
+        HEAD.set(head);
+        let bytes = payload.len() as u64;
+        let has_local = here && !(slot.subscribers.is_empty() && route.patterns.is_empty());
+        if has_local || refused.as_ref().is_some_and(|refused| !refused.peers.is_empty()) {
+            let message =
+                Message::new(slot.topic.clone(), payload, headers, self.node.clone(), published_at);
+            if has_local {
+                self.deliver(slot, &route, &message, skip, &mut published, refused.as_deref_mut());
+            }
+            if let Some(refused) = refused {
+                refused.message = Some(message);
+            }
+        }
+        slot.counts.published.fetch_add(1, Ordering::Relaxed);
+        slot.counts.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.totals.published.fetch_add(1, Ordering::Relaxed);
+        Ok(published)
+    }
+
+    fn check(&self, payload: &Bytes) -> Result<(), PublishError> {
+        let limit = self.limits.message_bytes_max.get();
+        if payload.len() > limit {
+            return Err(PublishError::TooLarge { bytes: payload.len(), limit });
+        }
+        if self.closed.load(Ordering::Acquire) {
+            return Err(PublishError::ShutDown);
+        }
+        Ok(())
+    }
+
+    /// Returns the destination for `node` if it has subscribers for the topic. Fails if `node` is
+    /// not a peer.
+    fn destination(
+        &self,
+        node: &NodeId,
+        slot: &TopicSlot,
+    ) -> Result<Option<Destination>, PublishError> {
+        let tables = self.tables.read();
+        let peer = tables.peers.get(node).ok_or_else(|| PublishError::NotAPeer(node.clone()))?;
+        Ok(peer.interest.wants(slot.topic.as_str()).then(|| peer.destination(&slot.topic)))
+    }
+
+    fn deliver(
+        &self,
+        slot: &TopicSlot,
+        route: &Route,
+        message: &Message,
+        skip: Option<SubscriptionId>,
+        published: &mut Published,
+        mut refused: Option<&mut FullReceivers>,
+    ) {
+        let mut counts = DeliveryCounts::default();
+        let mut push = |inbox: &Arc<Inbox>| {
+            if skip == Some(inbox.id) {
+                return;
+            }
+            match inbox.push(message) {
+                PushResult::Queued { lost } => {
+                    counts.queued += 1;
+                    counts.lost += lost;
+                }
+                PushResult::Closed => counts.lost += 1,
+                PushResult::Full => {
+                    published.full += 1;
+                    match &mut refused {
+                        Some(refused) => refused.inboxes.push(Arc::clone(inbox)),
+                        None => inbox.skip(1),
+                    }
+                }
+            }
+        };
+        slot.subscribers.for_each(&mut push);
+        route.patterns.iter().for_each(|subscribers| subscribers.for_each(&mut push));
+        published.subscribers +=
+            usize::try_from(counts.queued).expect("counts subscribers in memory");
+        self.count_deliveries(slot, counts);
+    }
+
+    /// Publishes, and waits up to `within` for full receivers to accept the message.
+    pub(crate) async fn publish_within(
+        &self,
+        slot: &TopicSlot,
+        publication: Publication,
+        scope: Scope<'_>,
+        skip: Option<SubscriptionId>,
+        within: Duration,
+    ) -> Result<Published, PublishError> {
+        let mut refused = FullReceivers::default();
+        let mut published = self.publish(slot, publication, scope, skip, Some(&mut refused))?;
+        let Some(message) = refused.message.take().filter(|_| published.full > 0) else {
+            // A publisher that never has to wait must still yield to other tasks.
+            tokio::task::coop::consume_budget().await;
+            return Ok(published);
+        };
+        let deadline = Deadline::after(self.clock.now(), within);
+        published.full = 0;
+        self.wait_for_peers(slot, &message, &refused.peers, deadline, &mut published).await;
+        self.wait_for_inboxes(slot, &message, &refused.inboxes, deadline, &mut published).await;
+        if published.full > 0 {
+            return Err(PublishError::Full { published, within });
+        }
+        Ok(published)
+    }
+
+    async fn wait_for_peers(
+        &self,
+        slot: &TopicSlot,
+        message: &Message,
+        peers: &[Destination],
+        deadline: Deadline,
+        published: &mut Published,
+    ) {
+        if peers.is_empty() {
+            return;
+        }
+        let mut head = Vec::new();
+        wire::encode_head(
+            slot.topic.as_str(),
+            message.published_at(),
+            message.headers(),
+            &mut head,
+        );
+        for peer in peers {
+            let left = deadline.remaining(self.clock.now()).unwrap_or_default();
+            match peer.send_within(&slot.topic, &head, message.payload(), left).await {
+                Ok(()) => published.nodes += 1,
+                Err(SendFailure::Full) => {
+                    published.full += 1;
+                    peer.link.skipped(&slot.topic);
+                }
+                Err(SendFailure::Unreachable) => published.unreachable += 1,
+            }
+        }
+    }
+
+    async fn wait_for_inboxes(
+        &self,
+        slot: &TopicSlot,
+        message: &Message,
+        inboxes: &[Arc<Inbox>],
+        deadline: Deadline,
+        published: &mut Published,
+    ) {
+        let mut counts = DeliveryCounts::default();
+        for inbox in inboxes {
+            let left = deadline.remaining(self.clock.now()).unwrap_or_default();
+            match tokio::time::timeout(left, inbox.push_waiting(message)).await {
+                Ok(PushResult::Queued { .. }) => {
+                    counts.queued += 1;
+                    published.subscribers += 1;
+                }
+                Ok(PushResult::Closed) => counts.lost += 1,
+                Ok(PushResult::Full) | Err(_) => {
+                    published.full += 1;
+                    inbox.skip(1);
+                }
+            }
+        }
+        self.count_deliveries(slot, counts);
+    }
+}
