@@ -6,13 +6,15 @@
 //! change, and any errors in between. It only supplies addresses to contact and does not decide
 //! which nodes are *members*.
 //!
-//! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], [`DnsSeeds`] with
+//! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], `DnsSeeds` with
 //! `refresh` (the lookup schedule, without I/O), [`Combined`], and [`conformance`], which checks an
-//! implementation of your own.
+//! implementation of your own. `DnsSeeds` needs the cargo feature `dns`, which is on by default.
 
 mod combined;
 pub mod conformance;
+#[cfg(feature = "dns")]
 mod dns;
+mod dns_name;
 mod refresh;
 mod seed;
 mod seed_file;
@@ -23,7 +25,9 @@ use std::{collections::BTreeSet, fmt, net::SocketAddr, path::PathBuf, time::Dura
 use futures_util::future::BoxFuture;
 
 pub use combined::Combined;
-pub use dns::{DnsConfig, DnsName, DnsRecord, DnsSeeds};
+#[cfg(feature = "dns")]
+pub use dns::{DnsConfig, DnsSeeds};
+pub use dns_name::{DnsName, DnsRecord};
 pub use refresh::Schedule;
 pub use seed::SeedAddr;
 pub use seed_file::SeedFile;

@@ -45,6 +45,7 @@ pub(crate) enum Answer {
     /// Addresses, valid for `ttl`.
     Found { addrs: BTreeSet<SocketAddr>, ttl: Duration },
     /// No records exist. This answer is valid for `ttl`.
+    #[cfg_attr(not(feature = "dns"), allow(dead_code, reason = "only DNS reports absent names"))]
     Absent { ttl: Duration },
     /// The source did not answer, or returned an error.
     Failed,
