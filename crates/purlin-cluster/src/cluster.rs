@@ -425,6 +425,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns a handle to the membership loop that does not keep the loop running.
+    pub(crate) fn commands(&self) -> mpsc::WeakSender<Command> {
+        self.0.commands.downgrade()
+    }
+
     /// Ends the membership without notifying the other members, which see a crash. For tests, and
     /// for the moment after [`leave`](Self::leave).
     pub async fn stop(&self) {

@@ -49,6 +49,8 @@ pub(crate) enum Command {
     Announce(oneshot::Sender<()>),
     /// Leave the cluster. Replies when all members have acknowledged it.
     Leave(oneshot::Sender<()>),
+    /// Remove a member that is down or has left. Replies `false` if it is alive or suspect.
+    Forget(NodeId, oneshot::Sender<bool>),
     /// End the loop.
     Stop,
 }
@@ -204,6 +206,12 @@ impl Driver {
             Command::Leave(done) => {
                 self.announced = Some(done);
                 self.swim.step(now, Input::Leave, out);
+            }
+            Command::Forget(node, done) => {
+                let is_removed = self.swim.forget(&node, out);
+                // Publish first, so that the caller's next view lacks the member.
+                self.publish(now, Vec::new());
+                done.send(is_removed).ok();
             }
             Command::Stop => {}
         }

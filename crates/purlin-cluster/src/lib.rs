@@ -8,7 +8,7 @@
 //! In reading order:
 //! - [`cluster`]: the public API
 //! - [`view`]: reading the membership: snapshots, watching, events, selectors
-//! - [`members_rpc`]: remote calls by member name and selector
+//! - [`members_rpc`]: remote calls by member name and selector; `forget`: removes a down member
 //! - [`swim`]: the failure detector, a pure state machine
 //! - [`discovery`]: finds seed addresses; `seeding`: schedules contacts to them
 //! - [`drain`]: graceful shutdown, a pure state machine
@@ -20,6 +20,7 @@ pub mod discovery;
 pub mod drain;
 mod drainer;
 mod driver;
+mod forget;
 pub mod members_rpc;
 pub mod remote;
 mod seeding;
@@ -28,6 +29,7 @@ pub mod view;
 
 pub use cluster::{Cluster, ClusterConfig, StartError, Stopped, TooFewMembers, UpdateMetaError};
 pub use drain::{DrainHook, DrainProgress, Intake, Phase, Stage};
+pub use forget::{ForgetError, ForgetReport};
 pub use members_rpc::{MemberCallError, MembersRpc};
 pub use remote::{Remote, RemoteLimits, RemoteStats, WhereisError};
 pub use swim::{Event, Meta, MetaError, State, Why};

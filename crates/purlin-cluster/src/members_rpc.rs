@@ -4,7 +4,7 @@
 //! a member that is down or has left fails immediately with the outcome not done, without network
 //! traffic.
 
-use std::{fmt, future::Future, sync::Arc};
+use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use purlin_core::{Advice, Clock, NodeId, NodeName, Outcome};
 use purlin_net::{
@@ -16,6 +16,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     cluster::Cluster,
     drain::Intake,
+    forget::{self, FORGET, ForgetError, ForgetReport},
     swim::State,
     view::{Member, Selector},
 };
@@ -93,6 +94,7 @@ impl MembersRpc {
     #[must_use]
     pub fn new(cluster: Cluster, transport: Transport, rpc: Rpc) -> Self {
         cluster.add_intake(Arc::new(Calls(rpc.clone())));
+        forget::serve(&rpc, cluster.commands());
         Self { cluster, transport, rpc }
     }
 
@@ -227,6 +229,57 @@ impl MembersRpc {
         outcomes.extend(called.into_iter().map(|(id, end)| (id, end.map_err(Into::into))));
         outcomes.sort_by(|(a, _), (b, _)| a.cmp(b));
         outcomes
+    }
+
+    /// Removes the member `name`, which must be down or have left, from the view of every member.
+    ///
+    /// This is not a ban: the node joins again if it restarts or was only partitioned. The voters
+    /// of Raft groups do not change.
+    ///
+    /// # Errors
+    /// [`ForgetError`]; nothing was changed. Members that do not confirm the removal within
+    /// `within` are listed in [`ForgetReport::unconfirmed`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, only some members may have removed the member.
+    pub async fn forget(
+        &self,
+        name: &NodeName,
+        within: Duration,
+    ) -> Result<ForgetReport, ForgetError> {
+        let view = self.cluster.view();
+        let member = view.get(name).ok_or_else(|| ForgetError::NoMember(name.clone()))?;
+        let node = member.id.clone();
+        if member.is_reachable() || node == view.me {
+            return Err(ForgetError::NotDown { name: name.clone(), state: member.state });
+        }
+        if !forget::remove_locally(self.cluster.commands(), node.clone()).await? {
+            return Err(ForgetError::NotDown { name: name.clone(), state: State::Alive });
+        }
+        let others: Vec<_> = view
+            .members
+            .iter()
+            .filter(|other| other.id != node && other.id != view.me && other.state != State::Left)
+            .map(|other| other.name().clone())
+            .collect();
+        let mut calls = Vec::new();
+        for other in &others {
+            calls.push(self.call(other, FORGET, &node, within));
+        }
+        let replies = futures_util::future::join_all(calls).await;
+        let (mut confirmed, mut unconfirmed) = (vec![view.me.name.clone()], Vec::new());
+        for (other, reply) in others.into_iter().zip(replies) {
+            match reply {
+                Ok(true) => confirmed.push(other),
+                Ok(false) => unconfirmed.push((other, format!("{name} is not down in its view"))),
+                Err(MemberCallError::Call(CallError::NoMethod(_))) => {
+                    unconfirmed.push((other, "its release cannot forget members".to_owned()))
+                }
+                Err(error) => unconfirmed.push((other, error.to_string())),
+            }
+        }
+        confirmed.sort();
+        Ok(ForgetReport { node, confirmed, unconfirmed })
     }
 }
 

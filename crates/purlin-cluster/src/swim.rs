@@ -574,14 +574,30 @@ impl Swim {
         let names: Vec<_> =
             self.members.values().filter(|m| expired(m)).map(|m| m.id.name.clone()).collect();
         for name in names {
-            if let Some(member) = self.members.remove(&name) {
-                self.unsettled.remove(&name);
-                out.push(Output::Forget { node: member.id.clone() });
-                self.rumours.forget(&name);
-                self.tombstones.bar(name, member.standing());
-                out.push(Output::Changed);
-            }
+            self.remove_member(name, out);
         }
+    }
+
+    /// Removes `node` now if it is down or has left. Returns `false` if it is alive or suspect.
+    pub(crate) fn forget(&mut self, node: &NodeId, out: &mut Vec<Output>) -> bool {
+        match self.members.get(&node.name).filter(|member| !member.id.supersedes(node)) {
+            Some(member) if member.is_contactable() => false,
+            Some(_) => {
+                self.remove_member(node.name.clone(), out);
+                true
+            }
+            None => true,
+        }
+    }
+
+    /// Replaces a member with a tombstone, so that stale gossip cannot add it again.
+    fn remove_member(&mut self, name: NodeName, out: &mut Vec<Output>) {
+        let Some(member) = self.members.remove(&name) else { return };
+        self.unsettled.remove(&name);
+        out.push(Output::Forget { node: member.id.clone() });
+        self.rumours.forget(&name);
+        self.tombstones.bar(name, member.standing());
+        out.push(Output::Changed);
     }
 
     fn running(&mut self, now: Instant) -> Instant {

@@ -45,9 +45,12 @@ impl Swim {
         }
         let known = self.members.get(&name).map(|m| (m.standing(), m.meta_version));
         let Some((known, known_version)) = known else {
-            if self.tombstones.forbids(&name, standing).is_some() {
+            if let Some(tombstone) = self.tombstones.forbids(&name, standing) {
                 self.counters.stale += 1;
-                hearing.correct.insert(name);
+                // Two nodes with equal tombstones must not correct each other endlessly.
+                if tombstone > standing {
+                    hearing.correct.insert(name);
+                }
             } else if let Some((version, meta)) = whole {
                 self.admit(now, &name, standing, why, version, meta, out);
             } else if standing.state == State::Left {

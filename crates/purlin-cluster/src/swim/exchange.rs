@@ -288,7 +288,8 @@ impl Swim {
         let me = self.me.id.name.clone();
         let mut leading: Vec<_> = self.rumour_about(&me, Kind::Whole).into_iter().collect();
         let known = self.members.get(&to.name);
-        if self.is_over(to) || known.is_some_and(|m| m.state != State::Alive) {
+        // A removed member that is still running needs its tombstone, in order to refute it.
+        if self.is_over(to) || known.is_none_or(|m| m.state != State::Alive) {
             leading.extend(self.rumour_about(&to.name, Kind::Standing));
         }
         let message = if compare {
