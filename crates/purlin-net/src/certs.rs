@@ -29,6 +29,7 @@ use x509::AuthorityName;
 
 mod x509;
 
+pub(crate) use x509::pem_fault;
 pub use x509::{CertificateSummary, date};
 
 /// Why a certificate or key cannot be made, read or written.
@@ -299,22 +300,6 @@ pub(crate) fn read(path: &Path) -> Result<String, CertError> {
     let bytes = fs::read(path).map_err(|error| CertError::Io { path: path.to_owned(), error })?;
     text::decode(&bytes)
         .map_err(|error| CertError::Malformed { path: path.to_owned(), why: error.to_string() })
-}
-
-/// Describes a PEM error with a fixed text. The parser's own errors quote input lines, and a line
-/// of a private key must not reach a log.
-pub(crate) fn pem_fault(error: &pem::Error) -> &'static str {
-    match error {
-        pem::Error::IllegalSectionStart { .. } => {
-            "`-----BEGIN ...-----` does not stand on a line of its own: the file has lost its line breaks"
-        }
-        pem::Error::MissingSectionEnd { .. } => {
-            "the line `-----END ...-----` is missing: the file is cut off, or has lost its line breaks"
-        }
-        pem::Error::Base64Decode(_) => "what stands between BEGIN and END is no base64",
-        pem::Error::NoItemsFound => "it holds nothing of the expected kind in PEM form",
-        _ => "it is not in PEM form",
-    }
 }
 
 /// Reads a secret file and refuses it if other users can access it. A file owned by root may be

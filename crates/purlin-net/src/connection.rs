@@ -15,30 +15,26 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use purlin_core::{Clock, Deadline, Instant, NodeId};
+use purlin_core::{Deadline, Instant, NodeId};
 use tokio::sync::Notify;
 
 use crate::{
     channel::ChannelId,
+    environment::{Surroundings, nanos},
     error::{Bound, Cause, SendError},
-    fault::{Direction, Faults, Lane},
+    fault::{Direction, Lane},
     frame::{Farewell, Kind, ServiceId},
     handshake::Window,
     link::ConnectionNumber,
     network::WriteHalf,
     outbox::{Bounds, Outbox, Refused, Sent, Step, Urgency},
     payload::PayloadBuf,
-    peer::WeakPeer,
-    stats::Counters,
     tls::{Session, Written},
 };
 
-/// The dependencies that all connections of a transport share.
-#[derive(Debug)]
-pub(crate) struct Surroundings {
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) faults: Faults,
-    pub(crate) counters: Counters,
+/// The owner of a connection, which is notified once when the connection closes.
+pub(crate) trait CloseObserver: Send + Sync {
+    fn on_closed(self: Arc<Self>, connection: &Arc<Connection>, cause: &Cause);
 }
 
 #[derive(Debug)]
@@ -55,7 +51,7 @@ pub(crate) struct Connection {
     pub(crate) node: NodeId,
     pub(crate) channel: ChannelId,
     pub(crate) index: u8,
-    pub(crate) peer: WeakPeer,
+    observer: Weak<dyn CloseObserver>,
     around: Arc<Surroundings>,
     outbox: Mutex<Outbox>,
     wire: OnceLock<Wire>,
@@ -119,7 +115,7 @@ impl Connection {
         node: NodeId,
         channel: ChannelId,
         index: u8,
-        peer: WeakPeer,
+        observer: Weak<dyn CloseObserver>,
         around: Arc<Surroundings>,
         bounds: Bounds,
         turn_bytes: usize,
@@ -131,7 +127,7 @@ impl Connection {
             node,
             channel,
             index,
-            peer,
+            observer,
             around,
             outbox: Mutex::new(Outbox::new(bounds)),
             wire: OnceLock::new(),
@@ -495,8 +491,8 @@ impl Connection {
                 self.linger();
             }
         }
-        if let (Some(peer), Some(me)) = (self.peer.upgrade(), self.me.upgrade()) {
-            peer.on_connection_closed(&me, &cause);
+        if let (Some(observer), Some(me)) = (self.observer.upgrade(), self.me.upgrade()) {
+            observer.on_closed(&me, &cause);
         }
     }
 
@@ -622,10 +618,6 @@ impl Drop for Leave<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-pub(crate) fn nanos(at: Instant) -> u64 {
-    u64::try_from(at.since_start().as_nanos()).unwrap_or(u64::MAX)
 }
 
 fn since(now: Instant, then: &AtomicU64) -> Duration {

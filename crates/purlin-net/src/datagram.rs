@@ -28,9 +28,9 @@ use purlin_core::{ClusterName, NodeId, Rng};
 
 use crate::{
     certs::{self, CertError},
-    connection::Surroundings,
-    credentials::Fingerprint,
+    environment::Surroundings,
     fault::{Direction, Lane},
+    fingerprint::Fingerprint,
     network::DatagramSocket,
     reports::Reports,
 };
@@ -40,8 +40,7 @@ use self::{
     seal::{GossipKey, Opener, Sealer, UnsealError},
 };
 
-/// The maximum datagram size on the wire: the minimum IPv6 MTU (1280) less a margin for tunnels.
-pub const DATAGRAM_BYTES_MAX: usize = 1200;
+pub use self::seal::DATAGRAM_BYTES_MAX;
 
 /// The maximum payload size of a datagram, independent of the length of the node's name.
 pub const DATAGRAM_PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - seal::OVERHEAD_BYTES_MAX;

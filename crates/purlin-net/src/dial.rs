@@ -1,6 +1,10 @@
 //! Connection setup: dialling, accepting, and keeping the `control` channel connected.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use purlin_core::NodeId;
 use tokio::time::timeout;
@@ -17,7 +21,7 @@ use crate::{
     network::Stream,
     peer::{LinkSlot, Peer, Verdict},
     shaking::{Broken, Shaking},
-    transport::Inner,
+    state::Inner,
 };
 
 /// Retry delays after a reset during the handshake. Right after a lost connection, such a reset
@@ -56,16 +60,16 @@ pub struct Contact {
 }
 
 /// Keeps the control channel to an added peer up until the peer is removed.
-pub(crate) async fn maintain(peer: Peer) {
+pub(crate) async fn maintain(owner: Weak<Inner>, peer: Peer) {
     let mut removal = peer.removal();
     tokio::select! {
         biased;
         _removed = removal.wait_for(|removed| *removed) => {}
-        () = keep_up(&peer) => {}
+        () = keep_up(&owner, &peer) => {}
     }
 }
 
-async fn keep_up(peer: &Peer) {
+async fn keep_up(owner: &Weak<Inner>, peer: &Peer) {
     let Some(slot) = peer.link(ChannelId::CONTROL, 0) else { return };
     let mut established = slot.established.subscribe();
     let mut quick = QUICK_RETRIES.iter();
@@ -79,12 +83,12 @@ async fn keep_up(peer: &Peer) {
             continue;
         }
         if peer.is_released() {
-            if let Some(transport) = peer.transport() {
+            if let Some(transport) = owner.upgrade() {
                 transport.forget(peer);
             }
             return;
         }
-        let Some(now) = peer.transport().map(|transport| transport.now()) else { return };
+        let Some(now) = owner.upgrade().map(|transport| transport.now()) else { return };
         let put_off = slot.put_off_for(now);
         if !put_off.is_zero() {
             // An incoming connection ends the wait.
@@ -92,7 +96,7 @@ async fn keep_up(peer: &Peer) {
             continue;
         }
         slot.set_dialling(true);
-        let dialled = dial(peer, slot).await;
+        let dialled = dial(owner, peer, slot).await;
         slot.set_dialling(false);
         if slot.is_established() {
             continue;
@@ -103,8 +107,8 @@ async fn keep_up(peer: &Peer) {
             Ok(Dialled::Lost) => Duration::from_millis(500),
             Err(Cause::Reset) if let Some(pause) = quick.next() => *pause,
             Err(cause) => {
-                let Some(transport) = peer.transport() else { return };
-                slot.on_dial_failed(&transport, &cause);
+                let Some(transport) = owner.upgrade() else { return };
+                slot.on_dial_failed(&*transport, &cause);
                 peer.on_control_failed(&cause);
                 continue;
             }
@@ -115,11 +119,11 @@ async fn keep_up(peer: &Peer) {
 
 /// Opens a channel's connection at the first send. Retries after a lost tie-break, but stops at the
 /// first failed dial.
-pub(crate) async fn open_lazily(peer: Peer, channel: ChannelId, index: u8) {
+pub(crate) async fn open_lazily(owner: Weak<Inner>, peer: Peer, channel: ChannelId, index: u8) {
     let Some(slot) = peer.link(channel, index) else { return };
     let mut established = slot.established.subscribe();
     for _attempt in 0..5 {
-        match dial(&peer, slot).await {
+        match dial(&owner, &peer, slot).await {
             Ok(Dialled::Used) => break,
             Ok(Dialled::Lost) => {
                 let wait = Duration::from_millis(200);
@@ -130,8 +134,8 @@ pub(crate) async fn open_lazily(peer: Peer, channel: ChannelId, index: u8) {
             Err(_) if slot.is_established() => break,
             Err(cause) => {
                 slot.set_dialling(false);
-                if let Some(transport) = peer.transport() {
-                    slot.on_dial_failed(&transport, &cause);
+                if let Some(transport) = owner.upgrade() {
+                    slot.on_dial_failed(&*transport, &cause);
                     let peer = peer.node().clone();
                     transport.tell(PeerEvent::ChannelDown { peer, channel, cause });
                 }
@@ -141,17 +145,17 @@ pub(crate) async fn open_lazily(peer: Peer, channel: ChannelId, index: u8) {
     }
     slot.set_dialling(false);
     if !slot.is_established()
-        && let Some(transport) = peer.transport()
+        && let Some(transport) = owner.upgrade()
     {
-        slot.on_dial_failed(&transport, &Cause::Unreachable);
+        slot.on_dial_failed(&*transport, &Cause::Unreachable);
     }
 }
 
-async fn dial(peer: &Peer, slot: &LinkSlot) -> Result<Dialled, Cause> {
-    let Some(transport) = peer.transport() else { return Err(Cause::Closed) };
+async fn dial(owner: &Weak<Inner>, peer: &Peer, slot: &LinkSlot) -> Result<Dialled, Cause> {
+    let Some(transport) = owner.upgrade() else { return Err(Cause::Closed) };
     transport.counters().dials(1);
     let number = transport.with_rng(|rng| rng.next_u64().max(1));
-    let within = transport.config().reconnect.connect_within;
+    let within = transport.config.reconnect.connect_within;
     let attempt = dial_as(peer, slot, &transport, number);
     let dialled = match timeout(within, attempt).await {
         Ok(dialled) => dialled,
@@ -173,14 +177,14 @@ async fn dial_as(
     number: ConnectionNumber,
 ) -> Result<Dialled, Cause> {
     let addr = peer.address();
-    if !transport.around().faults.lets_dial(peer.name(), slot.channel) {
+    if !transport.around.faults.lets_dial(peer.name(), slot.channel) {
         transport.counters().faults_lost(1);
         // A fault rule black-holes this dial; the caller's timeout ends it.
         return std::future::pending().await;
     }
     // The peer's dial may have been confirmed since it was decided to dial.
     let Some(last) = slot.last() else { return Ok(Dialled::Lost) };
-    let spec = &transport.config().channels[slot.channel.index()];
+    let spec = &transport.config.channels[slot.channel.index()];
     let ours = window(transport, spec);
     let purpose = Purpose::Channel {
         name: spec.name.clone(),
@@ -214,7 +218,7 @@ async fn dial_as(
         }
         _ => false,
     };
-    let versions = transport.config().versions;
+    let versions = transport.config.versions;
     if !confirmed {
         let refusal = Refusal::new(RefusalCode::Duplicate, "another connection is kept");
         shaking.send_last(&Confirm::Refused(refusal).encode(versions)).await;
@@ -233,7 +237,7 @@ async fn gone(shaking: &mut Shaking) {
 
 fn window(transport: &Inner, spec: &ChannelSpec) -> Window {
     Window {
-        frame_bytes_max: transport.config().limits.frame_bytes_max,
+        frame_bytes_max: transport.config.limits.frame_bytes_max,
         payload_bytes_max: u32::try_from(spec.payload_bytes_max).unwrap_or(u32::MAX),
         credit_bytes: spec.credit_bytes,
     }
@@ -244,10 +248,10 @@ async fn connect(
     addr: SocketAddr,
     spec: &ChannelSpec,
 ) -> Result<Shaking, Cause> {
-    let network = &transport.config().network;
+    let network = &transport.config.network;
     let stream = network.connect(addr).await.map_err(|error| Cause::of_io(&error))?;
     prepare(&stream, spec);
-    let session = transport.config().tls.dial().map_err(|error| Cause::Tls(error.to_string()))?;
+    let session = transport.config.tls.dial().map_err(|error| Cause::Tls(error.to_string()))?;
     Ok(Shaking::new(stream, session))
 }
 
@@ -279,13 +283,13 @@ async fn greet(
     purpose: Purpose,
     expects: Option<NodeId>,
 ) -> Result<Result<Welcome, Refusal>, Cause> {
-    let config = transport.config();
+    let config = &transport.config;
     let hello = Hello {
         versions: config.versions,
         cluster: config.cluster.clone(),
         node: config.node.clone(),
         expects: expects.clone(),
-        advertise: transport.advertise(),
+        advertise: transport.advertise,
         capabilities: Capabilities::OURS,
         purpose,
     };
@@ -337,12 +341,12 @@ async fn greet(
 
 /// Identifies the node that listens at `addr`.
 pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<Contact, Cause> {
-    let spec = &transport.config().channels[ChannelId::CONTROL.index()];
+    let spec = &transport.config.channels[ChannelId::CONTROL.index()];
     let mut shaking = connect(transport, addr, spec).await?;
     let welcome = greet(transport, &mut shaking, addr, Purpose::Contact, None)
         .await?
         .map_err(Cause::Handshake)?;
-    shaking.send_last(&Confirm::Go.encode(transport.config().versions)).await;
+    shaking.send_last(&Confirm::Go.encode(transport.config.versions)).await;
     Ok(Contact {
         node: welcome.node,
         advertise: welcome.advertise,
@@ -353,8 +357,8 @@ pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<
 
 /// Runs the handshake on an accepted socket, and establishes or refuses the connection.
 pub(crate) async fn accept(transport: Arc<Inner>, stream: Stream, addr: SocketAddr) {
-    let within = transport.config().reconnect.connect_within;
-    let Ok(session) = transport.config().tls.accept() else { return };
+    let within = transport.config.reconnect.connect_within;
+    let Ok(session) = transport.config.tls.accept() else { return };
     let mut shaking = Shaking::new(stream, session);
     let hello = match timeout(within, hear_hello(&mut shaking)).await {
         Ok(Ok(hello)) => hello,
@@ -403,12 +407,12 @@ async fn refuse(
 ) {
     let refusal = error.refusal();
     transport.on_refusal(addr, peer, true, &refusal);
-    let message = Answer::Refused(refusal).encode(transport.config().versions);
+    let message = Answer::Refused(refusal).encode(transport.config.versions);
     drop(timeout(Duration::from_secs(1), shaking.send_last(&message)).await);
 }
 
 async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, hello: Hello) {
-    let config = transport.config();
+    let config = &transport.config;
     let versions = config.versions;
     let checked = check(transport, &shaking, &hello);
     let (version, channel) = match checked {
@@ -422,7 +426,7 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
         Answer::Welcome(Welcome {
             version,
             node: config.node.clone(),
-            advertise: transport.advertise(),
+            advertise: transport.advertise,
             capabilities: Capabilities::OURS,
             window: window(transport, spec),
         })
@@ -435,7 +439,7 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
     };
     let spec = &config.channels[channel.index()];
     prepare(&shaking.stream, spec);
-    if !transport.around().faults.lets_dial(&hello.node.name, channel) {
+    if !transport.around.faults.lets_dial(&hello.node.name, channel) {
         transport.counters().faults_lost(1);
         return;
     }
@@ -505,7 +509,7 @@ impl Drop for Undecided<'_> {
 
 /// Validates a hello. The checks are ordered so that an operator sees the most useful error first.
 fn check(transport: &Inner, shaking: &Shaking, hello: &Hello) -> Result<(u16, ChannelId), Refusal> {
-    let config = transport.config();
+    let config = &transport.config;
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,

@@ -41,26 +41,30 @@
 //! ```
 //!
 //! # In reading order
-//! - [`transport`]: [`Transport`], its configuration, its listener
-//! - [`channel`], [`peer`], [`service`]: sending and receiving
+//! - [`transport`]: [`Transport`] and its listener; `config`, `state`: its settings and peer table
+//! - [`channel`], [`peer`], [`service`]: sending and receiving; `peer_owner` connects the two
 //! - [`rpc`]: named, typed calls with deadlines
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues
 //! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
-//! - [`tls`], [`certs`], `credentials`: authentication and certificate expiry
+//! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
 //! - [`fault`]: fault injection
 
 mod backoff;
 pub mod certs;
 pub mod channel;
+mod config;
 mod connection;
 mod credentials;
 pub mod datagram;
 mod dial;
+mod environment;
 pub mod error;
 pub mod event;
+mod expiry;
 pub mod fault;
+mod fingerprint;
 pub mod frame;
 pub mod handshake;
 mod link;
@@ -68,12 +72,15 @@ pub mod network;
 mod outbox;
 mod payload;
 pub mod peer;
+mod peer_owner;
 mod reader;
 pub mod reassembly;
 mod reports;
+mod return_path;
 pub mod rpc;
 pub mod service;
 mod shaking;
+mod state;
 pub mod stats;
 pub mod tls;
 pub mod transport;
@@ -81,11 +88,11 @@ pub mod transport;
 pub use backoff::Reconnect;
 pub use certs::{Authority, CertError, CertificateSummary, IssuedCertificate};
 pub use channel::{ChannelId, ChannelName, ChannelSpec, PartitionKey, Priority};
-pub use credentials::Validity;
 pub use datagram::{DATAGRAM_PAYLOAD_BYTES_MAX, DatagramError, Datagrams, GossipKeys};
 pub use dial::Contact;
 pub use error::{Bound, Cause, SendError};
 pub use event::PeerEvent;
+pub use expiry::Validity;
 pub use fault::{Direction, Effect, FaultId, FaultRule, Faults, Lane};
 pub use frame::ServiceId;
 pub use handshake::{Capabilities, Refusal, RefusalCode};

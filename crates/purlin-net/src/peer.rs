@@ -18,39 +18,56 @@ use tokio::sync::oneshot;
 use crate::{
     backoff::Backoff,
     channel::{ChannelId, PartitionKey},
-    connection::Connection,
-    dial,
+    config::TransportConfig,
+    connection::{CloseObserver, Connection},
+    environment::Surroundings,
     error::{Bound, Cause, SendError},
-    event::PeerEvent,
     frame::{Farewell, ServiceId},
     handshake::Window,
     link::{ConnectionNumber, Link, Order},
+    network::ReadHalf,
     outbox::{Bounds, Urgency},
     payload::PayloadBuf,
-    reader::Reader,
-    service::ReturnPath,
+    return_path::ReturnPath,
     shaking::Shaking,
-    transport::{Inner, Services},
 };
 
 /// A node that is a peer of this transport. Cheap to clone; it does not keep connections open.
 #[derive(Clone)]
 pub struct Peer(pub(crate) Arc<PeerInner>);
 
-/// A weak reference to a peer, which does not keep its state alive.
-#[derive(Debug, Clone)]
-pub(crate) struct WeakPeer(Weak<PeerInner>);
+/// What a peer needs from the transport that owns it. Not used when sending on an open connection.
+pub(crate) trait PeerOwner: Send + Sync {
+    fn config(&self) -> &TransportConfig;
+    fn around(&self) -> &Arc<Surroundings>;
+    fn next_connection_id(&self) -> u64;
+    fn next_delay(&self, backoff: &mut Backoff) -> Duration;
 
-impl WeakPeer {
-    pub(crate) fn upgrade(&self) -> Option<Peer> {
-        self.0.upgrade().map(Peer)
+    /// Starts the task that keeps the peer's control channel connected.
+    fn keep_connected(self: Arc<Self>, peer: Peer);
+    /// Starts dialling one connection of a channel.
+    fn dial(self: Arc<Self>, peer: Peer, channel: ChannelId, index: u8);
+    /// Starts a connection's reader. `plain` holds the bytes that followed the handshake.
+    fn start_reader(&self, peer: Peer, connection: Arc<Connection>, half: ReadHalf, plain: Vec<u8>);
+    /// Removes the peer and closes its connections.
+    fn remove(&self, peer: &Peer);
+
+    fn on_peer_up(&self, peer: &Peer);
+    fn on_peer_down(&self, peer: &Peer, cause: &Cause);
+    fn on_connection_up(&self, connection: &Connection);
+    fn on_connection_closed(&self, connection: &Arc<Connection>, was_open: bool, cause: &Cause);
+}
+
+impl CloseObserver for PeerInner {
+    fn on_closed(self: Arc<Self>, connection: &Arc<Connection>, cause: &Cause) {
+        Peer(self).on_connection_closed(connection, cause);
     }
 }
 
 pub(crate) struct PeerInner {
     pub(crate) node: NodeId,
     address: Mutex<SocketAddr>,
-    transport: Weak<Inner>,
+    transport: Weak<dyn PeerOwner>,
     /// Indexed by channel, then by parallel connection.
     links: Vec<Box<[LinkSlot]>>,
     reach: Mutex<Reach>,
@@ -290,12 +307,12 @@ impl Peer {
     // ---- Methods used by the transport ----
 
     pub(crate) fn new(
-        transport: &Arc<Inner>,
+        transport: &Arc<dyn PeerOwner>,
         node: NodeId,
         address: SocketAddr,
         is_added: bool,
     ) -> Self {
-        let preferred = transport.node().name < node.name;
+        let preferred = transport.config().node.name < node.name;
         let links = transport
             .config()
             .channels
@@ -363,16 +380,8 @@ impl Peer {
         Some(2 * self.transport()?.config().reconnect.connect_within)
     }
 
-    pub(crate) fn downgrade(&self) -> WeakPeer {
-        WeakPeer(Arc::downgrade(&self.0))
-    }
-
-    pub(crate) fn transport(&self) -> Option<Arc<Inner>> {
+    fn transport(&self) -> Option<Arc<dyn PeerOwner>> {
         self.0.transport.upgrade()
-    }
-
-    pub(crate) fn services(&self) -> Arc<Services> {
-        self.transport().map_or_else(crate::transport::no_services, |inner| inner.services())
     }
 
     pub(crate) fn link(&self, channel: ChannelId, index: u8) -> Option<&LinkSlot> {
@@ -429,7 +438,7 @@ impl Peer {
             return Ok(connection);
         }
         if let Some((until, cause)) = &state.retry_at
-            && transport.now() < *until
+            && transport.around().clock.now() < *until
         {
             return Err(not_connected(cause.clone()));
         }
@@ -439,13 +448,12 @@ impl Peer {
         if !state.is_dialling && slot.channel != ChannelId::CONTROL {
             state.is_dialling = true;
             drop(state);
-            let (peer, channel, index) = (self.clone(), slot.channel, slot.index);
-            transport.spawn(async move { dial::open_lazily(peer, channel, index).await });
+            transport.dial(self.clone(), slot.channel, slot.index);
         }
         Ok(connection)
     }
 
-    fn new_connection(&self, transport: &Arc<Inner>, slot: &LinkSlot) -> Arc<Connection> {
+    fn new_connection(&self, transport: &Arc<dyn PeerOwner>, slot: &LinkSlot) -> Arc<Connection> {
         let spec = &transport.config().channels[slot.channel.index()];
         let frame_bytes_max = transport.config().limits.frame_bytes_max;
         Connection::new(
@@ -453,7 +461,7 @@ impl Peer {
             self.node().clone(),
             slot.channel,
             slot.index,
-            self.downgrade(),
+            Arc::<PeerInner>::downgrade(&self.0),
             Arc::clone(transport.around()),
             Bounds {
                 backlog_bytes_max: spec.backlog_bytes_max,
@@ -535,24 +543,15 @@ impl Peer {
             let (half, socket) = stream.into_split();
             connection.attach(session, socket, number, window);
             slot.current.store(Some(Arc::clone(&connection)));
-            let spec = &transport.config().channels[slot.channel.index()];
-            let reader = Reader {
-                connection: Arc::clone(&connection),
-                peer: self.clone(),
-                half,
-                plain,
-                frame_bytes_max: transport.config().limits.frame_bytes_max,
-                payload_bytes_max: spec.payload_bytes_max,
-            };
             // Both tasks end when the connection closes, so they need no cancellation.
             tokio::spawn(Arc::clone(&connection).flush_loop());
-            tokio::spawn(reader.run());
+            transport.start_reader(self.clone(), Arc::clone(&connection), half, plain);
             connection
         };
         if slot.channel == ChannelId::CONTROL && slot.index == 0 {
-            self.now_up(&transport);
+            self.now_up(&*transport);
         }
-        transport.tell(PeerEvent::ChannelUp { peer: self.node().clone(), channel: slot.channel });
+        transport.on_connection_up(&connection);
         slot.established.send_replace(true);
         if connection.is_closed() {
             // The connection closed during setup, possibly before `established` was set above.
@@ -561,7 +560,7 @@ impl Peer {
         tracing::debug!(peer = %self.node(), ?connection, "connection established");
     }
 
-    fn now_up(&self, transport: &Inner) {
+    fn now_up(&self, transport: &dyn PeerOwner) {
         let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Up);
         if before != Reach::Up {
             // The peer is reachable, so the other channels need not wait for their backoff.
@@ -569,7 +568,7 @@ impl Peer {
                 slot.state.lock().retry_at = None;
             }
             tracing::info!(peer = %self.node(), "peer up");
-            transport.tell(PeerEvent::Up { peer: self.clone() });
+            transport.on_peer_up(self);
         }
     }
 
@@ -595,9 +594,9 @@ impl Peer {
             connection.close(cause.clone(), None);
         }
         if let Some(transport) = self.transport() {
-            transport.tell(PeerEvent::Down { peer: self.node().clone(), cause: cause.clone() });
+            transport.on_peer_down(self, cause);
             if !self.is_added() {
-                transport.forget(self);
+                transport.remove(self);
             }
         }
     }
@@ -614,7 +613,7 @@ impl Peer {
         if before != Reach::Down
             && let Some(transport) = self.transport()
         {
-            transport.tell(PeerEvent::Down { peer: self.node().clone(), cause: cause.clone() });
+            transport.on_peer_down(self, cause);
         }
     }
 
@@ -641,24 +640,13 @@ impl Peer {
             // The link is down in that case too.
             is_current || slot.current.load().as_ref().is_none_or(|next| next.number().is_none())
         };
-        let path = ReturnPath(Arc::clone(connection));
-        for service in self.services().iter().flatten() {
-            service.on_close(&path, was_open, cause);
-        }
         let Some(transport) = self.transport() else { return };
-        transport.retire(connection);
-        if was_open {
-            transport.tell(PeerEvent::ChannelDown {
-                peer: self.node().clone(),
-                channel: slot.channel,
-                cause: cause.clone(),
-            });
-        }
+        transport.on_connection_closed(connection, was_open, cause);
         if was_current && was_open {
             // Decide whether the peer is down before waking the task that redials.
             if slot.channel == ChannelId::CONTROL && slot.index == 0 {
                 if *cause == Cause::Closed {
-                    slot.put_off(&transport, cause);
+                    slot.put_off(&*transport, cause);
                 }
                 self.on_control_lost(cause);
             }
@@ -718,10 +706,10 @@ impl LinkSlot {
     }
 
     /// Postpones the next dial by the backoff delay.
-    fn put_off(&self, transport: &Inner, cause: &Cause) {
+    fn put_off(&self, transport: &dyn PeerOwner, cause: &Cause) {
         let mut state = self.state.lock();
-        let delay = transport.with_rng(|rng| state.backoff.next_delay(rng));
-        state.retry_at = Some((transport.now() + delay, cause.clone()));
+        let delay = transport.next_delay(&mut state.backoff);
+        state.retry_at = Some((transport.around().clock.now() + delay, cause.clone()));
     }
 
     /// The time remaining until the next dial is allowed.
@@ -731,7 +719,7 @@ impl LinkSlot {
     }
 
     /// Handles a failed dial: closes the connection that waits for it and postpones the next dial.
-    pub(crate) fn on_dial_failed(&self, transport: &Inner, cause: &Cause) {
+    pub(crate) fn on_dial_failed(&self, transport: &dyn PeerOwner, cause: &Cause) {
         self.put_off(transport, cause);
         let opening = self.current.load_full().filter(|connection| connection.number().is_none());
         if let Some(opening) = opening {

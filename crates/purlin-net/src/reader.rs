@@ -8,16 +8,19 @@ use std::{
     sync::Arc,
 };
 
+use arc_swap::ArcSwap;
+
 use crate::{
-    connection::{Connection, nanos},
+    connection::Connection,
+    environment::nanos,
     error::Cause,
     fault::{Direction, Lane},
     frame::{ErrorCode, ErrorReport, Farewell, Frame, Kind, ServiceId},
     network::ReadHalf,
     peer::Peer,
     reassembly::Reassembly,
-    service::{Incoming, ReturnPath},
-    transport::Services,
+    return_path::ReturnPath,
+    service::{Incoming, Services},
 };
 
 const READ_BYTES_MIN: usize = 16 << 10;
@@ -30,6 +33,7 @@ const OWN_BACKLOG_BYTES: u64 = 64 << 10;
 pub(crate) struct Reader {
     pub(crate) connection: Arc<Connection>,
     pub(crate) peer: Peer,
+    pub(crate) services: Arc<ArcSwap<Services>>,
     pub(crate) half: ReadHalf,
     /// Decrypted bytes that are not yet decoded.
     pub(crate) plain: Vec<u8>,
@@ -129,7 +133,7 @@ impl Reader {
 
     /// Calls `on_batch_end` on each service that received a message in this batch.
     fn end_batch(&self, desk: &mut Desk) {
-        let services = self.peer.services();
+        let services = self.services.load_full();
         for word in 0..desk.touched.len() {
             let mut bits = std::mem::take(&mut desk.touched[word]);
             while bits != 0 {
@@ -149,7 +153,7 @@ impl Reader {
         let plain = std::mem::take(&mut self.plain);
         let (mut at, mut count, mut consumed) = (0, 0_usize, 0_u64);
         let mut received_bytes = 0_u64;
-        let services = self.peer.services();
+        let services = self.services.load_full();
         let outcome = loop {
             if self.connection.is_closed() {
                 break Batch::Closed;

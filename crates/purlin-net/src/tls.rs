@@ -33,7 +33,8 @@ use webpki::KeyUsage;
 
 use crate::{
     certs::{self, CertError, CertificateSummary, IssuedCertificate},
-    credentials::{Fingerprint, Validity},
+    expiry::Validity,
+    fingerprint::Fingerprint,
 };
 
 #[cfg(test)]

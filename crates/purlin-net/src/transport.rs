@@ -1,241 +1,40 @@
 //! The transport of one node: its listener, its peers, its services.
 
 use std::{
-    collections::BTreeMap,
-    fmt,
-    future::Future,
-    io,
-    net::{IpAddr, SocketAddr},
-    sync::{
-        Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    fmt, io,
+    net::SocketAddr,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
-use parking_lot::{Mutex, RwLock};
-use purlin_core::{
-    Clock, ClusterName, Deadline, Incarnation, Instant, NodeId, NodeName, Rng, watch,
-};
-use tokio::sync::{Semaphore, broadcast};
+use purlin_core::{Clock, ClusterName, Deadline, Instant, NodeId, Rng, watch};
+use tokio::sync::broadcast;
 
 use crate::{
-    backoff::Reconnect,
     certs::CertError,
-    channel::{ChannelId, ChannelName, ChannelSpec},
-    connection::{Connection, Surroundings},
-    credentials::{self, Reminder},
-    datagram::{Datagrams, GossipKeys},
+    channel::{ChannelId, ChannelName},
+    credentials::Reloader,
+    datagram::Datagrams,
     dial::{self, Contact},
+    environment::Surroundings,
     error::Cause,
     event::PeerEvent,
+    expiry::Reminder,
     fault::Faults,
     frame::ServiceId,
-    handshake::{FRAME_BYTES_LEAST, Refusal, RefusalCode, VERSION, VERSION_MIN},
-    network::{Accept, Kernel, Listening, Network},
+    handshake::RefusalCode,
+    network::{Accept, Listening},
     peer::Peer,
-    reports::Reports,
-    service::Service,
-    stats::{ChannelStats, Counters, TransportStats},
+    service::{Service, Services},
+    state::Inner,
+    stats::{Counters, TransportStats},
     tls::TlsIdentity,
 };
 
-/// Keepalive settings, which distinguish an unresponsive peer from an idle one.
-///
-/// Every connection carries a ping each `interval`. A connection on which nothing at all was
-/// received for `silent_after` is closed with [`Cause::Silent`]. A slow peer still answers pings,
-/// so slowness never closes a connection.
-#[derive(Debug, Clone, Copy)]
-pub struct KeepAlive {
-    /// Time between pings. Default 1 s (an estimate), which costs half a millisecond of work per
-    /// peer per minute.
-    pub interval: Duration,
-    /// How long a connection may receive nothing before it is closed. At least three intervals, so
-    /// that one lost segment does not close it. Default 4 s.
-    pub silent_after: Duration,
-}
-
-impl Default for KeepAlive {
-    fn default() -> Self {
-        Self { interval: Duration::from_secs(1), silent_after: Duration::from_secs(4) }
-    }
-}
-
-/// Bounds of a whole transport.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// The longest frame payload accepted; longer messages travel as fragments. 16 KiB to 16 MiB,
-    /// default 256 KiB: large enough that headers do not matter, small enough to buffer.
-    pub frame_bytes_max: u32,
-    /// The maximum number of concurrent incoming handshakes; further connections are closed
-    /// unanswered and counted. Default 256.
-    pub handshakes_max: usize,
-    /// The maximum number of peers; more are refused as [`RefusalCode::Busy`]. Default 1024.
-    pub peers_max: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { frame_bytes_max: 256 << 10, handshakes_max: 256, peers_max: 1024 }
-    }
-}
-
-/// The configuration for [`Transport::bind`].
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct TransportConfig {
-    /// The cluster's name. Nodes of other clusters are refused.
-    pub cluster: ClusterName,
-    /// This node's name and incarnation.
-    pub node: NodeId,
-    /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
-    pub bind: SocketAddr,
-    /// The address that other nodes should dial. Set it behind NAT or when `bind` is a wildcard.
-    /// `None` uses the bound address.
-    pub advertise: Option<SocketAddr>,
-    /// This node's certificate and its authority.
-    pub tls: TlsIdentity,
-    /// The keys that seal datagrams.
-    pub gossip_keys: GossipKeys,
-    /// The channels, [`ChannelSpec::built_in`] first, then the user's own.
-    pub channels: Vec<ChannelSpec>,
-    /// Limits on frame size, handshakes and peers.
-    pub limits: Limits,
-    /// How an unresponsive peer is detected.
-    pub keep_alive: KeepAlive,
-    /// How a lost connection is dialled again.
-    pub reconnect: Reconnect,
-    /// The oldest and newest protocol version to support. Narrow it only to test upgrades.
-    pub versions: (u16, u16),
-    /// The socket implementation. Default [`Kernel`]; a simulator supplies its own.
-    pub network: Arc<dyn Network>,
-}
-
-impl TransportConfig {
-    /// The defaults for a node.
-    #[must_use]
-    pub fn new(
-        cluster: ClusterName,
-        node: NodeId,
-        bind: SocketAddr,
-        tls: TlsIdentity,
-        gossip_keys: GossipKeys,
-    ) -> Self {
-        Self {
-            cluster,
-            node,
-            bind,
-            advertise: None,
-            tls,
-            gossip_keys,
-            channels: ChannelSpec::built_in(),
-            limits: Limits::default(),
-            keep_alive: KeepAlive::default(),
-            reconnect: Reconnect::default(),
-            versions: (VERSION_MIN, VERSION),
-            network: Arc::new(Kernel),
-        }
-    }
-
-    fn check(&self) -> Result<(), BindError> {
-        let wrong =
-            |field: &str, why: String| Err(BindError::Config { field: field.to_owned(), why });
-        let frame_max = self.limits.frame_bytes_max;
-        if !(FRAME_BYTES_LEAST..=16 << 20).contains(&frame_max) {
-            let why = format!("{frame_max} is not {FRAME_BYTES_LEAST} to 16777216");
-            return wrong("limits.frame_bytes_max", why);
-        }
-        if self.keep_alive.silent_after < 3 * self.keep_alive.interval {
-            let KeepAlive { interval, silent_after } = self.keep_alive;
-            let why = format!("{silent_after:?} is less than three intervals of {interval:?}");
-            return wrong("keep_alive.silent_after", why);
-        }
-        if self.versions.0 > self.versions.1 {
-            return wrong("versions", format!("{:?} is an empty range", self.versions));
-        }
-        if self.channels.len() > 64 {
-            let why = format!("{} channels exceed limit 64", self.channels.len());
-            return wrong("channels", why);
-        }
-        let built_in = ChannelSpec::built_in();
-        for (at, expected) in built_in.iter().enumerate() {
-            if self.channels.get(at).is_none_or(|spec| spec.name != expected.name) {
-                let why = format!("number {at} must be `{}`", expected.name);
-                return wrong("channels", why);
-            }
-        }
-        for (at, spec) in self.channels.iter().enumerate() {
-            let field = |name: &str| format!("channels.{}.{name}", spec.name);
-            if self.channels[..at].iter().any(|other| other.name == spec.name) {
-                return wrong("channels", format!("`{}` occurs twice", spec.name));
-            }
-            if !(1..=16).contains(&spec.parallelism) {
-                let why = format!("{} is not 1 to 16", spec.parallelism);
-                return wrong(&field("parallelism"), why);
-            }
-            if spec.credit_bytes < 1024 {
-                let why = format!("{} is less than 1024", spec.credit_bytes);
-                return wrong(&field("credit_bytes"), why);
-            }
-            let overhead = 16 * (spec.payload_bytes_max / frame_max as usize + 2);
-            if spec.payload_bytes_max + overhead > spec.backlog_bytes_max {
-                let why = format!(
-                    "{} does not fit into a backlog of {}",
-                    spec.payload_bytes_max, spec.backlog_bytes_max
-                );
-                return wrong(&field("payload_bytes_max"), why);
-            }
-            if u32::try_from(spec.payload_bytes_max).is_err() {
-                let why = format!("{} exceeds 4294967295", spec.payload_bytes_max);
-                return wrong(&field("payload_bytes_max"), why);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Why a transport cannot start.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BindError {
-    /// Another process listens there. Stop it or choose another port.
-    #[error("{addr} is in use by another process")]
-    InUse {
-        /// The address asked for.
-        addr: SocketAddr,
-    },
-    /// The system refuses the address.
-    #[error("cannot listen on {addr}: {error}")]
-    Io {
-        /// The address asked for.
-        addr: SocketAddr,
-        /// The operating system's error.
-        error: io::Error,
-    },
-    /// A setting is invalid.
-    #[error("setting `{field}`: {why}")]
-    Config {
-        /// The setting's name.
-        field: String,
-        /// The invalid value and the limit that it violates.
-        why: String,
-    },
-    /// The certificate is for another node than this one.
-    #[error("certificate is for {found:?}, this node is `{node}`")]
-    Certificate {
-        /// The names in the certificate.
-        found: Vec<String>,
-        /// This node's name.
-        node: NodeName,
-    },
-    /// The certificate is no longer valid. Issue a new one.
-    #[error("certificate of node `{node}` has expired")]
-    Expired {
-        /// This node's name.
-        node: NodeName,
-    },
-}
+pub use crate::{
+    config::{BindError, KeepAlive, Limits, TransportConfig},
+    state::{AddPeerError, Admission},
+};
 
 /// The node at an address could not be identified.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -247,77 +46,6 @@ pub struct ContactError {
     pub cause: Cause,
 }
 
-/// Why a node cannot be a peer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AddPeerError {
-    /// The node has the same name as the local node.
-    #[error("{0} is this node")]
-    Myself(NodeId),
-    /// A later incarnation is known.
-    #[error("{peer} is superseded by incarnation {latest}")]
-    Superseded {
-        /// The node asked for.
-        peer: NodeId,
-        /// The latest incarnation known.
-        latest: Incarnation,
-    },
-    /// [`Limits::peers_max`] is reached.
-    #[error("{peers} peers reach limit {max}")]
-    TooMany {
-        /// The current number of peers.
-        peers: usize,
-        /// The maximum number of peers.
-        max: usize,
-    },
-    /// The transport is closed.
-    #[error("the transport is closed")]
-    Closed,
-}
-
-/// Decides whether a node may connect; see [`Transport::set_admission`].
-pub type Admission = Arc<dyn Fn(&NodeId) -> Result<(), String> + Send + Sync>;
-
-/// One slot per [`ServiceId`].
-pub(crate) type Services = Vec<Option<Arc<dyn Service>>>;
-
-pub(crate) fn no_services() -> Arc<Services> {
-    static NONE: OnceLock<Arc<Services>> = OnceLock::new();
-    Arc::clone(NONE.get_or_init(|| Arc::new(vec![None; 256])))
-}
-
-pub(crate) struct Inner {
-    config: TransportConfig,
-    advertise: SocketAddr,
-    local: SocketAddr,
-    around: Arc<Surroundings>,
-    rng: Mutex<Rng>,
-    services: ArcSwap<Services>,
-    events: broadcast::Sender<PeerEvent>,
-    peers: RwLock<BTreeMap<NodeName, Peer>>,
-    /// The latest incarnation seen per name. Entries outlive the peers, so that an old incarnation
-    /// cannot reconnect.
-    latest: Mutex<BTreeMap<NodeName, Incarnation>>,
-    admission: RwLock<Option<Admission>>,
-    next_connection: AtomicU64,
-    /// Traffic of connections that ended, per channel.
-    retired: Vec<Mutex<ChannelStats>>,
-    closing: watch::Sender<bool>,
-    /// The handshake refusals that were already logged, by address and reason.
-    refusals: Mutex<Reports<(IpAddr, RefusalCode)>>,
-    credentials: Mutex<credentials::Files>,
-    /// Its sender is dropped when the port for streams is free again.
-    listening: watch::Receiver<()>,
-    is_closed: AtomicBool,
-    handshakes: Arc<Semaphore>,
-}
-
-impl fmt::Debug for Inner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "transport of {} at {}", self.config.node, self.local)
-    }
-}
-
 /// A node's listener and its connections to all peers. Cheap to clone; closes when the last clone
 /// is dropped.
 ///
@@ -327,6 +55,7 @@ impl fmt::Debug for Inner {
 pub struct Transport {
     inner: Arc<Inner>,
     datagrams: Datagrams,
+    reloader: Arc<Reloader>,
     _close: Arc<CloseOnDrop>,
 }
 
@@ -359,15 +88,11 @@ impl fmt::Debug for Transport {
     }
 }
 
-/// The capacity of the event queue. A reader that lags further receives the number of missed
-/// events.
-const EVENTS_MAX: usize = 4096;
-
 impl Transport {
     /// Listens for streams and datagrams and begins to accept.
     ///
     /// Call it inside a tokio runtime with timers enabled, and with I/O enabled if the network is
-    /// [`Kernel`]. The transport's tasks run in that runtime.
+    /// [`crate::Kernel`]. The transport's tasks run in that runtime.
     ///
     /// # Errors
     /// [`BindError`], before anything is started.
@@ -403,33 +128,10 @@ impl Transport {
             Arc::clone(&around),
             &mut rng,
         );
-        let retired = config
-            .channels
-            .iter()
-            .map(|spec| Mutex::new(ChannelStats::new(spec.name.clone())))
-            .collect();
         let (held, listening) = watch::channel(());
-        let credentials = credentials::Files::of(&config.tls, &config.gossip_keys);
-        let inner = Arc::new(Inner {
-            advertise: config.advertise.unwrap_or(local),
-            local,
-            around,
-            rng: Mutex::new(rng),
-            services: ArcSwap::new(no_services()),
-            events: broadcast::Sender::new(EVENTS_MAX),
-            peers: RwLock::new(BTreeMap::new()),
-            latest: Mutex::new(BTreeMap::new()),
-            admission: RwLock::new(None),
-            next_connection: AtomicU64::new(1),
-            retired,
-            closing: watch::Sender::new(false),
-            refusals: Mutex::default(),
-            credentials: Mutex::new(credentials),
-            listening,
-            is_closed: AtomicBool::new(false),
-            handshakes: Arc::new(Semaphore::new(config.limits.handshakes_max)),
-            config,
-        });
+        let reloader =
+            Arc::new(Reloader::new(&config, datagrams.clone(), Arc::clone(&around.clock)));
+        let inner = Inner::new(config, local, around, rng, listening);
         let accepting = accept_loop(Arc::downgrade(&inner), streams);
         inner.spawn(async move {
             // Dropped after the listener, whatever ends the task.
@@ -438,11 +140,11 @@ impl Transport {
         });
         inner.spawn(tick_loop(Arc::downgrade(&inner), inner.config.keep_alive));
         tracing::info!(node = %inner.config.node, %local, "transport listens");
-        if !inner.credentials.lock().is_empty() {
-            inner.spawn(credentials::watch(Arc::downgrade(&inner), datagrams.clone()));
+        if reloader.has_files() {
+            inner.spawn(Arc::clone(&reloader).watch());
         }
         let close = Arc::new(CloseOnDrop(Arc::clone(&inner), datagrams.clone()));
-        Ok(Self { inner, datagrams, _close: close })
+        Ok(Self { inner, datagrams, reloader, _close: close })
     }
 
     /// This node's name and incarnation.
@@ -613,7 +315,7 @@ impl Transport {
     /// [`CertError`] for the first file that cannot be used. The credentials that it would have
     /// replaced stay in use.
     pub fn reload_credentials(&self) -> Result<(), CertError> {
-        credentials::reload(&self.inner, &self.datagrams)
+        self.reloader.reload()
     }
 
     /// Transport statistics since startup.
@@ -697,232 +399,4 @@ async fn tick_loop(inner: Weak<Inner>, keep_alive: KeepAlive) {
             }
         }
     }
-}
-
-impl Inner {
-    pub(crate) fn node(&self) -> &NodeId {
-        &self.config.node
-    }
-
-    pub(crate) fn config(&self) -> &TransportConfig {
-        &self.config
-    }
-
-    pub(crate) fn credentials(&self) -> &Mutex<credentials::Files> {
-        &self.credentials
-    }
-
-    pub(crate) fn advertise(&self) -> SocketAddr {
-        self.advertise
-    }
-
-    pub(crate) fn around(&self) -> &Arc<Surroundings> {
-        &self.around
-    }
-
-    pub(crate) fn counters(&self) -> &Counters {
-        &self.around.counters
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        self.around.clock.now()
-    }
-
-    pub(crate) fn with_rng<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
-        draw(&mut self.rng.lock())
-    }
-
-    pub(crate) fn services(&self) -> Arc<Services> {
-        self.services.load_full()
-    }
-
-    pub(crate) fn next_connection_id(&self) -> u64 {
-        self.next_connection.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Spawns a task that ends with the transport at the latest.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut closing = self.closing.subscribe();
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = task => {}
-                _closed = closing.wait_for(|closed| *closed) => {}
-            }
-        });
-    }
-
-    pub(crate) fn tell(&self, event: PeerEvent) {
-        // Ignore the error: there may be no subscribers.
-        drop(self.events.send(event));
-    }
-
-    pub(crate) fn on_refusal(
-        &self,
-        addr: SocketAddr,
-        peer: Option<NodeId>,
-        by_us: bool,
-        refusal: &Refusal,
-    ) {
-        self.counters().refused(refusal.code);
-        // Warn only once, because a refused node retries about every two seconds.
-        if self.refusals.lock().is_due((addr.ip(), refusal.code)) {
-            tracing::warn!(%addr, ?peer, by_us, reason = %refusal, "handshake refused");
-        } else {
-            tracing::debug!(%addr, ?peer, by_us, reason = %refusal, "handshake refused again");
-        }
-        self.tell(PeerEvent::HandshakeRefused { addr, peer, by_us, reason: refusal.clone() });
-    }
-
-    /// Records a successful handshake with `addr`, so that its next refusal is logged as a warning.
-    pub(crate) fn on_handshake(&self, addr: SocketAddr) {
-        self.refusals.lock().worked(|(refused, _)| *refused == addr.ip());
-    }
-
-    pub(crate) fn peer(&self, node: &NodeId) -> Option<Peer> {
-        let peers = self.peers.read();
-        peers.get(&node.name).filter(|peer| peer.node() == node).cloned()
-    }
-
-    pub(crate) fn latest_incarnation(&self, name: &NodeName) -> Option<Incarnation> {
-        self.latest.lock().get(name).copied()
-    }
-
-    pub(crate) fn admit(&self, node: &NodeId) -> Result<(), Refusal> {
-        if self.is_closed.load(Ordering::Relaxed) {
-            return Err(Refusal::new(RefusalCode::Closing, "this node is closing"));
-        }
-        let admission = self.admission.read().clone();
-        match admission {
-            Some(admission) => {
-                admission(node).map_err(|reason| Refusal::new(RefusalCode::NotAdmitted, reason))
-            }
-            None => Ok(()),
-        }
-    }
-
-    pub(crate) fn peer_that_dialled(
-        self: &Arc<Self>,
-        node: &NodeId,
-        advertise: SocketAddr,
-    ) -> Result<Peer, Refusal> {
-        if let Some(peer) = self.peer(node) {
-            return Ok(peer);
-        }
-        self.add_peer(node.clone(), advertise, false).map_err(|error| {
-            let code = match error {
-                AddPeerError::Superseded { .. } => RefusalCode::Superseded,
-                AddPeerError::Myself(_) => RefusalCode::WrongNode,
-                AddPeerError::TooMany { .. } => RefusalCode::Busy,
-                AddPeerError::Closed => RefusalCode::Closing,
-            };
-            Refusal::new(code, error.to_string())
-        })
-    }
-
-    fn add_peer(
-        self: &Arc<Self>,
-        node: NodeId,
-        addr: SocketAddr,
-        is_added: bool,
-    ) -> Result<Peer, AddPeerError> {
-        if node.name == self.config.node.name {
-            return Err(AddPeerError::Myself(node));
-        }
-        if self.is_closed.load(Ordering::Relaxed) {
-            return Err(AddPeerError::Closed);
-        }
-        self.note_incarnation(&node)?;
-        let (peer, superseded) = {
-            let mut peers = self.peers.write();
-            let known = peers.get(&node.name).cloned();
-            if let Some(peer) = known.as_ref().filter(|peer| *peer.node() == node) {
-                if is_added {
-                    peer.add(addr);
-                }
-                return Ok(peer.clone());
-            }
-            let max = self.config.limits.peers_max;
-            if known.is_none() && peers.len() >= max {
-                return Err(AddPeerError::TooMany { peers: peers.len(), max });
-            }
-            let peer = Peer::new(self, node.clone(), addr, is_added);
-            peers.insert(node.name.clone(), peer.clone());
-            (peer, known)
-        };
-        if let Some(old) = superseded {
-            old.remove(&Cause::Superseded);
-        }
-        self.spawn(dial::maintain(peer.clone()));
-        Ok(peer)
-    }
-
-    fn note_incarnation(&self, node: &NodeId) -> Result<(), AddPeerError> {
-        let mut latest = self.latest.lock();
-        if let Some(&latest) = latest.get(&node.name)
-            && latest > node.incarnation
-        {
-            return Err(AddPeerError::Superseded { peer: node.clone(), latest });
-        }
-        // The issued certificates already limit the number of names; enforce a hard bound anyway.
-        if latest.len() >= 16 * self.config.limits.peers_max && !latest.contains_key(&node.name) {
-            latest.pop_first();
-        }
-        latest.insert(node.name.clone(), node.incarnation);
-        Ok(())
-    }
-
-    pub(crate) fn forget(&self, peer: &Peer) {
-        {
-            let mut peers = self.peers.write();
-            if peers.get(peer.name()).is_some_and(|known| known.node() == peer.node()) {
-                peers.remove(peer.name());
-            }
-        }
-        peer.remove(&Cause::Closed);
-    }
-
-    pub(crate) fn retire(&self, connection: &Connection) {
-        let mut total = self.retired[connection.channel.index()].lock();
-        add_traffic(&mut total, connection);
-    }
-
-    fn stats(&self) -> TransportStats {
-        let mut stats = self.counters().snapshot();
-        stats.channels = self.retired.iter().map(|total| total.lock().clone()).collect();
-        let peers: Vec<_> = self.peers.read().values().cloned().collect();
-        for connection in peers.iter().flat_map(Peer::connections) {
-            let channel = &mut stats.channels[connection.channel.index()];
-            add_traffic(channel, &connection);
-            if connection.is_open() {
-                let (backlog, credit) = connection.backlog_and_credit();
-                channel.connections += 1;
-                channel.backlog_bytes += backlog;
-                channel.credit_bytes += credit;
-            }
-        }
-        stats
-    }
-
-    fn close(&self) {
-        if self.is_closed.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let peers = std::mem::take(&mut *self.peers.write());
-        for peer in peers.values() {
-            peer.remove(&Cause::Closed);
-        }
-        self.services.store(no_services());
-        self.closing.send_replace(true);
-        tracing::info!(node = %self.config.node, "transport closed");
-    }
-}
-
-fn add_traffic(total: &mut ChannelStats, connection: &Connection) {
-    let sent = connection.sent();
-    total.frames_sent += sent.frames;
-    total.bytes_sent += sent.bytes;
-    total.full += sent.full;
-    total.frames_received += connection.received_frames.load(Ordering::Relaxed);
-    total.bytes_received += connection.received_bytes.load(Ordering::Relaxed);
 }

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use purlin_core::WallTime;
 use rcgen::{PublicKeyData as _, SigningKey as _};
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls::pki_types::{
+    CertificateDer,
+    pem::{self, PemObject as _},
+};
 use x509_cert::{
     certificate::{CertificateInner, Raw},
     der::{
@@ -20,8 +23,6 @@ use x509_cert::{
     name::Name,
     time::Time,
 };
-
-use super::pem_fault;
 
 /// A certificate parsed without profile checks, such as the length of the serial number. Every
 /// certificate that rustls accepts must be readable here too.
@@ -188,6 +189,22 @@ pub(super) fn sign_with(
     certificate[2] = signature.and_then(|der| Any::from_der(&der)).map_err(faulty)?;
     let certificate = certificate.to_der().map_err(faulty)?;
     pem_text("CERTIFICATE", LineEnding::LF, &certificate).map_err(|error| error.to_string())
+}
+
+/// Describes a PEM error with a fixed text. The parser's own errors quote input lines, and a line
+/// of a private key must not reach a log.
+pub(crate) fn pem_fault(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::IllegalSectionStart { .. } => {
+            "`-----BEGIN ...-----` does not stand on a line of its own: the file has lost its line breaks"
+        }
+        pem::Error::MissingSectionEnd { .. } => {
+            "the line `-----END ...-----` is missing: the file is cut off, or has lost its line breaks"
+        }
+        pem::Error::Base64Decode(_) => "what stands between BEGIN and END is no base64",
+        pem::Error::NoItemsFound => "it holds nothing of the expected kind in PEM form",
+        _ => "it is not in PEM form",
+    }
 }
 
 fn parse(der: &CertificateDer<'_>) -> Result<Certificate, String> {

@@ -22,6 +22,9 @@ use ring::{
     digest, hkdf,
 };
 
+/// The maximum datagram size on the wire: the minimum IPv6 MTU (1280) less a margin for tunnels.
+pub const DATAGRAM_BYTES_MAX: usize = 1200;
+
 const VERSION: u8 = 1;
 const TAG_BYTES: usize = 16;
 const FIXED_BYTES: usize = 30;
@@ -230,7 +233,7 @@ impl Opener {
     /// # Errors
     /// [`UnsealError`].
     pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<Opened<'a>, UnsealError> {
-        if packet.len() > super::DATAGRAM_BYTES_MAX {
+        if packet.len() > DATAGRAM_BYTES_MAX {
             return Err(UnsealError::Malformed);
         }
         let header = Header::decode(packet).ok_or(UnsealError::Malformed)?;
@@ -381,7 +384,7 @@ mod tests {
             0,
             &payload,
         );
-        assert_eq!(packet.len(), super::super::DATAGRAM_BYTES_MAX);
+        assert_eq!(packet.len(), DATAGRAM_BYTES_MAX);
     }
 
     proptest! {

@@ -17,7 +17,7 @@ use purlin_core::{Deadline, Instant};
 use tokio::sync::Notify;
 
 use super::error::CallError;
-use crate::connection::nanos;
+use crate::environment::nanos;
 
 const SHARD_BITS: u32 = 3;
 const SHARDS: usize = 1 << SHARD_BITS;

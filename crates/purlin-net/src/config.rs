@@ -1,0 +1,210 @@
+//! The transport's configuration and its validation.
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use purlin_core::{ClusterName, NodeId, NodeName};
+
+use crate::{
+    backoff::Reconnect,
+    channel::ChannelSpec,
+    datagram::GossipKeys,
+    handshake::{FRAME_BYTES_LEAST, VERSION, VERSION_MIN},
+    network::{Kernel, Network},
+    tls::TlsIdentity,
+};
+
+/// Keepalive settings, which distinguish an unresponsive peer from an idle one.
+///
+/// Every connection carries a ping each `interval`. A connection on which nothing at all was
+/// received for `silent_after` is closed with [`crate::Cause::Silent`]. A slow peer still answers pings,
+/// so slowness never closes a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct KeepAlive {
+    /// Time between pings. Default 1 s (an estimate), which costs half a millisecond of work per
+    /// peer per minute.
+    pub interval: Duration,
+    /// How long a connection may receive nothing before it is closed. At least three intervals, so
+    /// that one lost segment does not close it. Default 4 s.
+    pub silent_after: Duration,
+}
+
+impl Default for KeepAlive {
+    fn default() -> Self {
+        Self { interval: Duration::from_secs(1), silent_after: Duration::from_secs(4) }
+    }
+}
+
+/// Bounds of a whole transport.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// The longest frame payload accepted; longer messages travel as fragments. 16 KiB to 16 MiB,
+    /// default 256 KiB: large enough that headers do not matter, small enough to buffer.
+    pub frame_bytes_max: u32,
+    /// The maximum number of concurrent incoming handshakes; further connections are closed
+    /// unanswered and counted. Default 256.
+    pub handshakes_max: usize,
+    /// The maximum number of peers; more are refused as [`crate::RefusalCode::Busy`]. Default 1024.
+    pub peers_max: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { frame_bytes_max: 256 << 10, handshakes_max: 256, peers_max: 1024 }
+    }
+}
+
+/// The configuration for [`crate::Transport::bind`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TransportConfig {
+    /// The cluster's name. Nodes of other clusters are refused.
+    pub cluster: ClusterName,
+    /// This node's name and incarnation.
+    pub node: NodeId,
+    /// Where to listen, TCP and UDP alike. Port 0 takes a free one.
+    pub bind: SocketAddr,
+    /// The address that other nodes should dial. Set it behind NAT or when `bind` is a wildcard.
+    /// `None` uses the bound address.
+    pub advertise: Option<SocketAddr>,
+    /// This node's certificate and its authority.
+    pub tls: TlsIdentity,
+    /// The keys that seal datagrams.
+    pub gossip_keys: GossipKeys,
+    /// The channels, [`ChannelSpec::built_in`] first, then the user's own.
+    pub channels: Vec<ChannelSpec>,
+    /// Limits on frame size, handshakes and peers.
+    pub limits: Limits,
+    /// How an unresponsive peer is detected.
+    pub keep_alive: KeepAlive,
+    /// How a lost connection is dialled again.
+    pub reconnect: Reconnect,
+    /// The oldest and newest protocol version to support. Narrow it only to test upgrades.
+    pub versions: (u16, u16),
+    /// The socket implementation. Default [`Kernel`]; a simulator supplies its own.
+    pub network: Arc<dyn Network>,
+}
+
+impl TransportConfig {
+    /// The defaults for a node.
+    #[must_use]
+    pub fn new(
+        cluster: ClusterName,
+        node: NodeId,
+        bind: SocketAddr,
+        tls: TlsIdentity,
+        gossip_keys: GossipKeys,
+    ) -> Self {
+        Self {
+            cluster,
+            node,
+            bind,
+            advertise: None,
+            tls,
+            gossip_keys,
+            channels: ChannelSpec::built_in(),
+            limits: Limits::default(),
+            keep_alive: KeepAlive::default(),
+            reconnect: Reconnect::default(),
+            versions: (VERSION_MIN, VERSION),
+            network: Arc::new(Kernel),
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), BindError> {
+        let wrong =
+            |field: &str, why: String| Err(BindError::Config { field: field.to_owned(), why });
+        let frame_max = self.limits.frame_bytes_max;
+        if !(FRAME_BYTES_LEAST..=16 << 20).contains(&frame_max) {
+            let why = format!("{frame_max} is not {FRAME_BYTES_LEAST} to 16777216");
+            return wrong("limits.frame_bytes_max", why);
+        }
+        if self.keep_alive.silent_after < 3 * self.keep_alive.interval {
+            let KeepAlive { interval, silent_after } = self.keep_alive;
+            let why = format!("{silent_after:?} is less than three intervals of {interval:?}");
+            return wrong("keep_alive.silent_after", why);
+        }
+        if self.versions.0 > self.versions.1 {
+            return wrong("versions", format!("{:?} is an empty range", self.versions));
+        }
+        if self.channels.len() > 64 {
+            let why = format!("{} channels exceed limit 64", self.channels.len());
+            return wrong("channels", why);
+        }
+        let built_in = ChannelSpec::built_in();
+        for (at, expected) in built_in.iter().enumerate() {
+            if self.channels.get(at).is_none_or(|spec| spec.name != expected.name) {
+                let why = format!("number {at} must be `{}`", expected.name);
+                return wrong("channels", why);
+            }
+        }
+        for (at, spec) in self.channels.iter().enumerate() {
+            let field = |name: &str| format!("channels.{}.{name}", spec.name);
+            if self.channels[..at].iter().any(|other| other.name == spec.name) {
+                return wrong("channels", format!("`{}` occurs twice", spec.name));
+            }
+            if !(1..=16).contains(&spec.parallelism) {
+                let why = format!("{} is not 1 to 16", spec.parallelism);
+                return wrong(&field("parallelism"), why);
+            }
+            if spec.credit_bytes < 1024 {
+                let why = format!("{} is less than 1024", spec.credit_bytes);
+                return wrong(&field("credit_bytes"), why);
+            }
+            let overhead = 16 * (spec.payload_bytes_max / frame_max as usize + 2);
+            if spec.payload_bytes_max + overhead > spec.backlog_bytes_max {
+                let why = format!(
+                    "{} does not fit into a backlog of {}",
+                    spec.payload_bytes_max, spec.backlog_bytes_max
+                );
+                return wrong(&field("payload_bytes_max"), why);
+            }
+            if u32::try_from(spec.payload_bytes_max).is_err() {
+                let why = format!("{} exceeds 4294967295", spec.payload_bytes_max);
+                return wrong(&field("payload_bytes_max"), why);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Why a transport cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BindError {
+    /// Another process listens there. Stop it or choose another port.
+    #[error("{addr} is in use by another process")]
+    InUse {
+        /// The address asked for.
+        addr: SocketAddr,
+    },
+    /// The system refuses the address.
+    #[error("cannot listen on {addr}: {error}")]
+    Io {
+        /// The address asked for.
+        addr: SocketAddr,
+        /// The operating system's error.
+        error: io::Error,
+    },
+    /// A setting is invalid.
+    #[error("setting `{field}`: {why}")]
+    Config {
+        /// The setting's name.
+        field: String,
+        /// The invalid value and the limit that it violates.
+        why: String,
+    },
+    /// The certificate is for another node than this one.
+    #[error("certificate is for {found:?}, this node is `{node}`")]
+    Certificate {
+        /// The names in the certificate.
+        found: Vec<String>,
+        /// This node's name.
+        node: NodeName,
+    },
+    /// The certificate is no longer valid. Issue a new one.
+    #[error("certificate of node `{node}` has expired")]
+    Expired {
+        /// This node's name.
+        node: NodeName,
+    },
+}
