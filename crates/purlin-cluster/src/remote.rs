@@ -15,11 +15,13 @@
 //! - **A process exit must not be missed.** Monitor requests are resent after a reconnect. When a
 //!   node goes down, all monitors on its processes fire.
 //!
-//! In reading order: `wire` (message format), `pending` (calls awaiting replies), `target`
+//! Calls use the call table and the spans of [`purlin_net::rpc`].
+//!
+//! In reading order: `wire` (message format), `caller` (results of calls), `target`
 //! (sending), `inbound` (receiving), `watching` (monitors).
 
+mod caller;
 mod inbound;
-mod pending;
 mod target;
 mod watching;
 pub mod wire;
@@ -38,16 +40,16 @@ use parking_lot::{Mutex, RwLock};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     Cause, ChannelId, Incoming, PeerEvent, ReturnPath, SendError, Service, ServiceId, Transport,
+    frame::ErrorReport, rpc::table::CallTable,
 };
 use purlin_process::{
     Address, AnyProcess, CallError, DownSink, ExitReason, Monitored, Pid, ProcessId, Processes,
-    RemoteRef, RemoteServer, RemoteTarget, Swept, Unwatch,
+    RemoteRef, RemoteServer, RemoteTarget, Unwatch,
 };
 use tokio::sync::broadcast;
 
+use self::{caller::Caller, inbound::Route, target::Target, watching::Watching};
 use crate::drain::Intake;
-
-use self::{inbound::Route, pending::Pending, target::Target, watching::Watching};
 
 /// The service number of remote processes.
 pub(crate) const SERVICE: ServiceId = ServiceId(4);
@@ -100,7 +102,6 @@ pub struct RemoteStats {
 struct Counts {
     calls: AtomicU64,
     casts: AtomicU64,
-    answers_late: AtomicU64,
     answers_unsent: AtomicU64,
     window_full: AtomicU64,
     casts_refused: AtomicU64,
@@ -160,7 +161,7 @@ pub(crate) struct Inner {
     transport: Transport,
     processes: Processes,
     limits: RemoteLimits,
-    pending: Pending,
+    calls: Arc<CallTable<Caller>>,
     targets: Mutex<BTreeMap<Pid, Weak<Target>>>,
     /// One route per connection that has delivered a call or cast.
     routes: RwLock<Vec<(u64, Arc<Route>)>>,
@@ -188,7 +189,7 @@ impl Remote {
             transport: transport.clone(),
             processes: processes.clone(),
             limits,
-            pending: Pending::new(limits.calls_max),
+            calls: CallTable::start(SERVICE, Arc::clone(transport.clock()), limits.calls_max),
             targets: Mutex::new(BTreeMap::new()),
             routes: RwLock::new(Vec::new()),
             watching: Watching::new(limits.monitors_per_node_max),
@@ -296,8 +297,8 @@ impl Remote {
         RemoteStats {
             calls: read(&counts.calls),
             casts: read(&counts.casts),
-            calls_pending: self.0.pending.len() as u64,
-            answers_late: read(&counts.answers_late),
+            calls_pending: self.0.calls.pending(),
+            answers_late: self.0.calls.late(),
             answers_unsent: read(&counts.answers_unsent),
             window_full: read(&counts.window_full),
             casts_refused: read(&counts.casts_refused),
@@ -413,25 +414,25 @@ impl Service for Receiver {
         }
     }
 
-    fn on_close(&self, path: &ReturnPath, was_open: bool, _cause: &Cause) {
+    fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {
         if let Some(inner) = self.0.upgrade() {
-            inner.closed(path, was_open);
+            inner.calls.on_refused(path, report);
+        }
+    }
+
+    fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.closed(path, was_open, cause);
         }
     }
 }
 
 impl Inner {
-    fn closed(&self, path: &ReturnPath, was_open: bool) {
+    fn closed(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
         let connection = path.connection();
         self.routes.write().retain(|(id, _)| *id != connection);
         let node = path.node();
-        self.pending.fail_all(connection, || {
-            if was_open {
-                CallError::Disconnected(node.clone())
-            } else {
-                CallError::Unreachable(node.clone())
-            }
-        });
+        self.calls.on_close(path, was_open, cause);
         // If the control connection never opened, its monitor requests were not sent. Fire the
         // monitors here, because the transport emits no second `Down` for a node that was already
         // down.
@@ -443,12 +444,6 @@ impl Inner {
         for target in self.targets_on(node) {
             target.disconnected(connection);
         }
-    }
-}
-
-impl Swept for Inner {
-    fn sweep(&self, now: purlin_core::Instant) -> bool {
-        self.pending.sweep(now)
     }
 }
 

@@ -28,125 +28,69 @@
 //!
 //! Handlers that answer later from elsewhere (a mailbox, say) implement [`RawHandler`] and keep
 //! the [`Responder`].
+//!
+//! # Spans
+//! A call has a span `call` on the caller and a span `handle_call` on the callee, at level debug
+//! with target `purlin::span`. Their fields are `peer`, `method`, `traceparent` if the call has a
+//! trace context, and on the caller `outcome`. Casts have no spans.
 
 mod error;
 mod handlers;
-mod pending;
+mod method;
+mod responder;
+mod stats;
 pub mod wire;
 
+// The parts that `purlin-cluster` uses for calls to processes. Not a stable interface.
+#[doc(hidden)]
+pub mod codec;
+#[doc(hidden)]
+pub mod span;
+#[doc(hidden)]
+pub mod table;
+
 use std::{
+    convert::Infallible,
     fmt,
     future::Future,
     marker::PhantomData,
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
-    time::Duration,
 };
 
-use purlin_core::{Clock, Deadline, Instant, NodeId, TraceContext};
+use purlin_core::{Clock, Deadline, NodeId};
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::{
+    handlers::{HandlerRunner, Handlers, TypedHandler},
+    responder::{IncomingCalls, send_failure},
+    span::CallSpan,
+    stats::Counts,
+    table::{CallId, CallTable, Waiter},
+    wire::{Head, Message},
+};
 use crate::{
-    channel::{ChannelId, PartitionKey},
-    error::Cause,
-    error::SendError,
-    frame::{ErrorReport, ServiceId},
+    error::{Cause, SendError},
+    frame::ErrorReport,
     outbox::Urgency,
     payload::PayloadBuf,
     peer::Peer,
-    service::{Credit, Incoming, ReturnPath, Service},
+    service::{Incoming, ReturnPath, Service},
     transport::Transport,
 };
 
 pub use self::{
     error::{CallError, Rejection, ServeError},
-    wire::{FailureCode, MethodId},
+    handlers::{RawHandler, RawRequest, RpcContext},
+    method::{CallOptions, Method},
+    responder::Responder,
+    stats::RpcStats,
+    wire::{FailureCode, MethodId, RPC},
 };
-
-use self::{
-    handlers::{Handlers, TypedHandler},
-    pending::{CallId, Ended, Pending},
-    wire::{Head, Message},
-};
-
-/// The service number of remote calls.
-pub const RPC: ServiceId = ServiceId(1);
-
-/// A named operation with its request and reply types. Both sides must use the same types for the
-/// name.
-pub struct Method<Q, R> {
-    name: &'static str,
-    id: MethodId,
-    types: PhantomData<fn(Q) -> R>,
-}
-
-impl<Q, R> Method<Q, R> {
-    /// The method called `name`, by convention `area.verb`.
-    #[must_use]
-    pub const fn new(name: &'static str) -> Self {
-        Self { name, id: MethodId::of(name), types: PhantomData }
-    }
-
-    /// The method's name.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        self.name
-    }
-
-    /// The method's identifier on the wire.
-    #[must_use]
-    pub const fn id(&self) -> MethodId {
-        self.id
-    }
-}
-
-impl<Q, R> Clone for Method<Q, R> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<Q, R> Copy for Method<Q, R> {}
-
-impl<Q, R> fmt::Debug for Method<Q, R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-/// Options for a call. A plain [`Duration`] converts to the default options with that timeout.
-#[derive(Debug, Clone, Copy)]
-pub struct CallOptions {
-    /// How long to wait for the reply, connecting included. Default 5 s.
-    pub within: Duration,
-    /// The trace context, which is sent with the request.
-    pub trace: Option<TraceContext>,
-    /// Calls with equal keys arrive in order.
-    pub key: PartitionKey,
-    /// The channel that carries the call. Large requests belong on [`ChannelId::BULK`].
-    pub channel: ChannelId,
-}
-
-impl Default for CallOptions {
-    fn default() -> Self {
-        Self {
-            within: Duration::from_secs(5),
-            trace: None,
-            key: PartitionKey::ZERO,
-            channel: ChannelId::RPC,
-        }
-    }
-}
-
-impl From<Duration> for CallOptions {
-    fn from(within: Duration) -> Self {
-        Self { within, ..Self::default() }
-    }
-}
 
 /// Limits on a node's outgoing and incoming calls.
 #[derive(Debug, Clone, Copy)]
@@ -165,154 +109,6 @@ impl Default for RpcLimits {
     }
 }
 
-/// Information about a call, passed to its handler.
-#[derive(Debug, Clone)]
-pub struct RpcContext {
-    /// The calling node.
-    pub from: NodeId,
-    /// When the caller stops waiting; `None` for casts. A handler that is still running then is
-    /// dropped at its next await.
-    pub deadline: Option<Deadline>,
-    /// The caller's trace.
-    pub trace: Option<TraceContext>,
-}
-
-/// A request before it is decoded.
-#[derive(Debug)]
-pub struct RawRequest<'a, 'b> {
-    /// The peer that sent the request.
-    pub peer: &'a Peer,
-    /// The requested method.
-    pub method: MethodId,
-    /// The encoded request.
-    pub body: &'a [u8],
-    /// When the caller stops waiting; `None` for casts.
-    pub deadline: Option<Deadline>,
-    /// The caller's trace.
-    pub trace: Option<TraceContext>,
-    /// The handle for sending the reply; `None` for casts.
-    pub responder: Option<Responder>,
-    frame: &'a mut Incoming<'b>,
-}
-
-impl RawRequest<'_, '_> {
-    /// Holds the sender's credit for this request until the token is dropped.
-    #[must_use]
-    pub fn take_credit(&mut self) -> Credit {
-        self.frame.take_credit()
-    }
-}
-
-/// Handles undecoded requests and may reply later from any task. It is called on the reader task,
-/// so it must pass the request on and return without blocking.
-pub trait RawHandler: Send + Sync + 'static {
-    /// Handles one incoming request.
-    fn on_request(&self, request: RawRequest<'_, '_>);
-}
-
-/// The handle for replying to one call. If it is dropped without a reply, the caller receives
-/// [`CallError::Abandoned`].
-pub struct Responder {
-    path: ReturnPath,
-    call: CallId,
-    rpc: Arc<RpcInner>,
-    is_answered: bool,
-    /// Whether a cancellation callback is registered.
-    watches_cancel: bool,
-}
-
-impl fmt::Debug for Responder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Responder({:?} of {})", self.call, self.path.node())
-    }
-}
-
-impl Responder {
-    /// Sends the reply that `write` encodes.
-    ///
-    /// # Errors
-    /// [`SendError`] if the reply was not sent. The caller's outcome is unknown. If the reply was
-    /// too large or could not be encoded, the caller receives that reason.
-    pub fn reply(mut self, write: impl FnOnce(&mut PayloadBuf<'_>)) -> Result<(), SendError> {
-        self.is_answered = true;
-        let call = self.call;
-        let sent = self.path.send(RPC, Urgency::Now, |payload| {
-            wire::reply(payload, call.0);
-            write(payload);
-        });
-        if let Err(error) = &sent {
-            self.rpc.stats.replies_unsent.fetch_add(1, Ordering::Relaxed);
-            if matches!(error, SendError::TooLarge { .. } | SendError::Encode(_)) {
-                self.send_failure(FailureCode::ReplyUnsendable, &error.to_string());
-            }
-        }
-        sent
-    }
-
-    /// Rejects the call. The caller's outcome is not done.
-    pub fn reject(mut self, rejection: &Rejection) {
-        self.is_answered = true;
-        self.send_failure(rejection.code(), rejection.text());
-    }
-
-    /// Ends the call with a failure.
-    pub fn fail(mut self, code: FailureCode, text: &str) {
-        self.is_answered = true;
-        self.send_failure(code, text);
-    }
-
-    /// Drops the responder without a reply, because the caller has stopped waiting.
-    fn discard(mut self) {
-        self.is_answered = true;
-    }
-
-    /// The calling node.
-    #[must_use]
-    pub fn caller(&self) -> &NodeId {
-        self.path.node()
-    }
-
-    /// Whether the connection has closed, so that a reply can no longer reach the caller.
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        self.path.is_closed()
-    }
-
-    /// Runs `then` when the caller gives up (it dropped the call, or its connection ended) before
-    /// this responder answered. At most once; it must not block.
-    pub fn on_cancel(&mut self, then: impl FnOnce() + Send + 'static) {
-        self.watches_cancel = true;
-        let at = (self.path.connection(), self.call);
-        self.rpc.handlers.watch_cancel(at, Box::new(then));
-        // If the connection closed before the callback was registered, nothing else would run it.
-        if self.path.is_closed() {
-            let _ran = self.rpc.handlers.cancel(at);
-        }
-    }
-
-    fn send_failure(&self, code: FailureCode, text: &str) {
-        send_failure(&self.path, self.call, code, text);
-    }
-}
-
-impl Drop for Responder {
-    fn drop(&mut self) {
-        if self.watches_cancel {
-            self.rpc.handlers.forget_cancel((self.path.connection(), self.call));
-        }
-        self.rpc.handlers.running.fetch_sub(1, Ordering::Relaxed);
-        if !self.is_answered {
-            self.rpc.stats.abandoned.fetch_add(1, Ordering::Relaxed);
-            self.send_failure(FailureCode::Abandoned, "the handler ended without an answer");
-        }
-    }
-}
-
-fn send_failure(path: &ReturnPath, call: CallId, code: FailureCode, text: &str) {
-    // If the send fails, the call ends at the caller's deadline or when the connection closes.
-    drop(path.send(RPC, Urgency::Now, |payload| wire::failure(payload, call.0, code, text)));
-}
-
 /// Makes calls to peers and serves calls from them. Cheap to clone.
 ///
 /// Create only one per transport. A second instance takes over all incoming RPC messages.
@@ -326,71 +122,11 @@ impl fmt::Debug for Rpc {
 }
 
 struct RpcInner {
-    me: Weak<Self>,
     clock: Arc<dyn Clock>,
-    pending: Pending,
+    outgoing: Arc<CallTable<Infallible>>,
+    incoming: Arc<IncomingCalls>,
     handlers: Handlers,
-    stats: Counts,
-}
-
-#[derive(Debug, Default)]
-struct Counts {
-    calls: AtomicU64,
-    casts: AtomicU64,
-    requests: AtomicU64,
-    replies_late: AtomicU64,
-    replies_unsent: AtomicU64,
-    unknown_method: AtomicU64,
-    undecodable: AtomicU64,
-    panics: AtomicU64,
-    overloaded: AtomicU64,
-    draining: AtomicU64,
-    abandoned: AtomicU64,
-    cancelled: AtomicU64,
-    expired: AtomicU64,
-    casts_refused: AtomicU64,
-    malformed: AtomicU64,
-}
-
-/// RPC statistics since startup.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RpcStats {
-    /// Calls sent by this node.
-    pub calls: u64,
-    /// Casts (one-way messages) sent by this node.
-    pub casts: u64,
-    /// Calls of this node that wait for a reply now.
-    pub calls_pending: u64,
-    /// Requests and casts received.
-    pub requests: u64,
-    /// Requests being handled here now.
-    pub handlers_running: u64,
-    /// Replies that came after their call had ended; dropped.
-    pub replies_late: u64,
-    /// Replies that could not be sent, for example because the connection closed or the reply was
-    /// too large.
-    pub replies_unsent: u64,
-    /// Requests for a method without a handler; the sender was notified.
-    pub unknown_method: u64,
-    /// Requests that could not be decoded; the sender was notified.
-    pub undecodable: u64,
-    /// Handlers that panicked; the caller was notified.
-    pub panics: u64,
-    /// Requests refused because [`RpcLimits::handlers_max`] was reached.
-    pub overloaded: u64,
-    /// Requests refused because this node drains.
-    pub draining: u64,
-    /// Responders dropped without an answer.
-    pub abandoned: u64,
-    /// Handlers stopped because their caller gave up.
-    pub cancelled: u64,
-    /// Calls of this node that ended at their deadline.
-    pub expired: u64,
-    /// Casts from this node that the receiver refused.
-    pub casts_refused: u64,
-    /// Malformed messages, which were dropped.
-    pub malformed: u64,
+    stats: Arc<Counts>,
 }
 
 impl Rpc {
@@ -403,15 +139,15 @@ impl Rpc {
     /// Serves and makes calls over `transport`. Call it inside the transport's runtime.
     #[must_use]
     pub fn with_limits(transport: &Transport, limits: RpcLimits) -> Self {
-        let inner = Arc::new_cyclic(|me| RpcInner {
-            me: Weak::clone(me),
-            clock: Arc::clone(transport.clock()),
-            pending: Pending::new(limits.calls_max),
-            handlers: Handlers::new(limits.handlers_max),
-            stats: Counts::default(),
+        let (clock, stats) = (Arc::clone(transport.clock()), Arc::<Counts>::default());
+        let inner = Arc::new(RpcInner {
+            outgoing: CallTable::start(RPC, Arc::clone(&clock), limits.calls_max),
+            incoming: Arc::new(IncomingCalls::new(limits.handlers_max, Arc::clone(&stats))),
+            handlers: Handlers::default(),
+            clock,
+            stats,
         });
         transport.register(RPC, Arc::<RpcInner>::clone(&inner));
-        tokio::spawn(expire_loop(Arc::downgrade(&inner)));
         Self(inner)
     }
 
@@ -429,7 +165,9 @@ impl Rpc {
         F: Fn(RpcContext, Q) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<R, Rejection>> + Send + 'static,
     {
-        let typed = TypedHandler::new(Weak::clone(&self.0.me), handler);
+        let runner =
+            HandlerRunner { clock: Arc::clone(&self.0.clock), stats: Arc::clone(&self.0.stats) };
+        let typed = TypedHandler::<Q, R, F> { runner, handler, types: PhantomData };
         self.serve_raw(method.name(), Arc::new(typed))
     }
 
@@ -478,8 +216,11 @@ impl Rpc {
         Q: Serialize,
         R: DeserializeOwned,
     {
-        let reply =
-            self.call_raw(peer, method.id(), options, |payload| payload.encode(request))?.await?;
+        let reply = self
+            .send(peer, method.id(), Some(method.name()), options.into(), |payload| {
+                payload.encode(request)
+            })?
+            .await?;
         postcard::from_bytes(&reply).map_err(|error| CallError::BadReply(error.to_string()))
     }
 
@@ -496,23 +237,29 @@ impl Rpc {
         options: impl Into<CallOptions>,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<PendingCall, CallError> {
-        let options = options.into();
-        let path = peer.path(options.channel, options.key).map_err(CallError::NotSent)?;
-        let inner = &self.0;
-        let now = inner.clock.now();
-        let deadline = Deadline::after(now, options.within);
-        let call = inner.pending.begin(path.connection(), deadline)?;
-        let head = Head { method, trace: options.trace };
-        let sent = path.send(RPC, Urgency::Now, |payload| {
-            wire::request(payload, call.0, options.within, &head);
+        self.send(peer, method, None, options.into(), write)
+    }
+
+    #[inline]
+    fn send(
+        &self,
+        peer: &Peer,
+        method: MethodId,
+        name: Option<&str>,
+        options: CallOptions,
+        write: impl FnOnce(&mut PayloadBuf<'_>),
+    ) -> Result<PendingCall, CallError> {
+        let RpcInner { outgoing, handlers, stats, .. } = &*self.0;
+        let CallOptions { within, trace, key, channel } = options;
+        let path = peer.path(channel, key).map_err(CallError::NotSent)?;
+        let name = || name.map_or_else(|| handlers.name_of(method), str::to_owned);
+        let span = CallSpan::caller(peer.node(), trace.as_ref(), &name);
+        let call = outgoing.send(&path, within, Waiter::Polled(None), span, |call, payload| {
+            wire::request(payload, call.0, within, &Head { method, trace });
             write(payload);
-        });
-        if let Err(error) = sent {
-            inner.pending.forget(call);
-            return Err(CallError::NotSent(error));
-        }
-        inner.stats.calls.fetch_add(1, Ordering::Relaxed);
-        Ok(PendingCall { rpc: Arc::clone(inner), call, path, is_done: false })
+        })?;
+        stats.calls.fetch_add(1, Ordering::Relaxed);
+        Ok(PendingCall { table: Arc::clone(outgoing), call, path, is_done: false })
     }
 
     /// Sends `message` to `method` on `peer` and does not wait.
@@ -606,7 +353,9 @@ impl Rpc {
         let calls: Vec<_> = peers
             .iter()
             .map(|peer| {
-                let call = self.call_raw(peer, method.id(), options, |payload| payload.put(&body));
+                let call = self.send(peer, method.id(), Some(method.name()), options, |payload| {
+                    payload.put(&body)
+                });
                 (peer.node().clone(), call)
             })
             .collect();
@@ -628,7 +377,7 @@ impl Rpc {
     /// accepted earlier are still answered. Casts are still handled, because their senders do not
     /// wait for a refusal.
     pub fn refuse_new(&self) {
-        self.0.handlers.is_draining.store(true, Ordering::SeqCst);
+        self.0.incoming.is_draining.store(true, Ordering::SeqCst);
     }
 
     /// The number of calls accepted and not answered yet. After [`Rpc::refuse_new`] it only
@@ -637,7 +386,7 @@ impl Rpc {
     /// [`ConnectionStats`]: crate::ConnectionStats
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.0.handlers.running.load(Ordering::SeqCst)
+        self.0.incoming.running.load(Ordering::SeqCst)
     }
 
     /// RPC statistics since startup.
@@ -648,10 +397,10 @@ impl Rpc {
         RpcStats {
             calls: get(&counts.calls),
             casts: get(&counts.casts),
-            calls_pending: self.0.pending.len() as u64,
+            calls_pending: self.0.outgoing.pending(),
             requests: get(&counts.requests),
-            handlers_running: self.0.handlers.running.load(Ordering::Relaxed) as u64,
-            replies_late: get(&counts.replies_late),
+            handlers_running: self.0.incoming.running.load(Ordering::Relaxed) as u64,
+            replies_late: self.0.outgoing.late(),
             replies_unsent: get(&counts.replies_unsent),
             unknown_method: get(&counts.unknown_method),
             undecodable: get(&counts.undecodable),
@@ -660,7 +409,7 @@ impl Rpc {
             draining: get(&counts.draining),
             abandoned: get(&counts.abandoned),
             cancelled: get(&counts.cancelled),
-            expired: get(&counts.expired),
+            expired: self.0.outgoing.expired(),
             casts_refused: get(&counts.casts_refused),
             malformed: get(&counts.malformed),
         }
@@ -668,26 +417,7 @@ impl Rpc {
 
     /// Publishes the counts as metrics; call it periodically, for instance at every scrape.
     pub fn publish_metrics(&self) {
-        let stats = self.stats();
-        for (name, value) in [
-            ("purlin_net_rpc_calls_total", stats.calls),
-            ("purlin_net_rpc_casts_total", stats.casts),
-            ("purlin_net_rpc_requests_total", stats.requests),
-            ("purlin_net_rpc_replies_late_total", stats.replies_late),
-            ("purlin_net_rpc_replies_unsent_total", stats.replies_unsent),
-            ("purlin_net_rpc_unknown_method_total", stats.unknown_method),
-            ("purlin_net_rpc_undecodable_total", stats.undecodable),
-            ("purlin_net_rpc_panics_total", stats.panics),
-            ("purlin_net_rpc_overloaded_total", stats.overloaded),
-            ("purlin_net_rpc_draining_total", stats.draining),
-            ("purlin_net_rpc_abandoned_total", stats.abandoned),
-            ("purlin_net_rpc_cancelled_total", stats.cancelled),
-            ("purlin_net_rpc_expired_total", stats.expired),
-            ("purlin_net_rpc_casts_refused_total", stats.casts_refused),
-            ("purlin_net_rpc_malformed_total", stats.malformed),
-        ] {
-            metrics::counter!(name).absolute(value);
-        }
+        self.stats().publish();
     }
 }
 
@@ -697,7 +427,7 @@ impl Rpc {
 /// Dropping it sends a cancellation to the peer.
 #[must_use = "a call that is not awaited is cancelled"]
 pub struct PendingCall {
-    rpc: Arc<RpcInner>,
+    table: Arc<CallTable<Infallible>>,
     call: CallId,
     path: ReturnPath,
     is_done: bool,
@@ -713,46 +443,17 @@ impl Future for PendingCall {
     type Output = Result<Vec<u8>, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.rpc.pending.poll(self.call, context.waker()) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(ended) => {
-                self.is_done = true;
-                Poll::Ready(match ended {
-                    Ended::Reply(body) => Ok(body),
-                    Ended::Failed(error) => Err(*error),
-                    // The outcome is unknown even while connecting: the request is in the backlog
-                    // and may still be sent.
-                    Ended::Expired => Err(CallError::Deadline),
-                })
-            }
-        }
+        let polled = self.table.poll(self.call, context.waker());
+        self.is_done = polled.is_ready();
+        polled
     }
 }
 
 impl Drop for PendingCall {
     fn drop(&mut self) {
-        if !self.is_done && self.rpc.pending.forget(self.call) {
+        if !self.is_done && self.table.cancel(self.call) {
             // Best effort: the deadline stops the handler otherwise.
             drop(self.path.send(RPC, Urgency::Batch, |payload| wire::cancel(payload, self.call.0)));
-        }
-    }
-}
-
-/// Expires calls at their deadlines, using a single timer set to the earliest deadline.
-async fn expire_loop(rpc: Weak<RpcInner>) {
-    loop {
-        let Some(inner) = rpc.upgrade() else { return };
-        let now = inner.clock.now();
-        let (expired, next) = inner.pending.expire(now);
-        inner.stats.expired.fetch_add(expired, Ordering::Relaxed);
-        let alarm = inner.pending.alarm();
-        drop(inner);
-        // A minute at most, so that the task ends soon after the last clone is dropped.
-        let sleep = next.map_or(Duration::from_secs(60), |at: Instant| at - now);
-        tokio::select! {
-            biased;
-            () = alarm.notified() => {}
-            () = tokio::time::sleep(sleep.min(Duration::from_secs(60))) => {}
         }
     }
 }
@@ -761,19 +462,14 @@ impl Service for RpcInner {
     fn on_frame(&self, mut frame: Incoming<'_>) {
         match Message::decode(frame.payload()) {
             Ok(Message::Reply { call, body }) => {
-                if !self.pending.finish(CallId(call), Ended::Reply(body.to_vec())) {
-                    self.stats.replies_late.fetch_add(1, Ordering::Relaxed);
-                }
+                self.outgoing.on_response(CallId(call), Ok(body.to_vec().into()));
             }
             Ok(Message::Failure { call: 0, code, text }) => {
                 tracing::debug!(peer = %frame.peer().node(), ?code, text, "cast refused");
                 self.stats.casts_refused.fetch_add(1, Ordering::Relaxed);
             }
             Ok(Message::Failure { call, code, text }) => {
-                let error = CallError::of_failure(code, text);
-                if !self.pending.finish(CallId(call), Ended::Failed(Box::new(error))) {
-                    self.stats.replies_late.fetch_add(1, Ordering::Relaxed);
-                }
+                self.outgoing.on_response(CallId(call), Err(CallError::of_failure(code, text)));
             }
             Ok(Message::Request { call, within, head, body }) => {
                 let deadline = Deadline::after(self.clock.now(), within);
@@ -781,7 +477,7 @@ impl Service for RpcInner {
             }
             Ok(Message::Cast { head, body }) => self.on_request(&mut frame, None, &head, body),
             Ok(Message::Cancel { call }) => {
-                if self.handlers.cancel((frame.path().connection(), CallId(call))) {
+                if self.incoming.cancel((frame.path().connection(), CallId(call))) {
                     self.stats.cancelled.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -793,28 +489,14 @@ impl Service for RpcInner {
     }
 
     fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {
-        match Message::call_of_head(report.head) {
-            Some(call) => {
-                let error = CallError::NoService(path.node().clone());
-                self.pending.finish(CallId(call), Ended::Failed(Box::new(error)));
-            }
-            None => {
-                self.stats.casts_refused.fetch_add(1, Ordering::Relaxed);
-            }
+        if !self.outgoing.on_refused(path, report) {
+            self.stats.casts_refused.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
-        let peer = path.node();
-        self.pending.fail_all(path.connection(), || {
-            let (peer, cause) = (peer.clone(), cause.clone());
-            if was_open {
-                CallError::Lost { peer, cause }
-            } else {
-                CallError::NotSent(SendError::NotConnected { peer, cause })
-            }
-        });
-        let cancelled = self.handlers.cancel_all(path.connection());
+        self.outgoing.on_close(path, was_open, cause);
+        let cancelled = self.incoming.cancel_all(path.connection());
         self.stats.cancelled.fetch_add(cancelled, Ordering::Relaxed);
     }
 }
@@ -831,35 +513,21 @@ impl RpcInner {
         let (path, peer) = (frame.path(), frame.peer());
         // Casts have no call number; their failures are sent with number zero.
         let number = call.map_or(CallId(0), |(call, _)| call);
-        let refuse = |code, text: &str| send_failure(path, number, code, text);
         let Some(handler) = self.handlers.get(head.method) else {
             self.stats.unknown_method.fetch_add(1, Ordering::Relaxed);
             let text = format!("no method {:?} here", head.method);
-            return refuse(FailureCode::NoMethod, &text);
+            return send_failure(path, number, FailureCode::NoMethod, &text);
         };
         let responder = match call {
             None => None,
             Some((call, _)) => {
-                // Increment before checking `is_draining`. A drain calls `Rpc::refuse_new` before
-                // it reads the count, so every call is either refused or counted.
-                let running = self.handlers.running.fetch_add(1, Ordering::SeqCst);
-                if self.handlers.is_draining.load(Ordering::SeqCst) {
-                    self.handlers.running.fetch_sub(1, Ordering::Relaxed);
-                    self.stats.draining.fetch_add(1, Ordering::Relaxed);
-                    return refuse(FailureCode::Draining, "this node takes no new calls");
-                }
-                if running >= self.handlers.running_max {
-                    self.handlers.running.fetch_sub(1, Ordering::Relaxed);
-                    self.stats.overloaded.fetch_add(1, Ordering::Relaxed);
-                    let max = self.handlers.running_max;
-                    let text = format!("{running} running handlers reach limit {max}");
-                    return refuse(FailureCode::Overloaded, &text);
-                }
-                let Some(rpc) = self.me.upgrade() else { return };
-                let path = path.clone();
-                Some(Responder { path, call, rpc, is_answered: false, watches_cancel: false })
+                let name = || self.handlers.name_of(head.method);
+                let span = CallSpan::callee(peer.node(), head.trace.as_ref(), &name);
+                let Some(responder) = self.incoming.accept(path, call, span) else { return };
+                Some(responder)
             }
         };
+        let _entered = responder.as_ref().and_then(|responder| responder.span.enter());
         handler.on_request(RawRequest {
             peer,
             method: head.method,

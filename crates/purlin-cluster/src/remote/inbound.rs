@@ -3,14 +3,21 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use purlin_net::{ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency};
+use purlin_net::{
+    ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency,
+    rpc::{
+        self,
+        span::CallSpan,
+        table::{CallId, Waiter},
+    },
+};
 use purlin_process::{
     Answer, AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
     ReplyRoute, ReplySlot, ReplyTo, Target,
@@ -18,7 +25,9 @@ use purlin_process::{
 use tokio::sync::oneshot;
 
 use super::{
-    Inner, SERVICE, count,
+    Inner, SERVICE,
+    caller::Caller,
+    count,
     wire::{Failure, Message, RETURN_EVERY},
 };
 
@@ -28,6 +37,8 @@ pub(crate) struct Route {
     remote: std::sync::Weak<Inner>,
     inlets: Mutex<Inlets>,
     unanswered: Arc<AtomicUsize>,
+    /// The spans of unanswered calls. Created with the first span, so untraced calls take no lock.
+    spans: OnceLock<Mutex<BTreeMap<u64, CallSpan>>>,
 }
 
 /// A cache of the processes that a connection recently sent to, which saves a lookup per message.
@@ -75,6 +86,7 @@ impl ConsumeRoute for WindowReturn {
 impl ReplyRoute for Route {
     fn answer(&self, request: u64, answer: Answer<'_>) {
         self.send_answer(request, answer);
+        let _span = self.spans.get().and_then(|spans| spans.lock().remove(&request));
         // Decrement after queuing the reply: at zero, a drain next checks for unwritten replies.
         self.unanswered.fetch_sub(1, Ordering::SeqCst);
     }
@@ -148,6 +160,11 @@ impl Inner {
         match message {
             Message::Call { request, process, kind, remaining, trace, body } => {
                 let route = self.route(frame.path());
+                let span =
+                    CallSpan::callee(frame.peer().node(), trace.as_ref(), &|| kind.to_string());
+                if span.is_enabled() {
+                    route.spans.get_or_init(Mutex::default).lock().insert(request, span);
+                }
                 // Each `ReplyTo` answers exactly once, dropped or not.
                 self.unanswered.fetch_add(1, Ordering::SeqCst);
                 let reply = ReplyTo::new(Arc::clone(&route) as Arc<dyn ReplyRoute>, request);
@@ -170,11 +187,11 @@ impl Inner {
                 }
             }
             Message::Reply { request, body } => {
-                if !self.pending.end(request, |_| Ok(body)) {
-                    count(&self.counts.answers_late);
-                }
+                self.calls.on_response(CallId(request), Ok(body.into()));
             }
-            Message::Failure { request, failure } => self.failed(request, failure),
+            Message::Failure { request, failure } => {
+                self.calls.on_failure(CallId(request), |caller| caller.fail_encoded(failure));
+            }
             Message::Consumed { process, count } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
                 let target = self.targets.lock().get(&pid).and_then(std::sync::Weak::upgrade);
@@ -226,20 +243,6 @@ impl Inner {
         })
     }
 
-    fn failed(&self, request: u64, failure: &[u8]) {
-        let failure = postcard::from_bytes::<Failure>(failure);
-        let ended = self.pending.end(request, |within| {
-            Err(match failure {
-                Ok(failure) => failure.into_error(within),
-                // A later release may send failure variants that this release cannot decode.
-                Err(error) => CallError::ReplyUndecodable(error.to_string()),
-            })
-        });
-        if !ended {
-            count(&self.counts.answers_late);
-        }
-    }
-
     fn route(&self, path: &ReturnPath) -> Arc<Route> {
         let connection = path.connection();
         let known = |routes: &[(u64, Arc<Route>)]| {
@@ -258,6 +261,7 @@ impl Inner {
             remote: std::sync::Weak::clone(&self.me),
             inlets: Mutex::new(Inlets { tidy_at: 64, ..Inlets::default() }),
             unanswered: Arc::clone(&self.unanswered),
+            spans: OnceLock::new(),
         });
         // Remove the routes of closed connections; `on_close` is not called for them again.
         routes.retain(|(_, route)| !route.path.is_closed());
@@ -295,10 +299,10 @@ impl Inner {
                 }
             }
         }
-        struct Forget<'a>(&'a Inner, u64);
+        struct Forget<'a>(&'a Inner, CallId);
         impl Drop for Forget<'_> {
             fn drop(&mut self) {
-                self.0.pending.forget(self.1);
+                self.0.calls.cancel(self.1);
             }
         }
         let node = Pid { node: peer.node().clone(), process: ProcessId(0) };
@@ -306,19 +310,16 @@ impl Inner {
         let path = path.map_err(|error| self.unsent(error, &node))?;
         let (tell, told) = oneshot::channel();
         let slot = Arc::new(Asked(Mutex::new(Some(tell))));
-        let now = self.transport.clock().now();
-        let begun = self.pending.begin(slot, path.connection(), now, within);
-        let begun = begun.ok_or_else(|| CallError::Full(node.node.clone()))?;
-        let forget = Forget(self, begun.request);
-        if begun.watch
-            && let Some(me) = self.me.upgrade()
-        {
-            self.processes.watch_deadlines(me);
-        }
-        path.send(SERVICE, Urgency::Now, |payload| {
-            Message::Whereis { request: begun.request, name }.write(|part| payload.put(part));
-        })
-        .map_err(|error| self.unsent(error, &node))?;
+        let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
+        let waiter = Waiter::Callback(Caller { slot, within });
+        let sent = self.calls.send(&path, within, waiter, span, |call, payload| {
+            Message::Whereis { request: call.0, name }.write(|part| payload.put(part));
+        });
+        let call = sent.map_err(|error| match error {
+            rpc::CallError::NotSent(error) => self.unsent(error, &node),
+            _table_full => CallError::Full(node.node.clone()),
+        })?;
+        let forget = Forget(self, call);
         let answer = told.await.unwrap_or_else(|_| Err(CallError::Disconnected(node.node.clone())));
         drop(forget);
         postcard::from_bytes(&answer?)

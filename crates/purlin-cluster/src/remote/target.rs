@@ -13,14 +13,21 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::Deadline;
-use purlin_net::{Bound, ChannelId, PartitionKey, Peer, ReturnPath, SendError, Urgency};
+use purlin_net::{
+    Bound, ChannelId, PartitionKey, Peer, ReturnPath, SendError, Urgency,
+    rpc::{
+        self,
+        span::CallSpan,
+        table::{CallId, Waiter},
+    },
+};
 use purlin_process::{
     CallError, Callee, CastError, DownSink, ExitReason, MonitorId, Outbound, Pid, RemoteTarget,
     ReplySlot, Unwatch,
 };
 use tokio::sync::Notify;
 
-use super::{Inner, SERVICE, count, wire::Message};
+use super::{Inner, SERVICE, caller::Caller, count, wire::Message};
 
 /// The send state for one remote process, shared by all references to it.
 pub(crate) struct Target {
@@ -168,36 +175,26 @@ impl Target {
         slot: Arc<dyn ReplySlot>,
     ) -> Result<u64, Unsent> {
         let path = self.path(remote)?;
-        let now = remote.transport.clock().now();
-        let begun = remote.pending.begin(slot, path.connection(), now, within);
-        let begun = begun.ok_or_else(|| CallError::Full(self.pid.node.clone()))?;
-        if begun.watch
-            && let Some(me) = remote.me.upgrade()
-        {
-            remote.processes.watch_deadlines(me);
-        }
-        let head = Message::Call {
-            request: begun.request,
-            process: self.pid.process,
-            kind: message.kind,
-            remaining: within,
-            trace: message.trace.copied(),
-            body: &[],
-        };
-        let sent = path.send(SERVICE, Urgency::Now, |payload| {
+        let span = CallSpan::caller(&self.pid.node, message.trace, &|| message.kind.to_string());
+        let waiter = Waiter::Callback(Caller { slot, within });
+        let sent = remote.calls.send(&path, within, waiter, span, |call, payload| {
+            let head = Message::Call {
+                request: call.0,
+                process: self.pid.process,
+                kind: message.kind,
+                remaining: within,
+                trace: message.trace.copied(),
+                body: &[],
+            };
             head.write(|part| payload.put(part));
             payload.append(|buffer| message.message.encode(buffer));
         });
-        if let Err(error) = sent {
-            if !remote.pending.forget(begun.request) {
-                // The connection's close handler has already failed this call. A retry could run
-                // the request after the caller has seen the error.
-                return Ok(begun.request);
-            }
-            return Err(self.unsent(remote, &path, error));
-        }
+        let call = sent.map_err(|error| match error {
+            rpc::CallError::NotSent(error) => self.unsent(remote, &path, error),
+            _table_full => CallError::Full(self.pid.node.clone()).into(),
+        })?;
         count(&remote.counts.calls);
-        Ok(begun.request)
+        Ok(call.0)
     }
 
     fn cast_once(&self, remote: &Inner, message: &Outbound<'_>) -> Result<(), Unsent> {
@@ -278,7 +275,7 @@ impl RemoteTarget for Target {
 
     fn cancel(&self, request: u64) {
         if let Some(remote) = self.remote.upgrade() {
-            remote.pending.forget(request);
+            remote.calls.cancel(CallId(request));
         }
     }
 

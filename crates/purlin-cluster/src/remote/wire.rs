@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use purlin_core::{NodeId, TraceContext};
+use purlin_net::rpc::codec::{CAST, FAILURE, REPLY, REQUEST, flags, number, put_trace, trace};
 use purlin_process::{CallError, Callee, ExitReason, MessageKind, MonitorId, ProcessId};
 use serde::{Deserialize, Serialize};
 
@@ -29,18 +30,12 @@ use serde::{Deserialize, Serialize};
 /// must be larger than this value, because up to this many consumed casts stay unreported.
 pub const RETURN_EVERY: u32 = 64;
 
-const CALL: u8 = 1;
-const CAST: u8 = 2;
-const REPLY: u8 = 3;
-const FAILURE: u8 = 4;
 const CONSUMED: u8 = 5;
 const WHEREIS: u8 = 6;
 const MONITOR: u8 = 7;
 const DEMONITOR: u8 = 8;
 const DOWN: u8 = 9;
 const GONE: u8 = 10;
-
-const FLAG_TRACE: u8 = 1;
 
 /// One message, borrowed from the bytes it came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +128,7 @@ impl<'a> Message<'a> {
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (&tag, bytes) = bytes.split_first()?;
         Some(match tag {
-            CALL => {
+            REQUEST => {
                 let (&flags, bytes) = bytes.split_first()?;
                 let (request, bytes) = number(bytes)?;
                 let (process, bytes) = number(bytes)?;
@@ -203,7 +198,7 @@ impl<'a> Message<'a> {
     pub fn write(&self, mut put: impl FnMut(&[u8])) {
         match *self {
             Self::Call { request, process, kind, remaining, trace, body } => {
-                put(&[CALL, flags(trace.as_ref())]);
+                put(&[REQUEST, flags(trace.as_ref())]);
                 put(&request.to_le_bytes());
                 put(&process.0.to_le_bytes());
                 put(&kind.0.to_le_bytes());
@@ -260,34 +255,6 @@ impl<'a> Message<'a> {
             }
         }
     }
-}
-
-fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (number, rest) = bytes.split_first_chunk()?;
-    Some((u64::from_le_bytes(*number), rest))
-}
-
-fn flags(trace: Option<&TraceContext>) -> u8 {
-    if trace.is_some() { FLAG_TRACE } else { 0 }
-}
-
-fn put_trace(put: &mut impl FnMut(&[u8]), trace: Option<&TraceContext>) {
-    if let Some(trace) = trace {
-        put(&trace.trace_id);
-        put(&trace.parent_id);
-        put(&[trace.flags]);
-    }
-}
-
-/// Flags this release does not know are ignored, so that a later one may add some.
-fn trace(flags: u8, bytes: &[u8]) -> Option<(Option<TraceContext>, &[u8])> {
-    if flags & FLAG_TRACE == 0 {
-        return Some((None, bytes));
-    }
-    let (trace_id, bytes) = bytes.split_first_chunk()?;
-    let (parent_id, bytes) = bytes.split_first_chunk()?;
-    let (&flags, bytes) = bytes.split_first()?;
-    Some((Some(TraceContext { trace_id: *trace_id, parent_id: *parent_id, flags }), bytes))
 }
 
 /// An exit reason on the wire.

@@ -10,17 +10,15 @@
 
 use std::{fmt, time::Duration};
 
-use purlin_core::TraceContext;
+use purlin_core::{Fnv1a, TraceContext};
 
-use crate::payload::PayloadBuf;
+use super::codec::{CAST, FAILURE, REPLY, REQUEST, flags, number, put_trace, trace};
+use crate::{frame::ServiceId, payload::PayloadBuf};
 
-const REQUEST: u8 = 1;
-const CAST: u8 = 2;
-const REPLY: u8 = 3;
-const FAILURE: u8 = 4;
+/// The service number of remote calls.
+pub const RPC: ServiceId = ServiceId(1);
+
 const CANCEL: u8 = 5;
-
-const FLAG_TRACE: u8 = 1;
 
 /// A method's number on the wire: a hash of its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,15 +28,7 @@ impl MethodId {
     /// The number of the method called `name` (FNV-1a, 64 bits).
     #[must_use]
     pub const fn of(name: &str) -> Self {
-        let bytes = name.as_bytes();
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        let mut at = 0;
-        while at < bytes.len() {
-            hash ^= bytes[at] as u64;
-            hash = hash.wrapping_mul(0x0000_0100_0000_01b3);
-            at += 1;
-        }
-        Self(hash)
+        Self(Fnv1a::hash(name.as_bytes()))
     }
 }
 
@@ -110,20 +100,6 @@ pub struct Head {
     pub trace: Option<TraceContext>,
 }
 
-impl Head {
-    fn flags(&self) -> u8 {
-        if self.trace.is_some() { FLAG_TRACE } else { 0 }
-    }
-
-    fn put_trace(&self, payload: &mut PayloadBuf<'_>) {
-        if let Some(trace) = self.trace {
-            payload.put(&trace.trace_id);
-            payload.put(&trace.parent_id);
-            payload.put_u8(trace.flags);
-        }
-    }
-}
-
 /// Writes the header of a request.
 #[inline]
 pub(crate) fn request(payload: &mut PayloadBuf<'_>, call: u64, within: Duration, head: &Head) {
@@ -132,12 +108,12 @@ pub(crate) fn request(payload: &mut PayloadBuf<'_>, call: u64, within: Duration,
     let millis = u32::try_from(millis).unwrap_or(u32::MAX);
     let mut fixed = [0; 22];
     fixed[0] = REQUEST;
-    fixed[1] = head.flags();
+    fixed[1] = flags(head.trace.as_ref());
     fixed[2..10].copy_from_slice(&call.to_le_bytes());
     fixed[10..18].copy_from_slice(&head.method.0.to_le_bytes());
     fixed[18..22].copy_from_slice(&millis.to_le_bytes());
     payload.put(&fixed);
-    head.put_trace(payload);
+    put_trace(&mut |part| payload.put(part), head.trace.as_ref());
 }
 
 /// Writes the header of a cast.
@@ -145,10 +121,10 @@ pub(crate) fn request(payload: &mut PayloadBuf<'_>, call: u64, within: Duration,
 pub(crate) fn cast(payload: &mut PayloadBuf<'_>, head: &Head) {
     let mut fixed = [0; 10];
     fixed[0] = CAST;
-    fixed[1] = head.flags();
+    fixed[1] = flags(head.trace.as_ref());
     fixed[2..10].copy_from_slice(&head.method.0.to_le_bytes());
     payload.put(&fixed);
-    head.put_trace(payload);
+    put_trace(&mut |part| payload.put(part), head.trace.as_ref());
 }
 
 /// Writes the header of a reply.
@@ -281,21 +257,6 @@ impl<'a> Message<'a> {
     pub fn call_of_head(head: &[u8]) -> Option<u64> {
         (head.first() == Some(&REQUEST)).then(|| number(head.get(2..)?).map(|(call, _)| call))?
     }
-}
-
-fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (head, rest) = bytes.split_first_chunk::<8>()?;
-    Some((u64::from_le_bytes(*head), rest))
-}
-
-fn trace(flags: u8, bytes: &[u8]) -> Option<(Option<TraceContext>, &[u8])> {
-    if flags & FLAG_TRACE == 0 {
-        return Some((None, bytes));
-    }
-    let (trace_id, rest) = bytes.split_first_chunk::<16>()?;
-    let (parent_id, rest) = rest.split_first_chunk::<8>()?;
-    let (&flags, rest) = rest.split_first()?;
-    Some((Some(TraceContext { trace_id: *trace_id, parent_id: *parent_id, flags }), rest))
 }
 
 #[cfg(test)]

@@ -1,0 +1,79 @@
+//! Passes the results of the transport's call table to the callers of processes.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_core::Outcome;
+use purlin_net::{
+    SendError,
+    rpc::{self, table::Callback},
+};
+use purlin_process::{CallError, ReplySlot};
+
+use super::wire::Failure;
+
+/// A caller that waits for the reply of a remote process.
+pub(crate) struct Caller {
+    pub(crate) slot: Arc<dyn ReplySlot>,
+    /// The call's timeout, which its errors report.
+    pub(crate) within: Duration,
+}
+
+impl Caller {
+    /// Delivers the callee's encoded [`Failure`] and returns its outcome.
+    pub(crate) fn fail_encoded(self, failure: &[u8]) -> Outcome {
+        let error = match postcard::from_bytes::<Failure>(failure) {
+            Ok(failure) => failure.into_error(self.within),
+            // A later release may send failure variants that this release cannot decode.
+            Err(error) => CallError::ReplyUndecodable(error.to_string()),
+        };
+        let outcome = error.outcome();
+        self.slot.complete(Err(error));
+        outcome
+    }
+}
+
+impl Callback for Caller {
+    #[inline]
+    fn reply(self, body: &[u8]) {
+        self.slot.complete(Ok(body));
+    }
+
+    fn fail(self, error: rpc::CallError) {
+        self.slot.complete(Err(process_error(error, self.within)));
+    }
+}
+
+/// Converts an error of the call table into the process error with the same outcome.
+fn process_error(error: rpc::CallError, within: Duration) -> CallError {
+    match error {
+        rpc::CallError::NotSent(SendError::NotConnected { peer, .. })
+        | rpc::CallError::NoService(peer) => CallError::Unreachable(peer),
+        rpc::CallError::Lost { peer, .. } => CallError::Disconnected(peer),
+        // The table's only other error is the deadline.
+        _ => CallError::NoReply(within),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use purlin_core::{Incarnation, NodeId, NodeName};
+    use purlin_net::Cause;
+
+    use super::*;
+
+    #[test]
+    fn a_process_error_has_the_outcome_that_the_call_table_decided() {
+        let peer = || NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
+        for error in [
+            rpc::CallError::Deadline,
+            rpc::CallError::NoService(peer()),
+            rpc::CallError::Lost { peer: peer(), cause: Cause::Reset },
+            rpc::CallError::NotSent(SendError::NotConnected {
+                peer: peer(),
+                cause: Cause::Refused,
+            }),
+        ] {
+            assert_eq!(error.outcome(), process_error(error, Duration::ZERO).outcome());
+        }
+    }
+}

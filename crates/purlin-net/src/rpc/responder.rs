@@ -1,0 +1,242 @@
+//! Incoming calls that await a reply: their bound, their cancellation and the reply handle.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+use purlin_core::NodeId;
+
+use super::{
+    error::Rejection,
+    span::CallSpan,
+    stats::Counts,
+    table::CallId,
+    wire::{self, FailureCode, RPC},
+};
+use crate::{error::SendError, outbox::Urgency, payload::PayloadBuf, return_path::ReturnPath};
+
+/// The handle for replying to one call. If it is dropped without a reply, the caller receives
+/// [`super::CallError::Abandoned`].
+pub struct Responder {
+    path: ReturnPath,
+    call: CallId,
+    calls: Arc<IncomingCalls>,
+    pub(crate) span: CallSpan,
+    is_answered: bool,
+    /// Whether a cancellation callback is registered.
+    watches_cancel: bool,
+}
+
+impl fmt::Debug for Responder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Responder({:?} of {})", self.call, self.path.node())
+    }
+}
+
+impl Responder {
+    /// Sends the reply that `write` encodes.
+    ///
+    /// # Errors
+    /// [`SendError`] if the reply was not sent. The caller's outcome is unknown. If the reply was
+    /// too large or could not be encoded, the caller receives that reason.
+    pub fn reply(mut self, write: impl FnOnce(&mut PayloadBuf<'_>)) -> Result<(), SendError> {
+        self.is_answered = true;
+        let call = self.call;
+        let sent = self.path.send(RPC, Urgency::Now, |payload| {
+            wire::reply(payload, call.0);
+            write(payload);
+        });
+        if let Err(error) = &sent {
+            self.calls.stats.replies_unsent.fetch_add(1, Ordering::Relaxed);
+            if matches!(error, SendError::TooLarge { .. } | SendError::Encode(_)) {
+                self.send_failure(FailureCode::ReplyUnsendable, &error.to_string());
+            }
+        }
+        sent
+    }
+
+    /// Rejects the call. The caller's outcome is not done.
+    pub fn reject(mut self, rejection: &Rejection) {
+        self.is_answered = true;
+        self.send_failure(rejection.code(), rejection.text());
+    }
+
+    /// Ends the call with a failure.
+    pub fn fail(mut self, code: FailureCode, text: &str) {
+        self.is_answered = true;
+        self.send_failure(code, text);
+    }
+
+    /// Drops the responder without a reply, because the caller has stopped waiting.
+    pub(crate) fn discard(mut self) {
+        self.is_answered = true;
+    }
+
+    /// The calling node.
+    #[must_use]
+    pub fn caller(&self) -> &NodeId {
+        self.path.node()
+    }
+
+    /// Whether the connection has closed, so that a reply can no longer reach the caller.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.path.is_closed()
+    }
+
+    /// Runs `then` when the caller gives up (it dropped the call, or its connection ended) before
+    /// this responder answered. At most once; it must not block.
+    pub fn on_cancel(&mut self, then: impl FnOnce() + Send + 'static) {
+        self.watches_cancel = true;
+        let at = (self.path.connection(), self.call);
+        self.calls.watch_cancel(at, Box::new(then));
+        // If the connection closed before the callback was registered, nothing else would run it.
+        if self.path.is_closed() {
+            let _ran = self.calls.cancel(at);
+        }
+    }
+
+    fn send_failure(&self, code: FailureCode, text: &str) {
+        send_failure(&self.path, self.call, code, text);
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        if self.watches_cancel {
+            self.calls.forget_cancel((self.path.connection(), self.call));
+        }
+        self.calls.running.fetch_sub(1, Ordering::Relaxed);
+        if !self.is_answered {
+            self.calls.stats.abandoned.fetch_add(1, Ordering::Relaxed);
+            self.send_failure(FailureCode::Abandoned, "the handler ended without an answer");
+        }
+    }
+}
+
+pub(crate) fn send_failure(path: &ReturnPath, call: CallId, code: FailureCode, text: &str) {
+    // If the send fails, the call ends at the caller's deadline or when the connection closes.
+    drop(path.send(RPC, Urgency::Now, |payload| wire::failure(payload, call.0, code, text)));
+}
+
+/// Identifies an incoming call by connection and call number.
+pub(crate) type At = (u64, CallId);
+type OnCancel = Box<dyn FnOnce() + Send>;
+
+/// The calls that this node has accepted and not yet answered.
+pub(crate) struct IncomingCalls {
+    /// The callbacks to run when a call is cancelled.
+    cancels: Mutex<BTreeMap<At, OnCancel>>,
+    pub(crate) running: AtomicUsize,
+    running_max: usize,
+    /// Whether new calls are refused because the node drains.
+    pub(crate) is_draining: AtomicBool,
+    pub(crate) stats: Arc<Counts>,
+}
+
+impl IncomingCalls {
+    pub(crate) fn new(running_max: usize, stats: Arc<Counts>) -> Self {
+        Self {
+            cancels: Mutex::default(),
+            running: AtomicUsize::new(0),
+            running_max,
+            is_draining: AtomicBool::new(false),
+            stats,
+        }
+    }
+
+    /// Accepts a call, or sends its refusal and returns `None`.
+    pub(crate) fn accept(
+        self: &Arc<Self>,
+        path: &ReturnPath,
+        call: CallId,
+        span: CallSpan,
+    ) -> Option<Responder> {
+        // Increment before checking `is_draining`. A drain calls `Rpc::refuse_new` before it reads
+        // the count, so every call is either refused or counted.
+        let (running, max) = (self.running.fetch_add(1, Ordering::SeqCst), self.running_max);
+        let (counter, code, text) = if self.is_draining.load(Ordering::SeqCst) {
+            (&self.stats.draining, FailureCode::Draining, "this node takes no new calls".to_owned())
+        } else if running >= max {
+            let text = format!("{running} running handlers reach limit {max}");
+            (&self.stats.overloaded, FailureCode::Overloaded, text)
+        } else {
+            return Some(Responder {
+                path: path.clone(),
+                call,
+                calls: Arc::clone(self),
+                span,
+                is_answered: false,
+                watches_cancel: false,
+            });
+        };
+        self.running.fetch_sub(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
+        send_failure(path, call, code, &text);
+        None
+    }
+
+    pub(crate) fn watch_cancel(&self, at: At, then: OnCancel) {
+        self.cancels.lock().insert(at, then);
+    }
+
+    pub(crate) fn forget_cancel(&self, at: At) {
+        // Drop the callback outside the lock, because its destructor may run arbitrary code.
+        let forgotten = self.cancels.lock().remove(&at);
+        drop(forgotten);
+    }
+
+    /// Runs a call's cancellation callback. Returns whether there was one.
+    pub(crate) fn cancel(&self, at: At) -> bool {
+        let then = self.cancels.lock().remove(&at);
+        then.map(|then| then()).is_some()
+    }
+
+    /// Runs the cancellation callbacks of a closed connection. Returns their number.
+    pub(crate) fn cancel_all(&self, connection: u64) -> u64 {
+        let all: Vec<_> = {
+            let mut cancels = self.cancels.lock();
+            let first = (connection, CallId(0));
+            let last = (connection, CallId(u64::MAX));
+            let keys: Vec<_> = cancels.range(first..=last).map(|(at, _)| *at).collect();
+            keys.into_iter().filter_map(|at| cancels.remove(&at)).collect()
+        };
+        let count = all.len() as u64;
+        for then in all {
+            then();
+        }
+        count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancel_runs_once_and_only_for_its_call() {
+        let calls = IncomingCalls::new(1, Arc::default());
+        let count = Arc::new(AtomicUsize::new(0));
+        for call in 1..=3 {
+            let count = Arc::clone(&count);
+            calls.watch_cancel(
+                (7, CallId(call)),
+                Box::new(move || {
+                    count.fetch_add(1, Ordering::Relaxed);
+                }),
+            );
+        }
+        assert!(calls.cancel((7, CallId(1))));
+        assert!(!calls.cancel((7, CallId(1))));
+        assert!(!calls.cancel((8, CallId(2))));
+        calls.forget_cancel((7, CallId(2)));
+        assert_eq!(calls.cancel_all(7), 1);
+        assert_eq!(count.load(Ordering::Relaxed), 2);
+    }
+}
