@@ -1,27 +1,21 @@
 //! The public API of the membership: start, inspect, wait, drain and leave.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
-use parking_lot::Mutex;
 use purlin_core::{Advice, Clock, Deadline, Instant, NodeId, NodeName, Outcome, Rng, watch};
-use purlin_net::{ContactError, Transport};
+use purlin_net::Transport;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
 };
 
 use crate::{
-    discovery::{Discovery, DiscoveryError},
+    discovery::Discovery,
     drain::{DrainHook, DrainProgress, Intake, Phase},
     drainer::Drainer,
     driver::{Command, Driver, FRAMES_MAX, Frames, SERVICE},
-    seeding::{SEEDS_MAX, Seeding},
+    seed_errors::Troubles,
+    seeding::Seeding,
     swim::{Config, Meta, MetaError, State, Swim},
     view::{Board, Events, Member, View, Watch},
 };
@@ -137,37 +131,6 @@ impl TooFewMembers {
     #[must_use]
     pub fn advice(&self) -> Advice {
         Advice::Retry
-    }
-}
-
-/// The latest errors in discovering and contacting seeds. Bounded: one per address.
-#[derive(Debug, Default)]
-pub(crate) struct Troubles {
-    contacts: Mutex<BTreeMap<SocketAddr, Option<String>>>,
-    discovery: Mutex<Option<String>>,
-}
-
-impl Troubles {
-    pub(crate) fn contact(&self, addr: SocketAddr, error: Option<&ContactError>) {
-        let mut contacts = self.contacts.lock();
-        if contacts.contains_key(&addr) || contacts.len() < SEEDS_MAX {
-            contacts.insert(addr, error.map(ToString::to_string));
-        }
-    }
-
-    pub(crate) fn discovered(&self, addrs: &BTreeSet<SocketAddr>) {
-        self.contacts.lock().retain(|addr, _| addrs.contains(addr));
-        *self.discovery.lock() = None;
-    }
-
-    pub(crate) fn discovery(&self, error: &DiscoveryError) {
-        *self.discovery.lock() = Some(error.to_string());
-    }
-
-    fn all(&self) -> Vec<String> {
-        let contacts = self.contacts.lock();
-        let discovery = self.discovery.lock();
-        discovery.iter().chain(contacts.values().flatten()).cloned().collect()
     }
 }
 

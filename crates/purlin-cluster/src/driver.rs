@@ -18,8 +18,8 @@ use tokio::{
 };
 
 use crate::{
-    cluster::Troubles,
     discovery::{Discovery, DiscoveryError},
+    seed_errors::Troubles,
     seeding::Seeding,
     swim::{Event, Input, Meta, MetaError, Output, Path, State, Swim},
     view::Board,
@@ -142,6 +142,7 @@ impl Driver {
                 self.publish(now, std::mem::take(&mut events));
             }
         }
+        self.board.close();
         tracing::debug!(node = %self.swim.node(), "membership stopped");
     }
 

@@ -23,6 +23,7 @@ mod driver;
 mod forget;
 pub mod members_rpc;
 pub mod remote;
+mod seed_errors;
 mod seeding;
 pub mod swim;
 pub mod view;

@@ -6,17 +6,21 @@
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
 use arc_swap::ArcSwap;
+use futures_util::Stream;
+use parking_lot::Mutex;
 use purlin_core::{
     Epoch, Instant, NodeId, NodeName, WallTime,
-    story::{Reader, Story},
+    event_log::{EventLog, Reader},
     watch,
 };
 
@@ -231,8 +235,10 @@ impl Event {
 #[derive(Debug)]
 pub(crate) struct Board {
     view: ArcSwap<View>,
-    changed: watch::Sender<Epoch>,
-    story: Story<ClusterEvent>,
+    /// `None` once the membership has stopped.
+    changed: Mutex<Option<watch::Sender<Epoch>>>,
+    epochs: watch::Receiver<Epoch>,
+    story: EventLog<ClusterEvent>,
     /// When a packet from another node last arrived, in nanoseconds since the start of the clock.
     heard_at: AtomicU64,
 }
@@ -240,10 +246,12 @@ pub(crate) struct Board {
 impl Board {
     pub(crate) fn new(me: NodeId, sightings: Vec<Sighting>) -> Self {
         let view = View { epoch: Epoch(0), me, members: members(sightings) };
+        let (changed, epochs) = watch::channel(Epoch(0));
         Self {
             view: ArcSwap::from_pointee(view),
-            changed: watch::Sender::new(Epoch(0)),
-            story: Story::new(EVENTS_MAX),
+            changed: Mutex::new(Some(changed)),
+            epochs,
+            story: EventLog::new(EVENTS_MAX),
             heard_at: AtomicU64::new(0),
         }
     }
@@ -275,16 +283,24 @@ impl Board {
         for what in events {
             self.story.push(|seq| ClusterEvent { seq, at, epoch, what });
         }
-        if is_new {
-            self.changed.send_replace(epoch);
+        if is_new && let Some(changed) = &*self.changed.lock() {
+            changed.send_replace(epoch);
         }
     }
 
-    pub(crate) fn watch(self: &Arc<Self>) -> Watch {
-        Watch { changed: self.changed.subscribe(), board: Arc::clone(self) }
+    /// Ends the streams of views and events.
+    pub(crate) fn close(&self) {
+        *self.changed.lock() = None;
+        self.story.close();
     }
 
-    pub(crate) fn story(&self) -> &Story<ClusterEvent> {
+    pub(crate) fn watch(self: &Arc<Self>) -> Watch {
+        let mut changed = self.epochs.clone();
+        changed.mark_unchanged();
+        Watch { changed, board: Arc::clone(self) }
+    }
+
+    pub(crate) fn story(&self) -> &EventLog<ClusterEvent> {
         &self.story
     }
 }
@@ -310,6 +326,8 @@ fn is_same(new: &Member, old: &Member) -> bool {
 }
 
 /// Waits for the view to change.
+///
+/// As a [`Stream`], it yields the latest view after each change and ends when the membership stops.
 #[derive(Debug, Clone)]
 pub struct Watch {
     changed: watch::Receiver<Epoch>,
@@ -338,8 +356,16 @@ impl Watch {
     }
 }
 
-/// Reads membership events, starting at any retained event. After the node has stopped, it waits
-/// forever.
+impl Stream for Watch {
+    type Item = Arc<View>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Arc<View>>> {
+        self.changed.poll_changed(cx).map(|changed| changed.ok().map(|()| self.board.view()))
+    }
+}
+
+/// Reads membership events, starting at any retained event. As a [`Stream`], it ends when the
+/// membership stops; [`Reader::next`] then waits forever.
 pub type Events = Reader<ClusterEvent>;
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use super::{
     beliefs::Hearing,
     dissemination::{Kind, transmissions},
     member::{Standing, State},
-    wire::{self, CONTROL_BYTES_MAX, Fnv, Header, Message, Packet, Rumour, WIRE_VERSION, Writer},
+    wire::{
+        self, CONTROL_BYTES_MAX, Header, Message, Packet, Rumour, WIRE_VERSION, Writer, stable_hash,
+    },
 };
 
 /// A packet counts as full after this many updates did not fit.
@@ -268,13 +270,13 @@ impl Swim {
     /// also down and left members, which nodes remove at different times.
     pub(super) fn digest(&self) -> u64 {
         let entry = |name: &NodeName, standing: Standing, meta_version: u32| {
-            Fnv::new()
-                .write(name.as_str().as_bytes())
-                .write(&[0])
-                .write(&standing.incarnation.0.to_le_bytes())
-                .write(&standing.refutation.0.to_le_bytes())
-                .write(&meta_version.to_le_bytes())
-                .finish()
+            stable_hash(&[
+                name.as_str().as_bytes(),
+                &[0],
+                &standing.incarnation.0.to_le_bytes(),
+                &standing.refutation.0.to_le_bytes(),
+                &meta_version.to_le_bytes(),
+            ])
         };
         let here = self.members.values().filter(|m| m.is_contactable());
         here.map(|m| entry(&m.id.name, m.standing(), m.meta_version))

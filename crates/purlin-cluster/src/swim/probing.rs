@@ -13,7 +13,7 @@ use super::{
     config::SMALL_CLUSTER,
     member::{Recontact, Refutation, Standing, State, Why},
     suspicion,
-    wire::{Fnv, Message},
+    wire::{Message, stable_hash},
 };
 
 /// How many members probe a suspect to confirm the suspicion. Twice the default number of
@@ -159,7 +159,7 @@ impl Swim {
     /// This node's successor on a ring ordered by name hash, so every member has one regular
     /// prober.
     fn ward(&self) -> Option<NodeName> {
-        let place = |name: &NodeName| Fnv::new().write(name.as_str().as_bytes()).finish();
+        let place = |name: &NodeName| stable_hash(&[name.as_str().as_bytes()]);
         let mine = place(&self.me.id.name);
         self.members
             .values()
@@ -324,8 +324,7 @@ impl Swim {
     /// compute the same set, so no coordination is needed.
     pub(super) fn confirmers(&self, suspect: &NodeName) -> BTreeSet<NodeName> {
         let draw = |name: &NodeName| {
-            let hash = Fnv::new().write(suspect.as_str().as_bytes()).write(&[0]);
-            hash.write(name.as_str().as_bytes()).finish()
+            stable_hash(&[suspect.as_str().as_bytes(), &[0], name.as_str().as_bytes()])
         };
         let alive = self.members.values().filter(|m| m.state == State::Alive);
         let mut drawn: Vec<_> = alive

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use purlin_core::{NodeId, NodeName};
+use purlin_core::{Fnv1a, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
 use super::member::{Meta, Refutation, Standing, Why};
@@ -161,30 +161,13 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Packet, ReadError> {
     Ok(Packet { header, message, news })
 }
 
-/// 64-bit FNV-1a: the same on every node and release, which `std`'s hasher does not promise.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Fnv(u64);
-
-impl Fnv {
-    pub(crate) fn new() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-
-    pub(crate) fn write(mut self, bytes: &[u8]) -> Self {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-        }
-        self
-    }
-
-    /// Returns the hash after mixing its bits. Plain FNV gives similar hashes to names that differ
-    /// only in the last letter.
-    pub(crate) fn finish(self) -> u64 {
-        let mut hash = self.0;
-        hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-        hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-        hash ^ (hash >> 33)
-    }
+/// Hashes the concatenation of `parts`, equally on every node and release. The bits are mixed
+/// afterwards, because plain FNV gives similar hashes to names that differ only in the last letter.
+pub(crate) fn stable_hash(parts: &[&[u8]]) -> u64 {
+    let mut hash = parts.iter().fold(Fnv1a::new(), |hash, part| hash.update(part)).finish();
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
 }
 
 #[cfg(test)]
