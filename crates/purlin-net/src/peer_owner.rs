@@ -11,6 +11,7 @@ use crate::{
     config::TransportConfig,
     connection::Connection,
     environment::Surroundings,
+    dial,
     error::Cause,
     event::PeerEvent,
     network::ReadHalf,

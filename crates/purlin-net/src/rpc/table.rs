@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use purlin_core::{Clock, Instant, Outcome};
 use tokio::sync::Notify;
 
-use super::{error::CallError, pending::Ended, span::CallSpan, wire::Message};
+use super::{error::CallError, span::CallSpan, wire::Message};
 use crate::{
     environment::nanos,
     error::{Cause, SendError},
