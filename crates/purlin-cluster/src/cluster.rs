@@ -13,11 +13,11 @@ use crate::{
     discovery::Discovery,
     drain::{DrainHook, DrainProgress, Intake, Phase},
     drainer::Drainer,
-    driver::{Command, Driver, FRAMES_MAX, Frames, SERVICE},
-    seed_errors::Troubles,
+    driver::{Command, Driver, FRAMES_MAX, FrameForwarder, SERVICE},
+    seed_errors::SeedErrors,
     seeding::Seeding,
     swim::{Config, Meta, MetaError, State, Swim},
-    view::{Board, Events, Member, View, Watch},
+    view::{Events, Member, View, ViewPublisher, Watch},
 };
 
 /// How long [`Cluster::leave`] waits for the members to acknowledge the leave message.
@@ -104,15 +104,15 @@ pub struct TooFewMembers {
 impl fmt::Display for TooFewMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let alive = self.seen.iter().filter(|(_, state)| *state == State::Alive).count();
-        write!(f, "{} members wanted within {:?}, {alive} alive:", self.wanted, self.waited)?;
+        write!(f, "{} members required within {:?}, {alive} alive:", self.wanted, self.waited)?;
         for (name, state) in &self.seen {
             write!(f, " {name}")?;
             if *state != State::Alive {
                 write!(f, " ({state})")?;
             }
         }
-        for trouble in &self.troubles {
-            write!(f, "; {trouble}")?;
+        for error in &self.troubles {
+            write!(f, "; {error}")?;
         }
         Ok(())
     }
@@ -136,9 +136,9 @@ impl TooFewMembers {
 
 struct Shared {
     node: NodeId,
-    board: Arc<Board>,
+    publisher: Arc<ViewPublisher>,
     commands: mpsc::Sender<Command>,
-    troubles: Arc<Troubles>,
+    seed_errors: Arc<SeedErrors>,
     superseded: watch::Receiver<bool>,
     drainer: Drainer,
     clock: Arc<dyn Clock>,
@@ -185,34 +185,42 @@ impl Cluster {
         let node = transport.node().clone();
         let now = clock.now();
         let swim = Swim::new(config.swim, node.clone(), config.meta, now, rng.fork())?;
-        let board = Arc::new(Board::new(node.clone(), swim.sightings()));
-        let troubles = Arc::new(Troubles::default());
+        let publisher = Arc::new(ViewPublisher::new(node.clone(), swim.snapshots()));
+        let seed_errors = Arc::new(SeedErrors::default());
         let (commands, commands_rx) = mpsc::channel(COMMANDS_MAX);
         let (frames_tx, frames) = mpsc::channel(FRAMES_MAX);
         let (superseded_tx, superseded) = watch::channel(false);
         // Subscribe before registering the service, so that no peer event is missed.
         let peer_events = transport.events();
-        transport.register(SERVICE, Arc::new(Frames(frames_tx)));
+        transport.register(SERVICE, Arc::new(FrameForwarder(frames_tx)));
         let driver = Driver {
             swim,
             seeding: Seeding::new(rng.fork()),
-            board: Arc::clone(&board),
+            publisher: Arc::clone(&publisher),
             transport: transport.clone(),
             clock: Arc::clone(&clock),
             discovery,
-            troubles: Arc::clone(&troubles),
+            seed_errors: Arc::clone(&seed_errors),
             superseded: superseded_tx,
             commands: commands_rx,
             frames,
             peer_events,
             contacts: JoinSet::new(),
             announced: None,
-            heard_in_a_row: 0,
+            consecutive_packets: 0,
             refresh_at: now,
         };
         tokio::spawn(driver.run());
         let drainer = Drainer::new(commands.clone(), transport);
-        Ok(Self(Arc::new(Shared { node, board, commands, troubles, superseded, drainer, clock })))
+        Ok(Self(Arc::new(Shared {
+            node,
+            publisher,
+            commands,
+            seed_errors,
+            superseded,
+            drainer,
+            clock,
+        })))
     }
 
     /// This node's name and incarnation.
@@ -225,7 +233,7 @@ impl Cluster {
     /// it.
     #[must_use]
     pub fn view(&self) -> Arc<View> {
-        self.0.board.view()
+        self.0.publisher.view()
     }
 
     /// The member called `name`, in any state.
@@ -241,27 +249,27 @@ impl Cluster {
     /// and its worsening local health lengthens its timeouts. This timestamp shows the isolation
     /// immediately.
     #[must_use]
-    pub fn heard_at(&self) -> Instant {
-        self.0.board.heard_at()
+    pub fn last_received_at(&self) -> Instant {
+        self.0.publisher.last_received_at()
     }
 
     /// Returns a handle for awaiting changes of the view.
     #[must_use]
     pub fn watch(&self) -> Watch {
-        self.0.board.watch()
+        self.0.publisher.watch()
     }
 
     /// Subscribes to future membership events.
     #[must_use]
     pub fn events(&self) -> Events {
-        self.events_after(self.0.board.story().last())
+        self.events_after(self.0.publisher.event_log().last())
     }
 
     /// Subscribes to the events after number `seq`, to resume where a reader stopped. Pass 0 for
     /// all retained events.
     #[must_use]
     pub fn events_after(&self, seq: u64) -> Events {
-        self.0.board.story().follow(seq)
+        self.0.publisher.event_log().follow(seq)
     }
 
     /// Waits until at least `count` members are alive, this node included. Use it as a barrier at
@@ -292,7 +300,7 @@ impl Cluster {
             wanted: count,
             waited: within,
             seen: self.view().members.iter().map(|m| (m.name().clone(), m.state)).collect(),
-            troubles: self.0.troubles.all(),
+            troubles: self.0.seed_errors.all(),
         })
     }
 

@@ -62,7 +62,7 @@ pub trait Discovery: Send + fmt::Debug {
 #[non_exhaustive]
 pub enum DiscoveryError {
     /// A seed is not of the form `host:port`. Correct the configuration.
-    #[error("seed {text:?} is no `host:port`: {reason}")]
+    #[error("seed {text:?} is not a valid `host:port`: {reason}")]
     Seed {
         /// The invalid text.
         text: String,
@@ -122,7 +122,7 @@ pub enum DiscoveryError {
     },
     /// A line of the seed file is invalid. The whole file is rejected, because it may be only
     /// partly written, and the last valid list stays in use.
-    #[error("seed file {}, line {line}: {text:?} is no `host:port`: {reason}", path.display())]
+    #[error("seed file {}, line {line}: {text:?} is not a valid `host:port`: {reason}", path.display())]
     Line {
         /// The path of the file.
         path: PathBuf,

@@ -139,7 +139,7 @@ pub(crate) enum Input {
     /// The number of unanswered requests, counted after the intakes were closed.
     InFlight(usize),
     /// The timer fired.
-    Woke,
+    TimerFired,
 }
 
 /// An action for the drain loop to perform.
@@ -212,7 +212,10 @@ impl Drain {
                 self.linger_until.get_or_insert_with(|| Deadline::after(now, LINGER));
             }
             // Ignore late or duplicate inputs from an earlier phase.
-            (_, Input::Announced | Input::StageDone(..) | Input::InFlight(_) | Input::Woke) => {}
+            (
+                _,
+                Input::Announced | Input::StageDone(..) | Input::InFlight(_) | Input::TimerFired,
+            ) => {}
         }
         self.check_time(now, out);
     }
@@ -225,7 +228,7 @@ impl Drain {
                 if past(self.linger_until) {
                     self.enter(Phase::Left, Output::Done, out);
                 } else if self.linger_until.is_none() && past(self.confirm_by) {
-                    self.problems.push("not all members confirmed the farewell".into());
+                    self.problems.push("not all members acknowledged the leave message".into());
                     self.enter(Phase::Left, Output::Done, out);
                 }
             }
@@ -248,7 +251,8 @@ impl Drain {
             }
             Phase::Announcing => {
                 if past(self.confirm_by) {
-                    self.problems.push("not all members confirmed the announcement".into());
+                    self.problems
+                        .push("not all members acknowledged the drain announcement".into());
                     self.enter(Phase::HandingOff, Output::Run(Stage::HandOff), out);
                 }
             }
@@ -267,7 +271,7 @@ impl Drain {
         out.push(output);
     }
 
-    /// When [`Input::Woke`] is due.
+    /// When [`Input::TimerFired`] is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let confirm_by = self.confirm_by.map(|d| d.at);
         let deadline = self.deadline.map(|d| d.at);
@@ -324,27 +328,27 @@ mod tests {
         assert_eq!(step(&mut drain, 1, Input::Announced), [Output::Run(Stage::HandOff)]);
         let done = Input::StageDone(Stage::HandOff, vec!["one stayed".into()]);
         assert_eq!(step(&mut drain, 1, done.clone()), [Output::Run(Stage::Transfer)]);
-        assert_eq!(step(&mut drain, 1, done), [], "doubled");
+        assert_eq!(step(&mut drain, 1, done), [], "a duplicate input is ignored");
         let done = Input::StageDone(Stage::Transfer, vec![]);
         assert_eq!(step(&mut drain, 2, done), [Output::RefuseNew]);
         assert_eq!(step(&mut drain, 2, Input::InFlight(3)), []);
         assert_eq!(drain.progress().in_flight, 3);
         assert_eq!(step(&mut drain, 3, Input::InFlight(0)), [Output::Leave]);
         assert_eq!(step(&mut drain, 3, Input::Announced), []);
-        assert_eq!(drain.wake_at(), Some(at(3) + LINGER), "stragglers are still refused");
-        assert_eq!(step(&mut drain, 4, Input::Woke), [Output::Done]);
+        assert_eq!(drain.wake_at(), Some(at(3) + LINGER), "late requests still receive a refusal");
+        assert_eq!(step(&mut drain, 4, Input::TimerFired), [Output::Done]);
         assert_eq!(drain.progress().problems, ["one stayed"]);
     }
 
     #[test]
-    fn the_deadline_ends_any_phase_and_says_what_was_left_behind() {
+    fn a_drain_reports_the_phase_that_its_deadline_interrupted() {
         let mut drain = Drain::new();
         step(&mut drain, 0, begin(10));
         step(&mut drain, 0, Input::Announced);
         assert_eq!(drain.wake_at(), Some(at(10)));
-        assert_eq!(step(&mut drain, 10, Input::Woke), [Output::RefuseNew, Output::Leave]);
+        assert_eq!(step(&mut drain, 10, Input::TimerFired), [Output::RefuseNew, Output::Leave]);
         assert_eq!(drain.progress().problems, ["deadline passed while handing_off"]);
-        assert_eq!(step(&mut drain, 12, Input::Woke), [Output::Done]);
+        assert_eq!(step(&mut drain, 12, Input::TimerFired), [Output::Done]);
     }
 
     #[test]
@@ -360,15 +364,15 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_never_confirms_holds_up_nobody() {
+    fn a_missing_acknowledgement_does_not_block_a_drain() {
         let mut drain = Drain::new();
         step(&mut drain, 0, begin(60));
         assert_eq!(drain.wake_at(), Some(at(2)));
-        assert_eq!(step(&mut drain, 2, Input::Woke), [Output::Run(Stage::HandOff)]);
+        assert_eq!(step(&mut drain, 2, Input::TimerFired), [Output::Run(Stage::HandOff)]);
     }
 
     #[test]
-    fn asking_again_joins_the_drain_under_way_and_may_hurry_it() {
+    fn a_second_drain_request_can_only_shorten_the_deadline() {
         let mut drain = Drain::new();
         step(&mut drain, 0, begin(60));
         step(&mut drain, 0, Input::Announced);
@@ -380,7 +384,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_happens_it_goes_forward_and_ends(inputs in proptest::collection::vec((0_u64..4, 0_usize..7), 0..60)) {
+        fn a_drain_completes_for_every_input_sequence(inputs in proptest::collection::vec((0_u64..4, 0_usize..7), 0..60)) {
             let mut drain = Drain::new();
             let (mut secs, mut phase, mut left) = (0, Phase::Serving, 0);
             let mut give = |drain: &mut Drain, secs: u64, input: Input| {
@@ -401,13 +405,13 @@ mod tests {
                     3 => Input::StageDone(Stage::Transfer, vec![]),
                     4 => Input::InFlight(1),
                     5 => Input::InFlight(0),
-                    _ => Input::Woke,
+                    _ => Input::TimerFired,
                 };
                 give(&mut drain, secs, input);
             }
             while let Some(wake) = drain.wake_at() {
                 secs = secs.max(wake.since_start().as_secs() + 1);
-                give(&mut drain, secs, Input::Woke);
+                give(&mut drain, secs, Input::TimerFired);
             }
             prop_assert_eq!(drain.progress().phase, Phase::Left);
         }

@@ -25,7 +25,7 @@ pub(crate) struct Drainer(Arc<Shared>);
 struct Shared {
     hooks: Mutex<Vec<Arc<dyn DrainHook>>>,
     intakes: Mutex<Vec<Arc<dyn Intake>>>,
-    wishes: mpsc::UnboundedSender<Deadline>,
+    requests: mpsc::UnboundedSender<Deadline>,
     /// Taken and spawned by the first drain request.
     runner: Mutex<Option<Runner>>,
     transport: Transport,
@@ -36,18 +36,18 @@ struct Runner {
     drain: Drain,
     commands: mpsc::Sender<Command>,
     clock: Arc<dyn Clock>,
-    wishes: mpsc::UnboundedReceiver<Deadline>,
+    requests: mpsc::UnboundedReceiver<Deadline>,
 }
 
 impl Drainer {
     pub(crate) fn new(commands: mpsc::Sender<Command>, transport: Transport) -> Self {
         let clock = Arc::clone(transport.clock());
-        let (wishes, wishes_rx) = mpsc::unbounded_channel();
+        let (requests, requests_rx) = mpsc::unbounded_channel();
         let drain = Drain::new();
         let progress = watch::Sender::new(drain.progress());
-        let runner = Mutex::new(Some(Runner { drain, commands, clock, wishes: wishes_rx }));
+        let runner = Mutex::new(Some(Runner { drain, commands, clock, requests: requests_rx }));
         let (hooks, intakes) = (Mutex::default(), Mutex::default());
-        Self(Arc::new(Shared { hooks, intakes, wishes, runner, transport, progress }))
+        Self(Arc::new(Shared { hooks, intakes, requests, runner, transport, progress }))
     }
 
     pub(crate) fn add_hook(&self, hook: Arc<dyn DrainHook>) {
@@ -68,11 +68,11 @@ impl Drainer {
             tokio::spawn(runner.run(Arc::clone(&self.0)));
         }
         // The send fails only if the drain has already completed.
-        self.0.wishes.send(deadline).ok();
+        self.0.requests.send(deadline).ok();
         let mut progress = self.progress();
-        let over = progress.wait_for(|progress| progress.phase == Phase::Left).await;
-        let over = over.expect("the sender is in `self`");
-        over.clone()
+        let finished = progress.wait_for(|progress| progress.phase == Phase::Left).await;
+        let finished = finished.expect("the sender is in `self`");
+        finished.clone()
     }
 }
 
@@ -158,10 +158,10 @@ impl Runner {
             // Poll rare events first, so that the frequent counting cannot starve the deadline
             // timer.
             biased;
-            Some(deadline) = self.wishes.recv() => Input::Begin(deadline),
+            Some(deadline) = self.requests.recv() => Input::Begin(deadline),
             Some(Ok(input)) = tasks.join_next() => input,
             () = tokio::time::sleep(until_wake.unwrap_or_default()), if until_wake.is_some() => {
-                Input::Woke
+                Input::TimerFired
             }
             () = tokio::time::sleep(COUNT_EVERY), if counting => {
                 Input::InFlight(shared.in_flight())
@@ -175,12 +175,12 @@ impl Runner {
             let (done, _changed) = oneshot::channel();
             let change = Box::new(|meta: &mut crate::swim::Meta| meta.draining = true);
             commands.send(Command::Meta(change, done)).await.ok();
-            ask(commands, Command::Announce).await
+            send_acknowledged(commands, Command::Announce).await
         });
     }
 
     fn leave(&self, tasks: &mut JoinSet<Input>) {
-        tasks.spawn(ask(self.commands.clone(), Command::Leave));
+        tasks.spawn(send_acknowledged(self.commands.clone(), Command::Leave));
     }
 
     fn run_hooks(&self, stage: Stage, shared: &Shared, tasks: &mut JoinSet<Input>) {
@@ -210,7 +210,7 @@ impl Runner {
 
 /// Sends a command and waits until all members have acknowledged it. Returns immediately if the
 /// membership has stopped.
-async fn ask(
+async fn send_acknowledged(
     commands: mpsc::Sender<Command>,
     command: impl FnOnce(oneshot::Sender<()>) -> Command,
 ) -> Input {

@@ -19,14 +19,14 @@ use tokio::{
 
 use crate::{
     discovery::{Discovery, DiscoveryError},
-    seed_errors::Troubles,
+    seed_errors::SeedErrors,
     seeding::Seeding,
     swim::{Event, Input, Meta, MetaError, Output, Path, State, Swim},
-    view::Board,
+    view::ViewPublisher,
 };
 
 /// After this many consecutive packets, due timers and queued control frames are handled first.
-const HEARD_IN_A_ROW: u32 = 32;
+const CONSECUTIVE_PACKETS_MAX: u32 = 32;
 
 /// Membership packets on the control channel.
 pub(crate) const SERVICE: ServiceId = ServiceId(2);
@@ -56,9 +56,9 @@ pub(crate) enum Command {
 }
 
 /// Hands control frames to the loop.
-pub(crate) struct Frames(pub(crate) mpsc::Sender<(NodeId, Bytes)>);
+pub(crate) struct FrameForwarder(pub(crate) mpsc::Sender<(NodeId, Bytes)>);
 
-impl Service for Frames {
+impl Service for FrameForwarder {
     fn on_frame(&self, frame: Incoming<'_>) {
         let packet = (frame.peer().node().clone(), frame.to_bytes());
         if self.0.try_send(packet).is_err() {
@@ -69,40 +69,40 @@ impl Service for Frames {
 
 /// Why an address was contacted.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Reason {
+pub(crate) enum ContactReason {
     Seed,
     Down,
 }
 
-pub(crate) type Contacted = (Reason, SocketAddr, Result<Contact, ContactError>);
+pub(crate) type ContactResult = (ContactReason, SocketAddr, Result<Contact, ContactError>);
 
 /// The event that woke the loop.
-enum Happened {
+enum LoopEvent {
     Command(Option<Command>),
     Frame(NodeId, Bytes),
     Datagram(NodeId, SocketAddr, Bytes),
     Peer(Result<PeerEvent, broadcast::error::RecvError>),
-    Contacted(Contacted),
+    Contacted(ContactResult),
     Discovered(Result<BTreeSet<SocketAddr>, DiscoveryError>),
-    Woke,
+    Timer,
 }
 
 pub(crate) struct Driver {
     pub(crate) swim: Swim,
     pub(crate) seeding: Seeding,
-    pub(crate) board: Arc<Board>,
+    pub(crate) publisher: Arc<ViewPublisher>,
     pub(crate) transport: Transport,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) discovery: Box<dyn Discovery>,
-    pub(crate) troubles: Arc<Troubles>,
+    pub(crate) seed_errors: Arc<SeedErrors>,
     pub(crate) superseded: watch::Sender<bool>,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) frames: mpsc::Receiver<(NodeId, Bytes)>,
     pub(crate) peer_events: broadcast::Receiver<PeerEvent>,
-    pub(crate) contacts: JoinSet<Contacted>,
+    pub(crate) contacts: JoinSet<ContactResult>,
     pub(crate) announced: Option<oneshot::Sender<()>>,
     /// Packets received since timers and queued control frames were last checked.
-    pub(crate) heard_in_a_row: u32,
+    pub(crate) consecutive_packets: u32,
     pub(crate) refresh_at: Instant,
 }
 
@@ -112,53 +112,53 @@ impl Driver {
         let mut events = Vec::new();
         loop {
             self.contact_seeds();
-            let happened = self.wait().await;
+            let next = self.wait().await;
             let now = self.clock.now();
-            match happened {
-                Happened::Command(None | Some(Command::Stop)) => break,
-                Happened::Command(Some(command)) => self.command(now, command, &mut out),
-                Happened::Frame(from, bytes) => {
-                    self.board.heard(now);
+            match next {
+                LoopEvent::Command(None | Some(Command::Stop)) => break,
+                LoopEvent::Command(Some(command)) => self.command(now, command, &mut out),
+                LoopEvent::Frame(from, bytes) => {
+                    self.publisher.record_received(now);
                     let (addr, path) = (None, Path::Control);
                     let packet = Input::Packet { from, addr, path, bytes: &bytes };
                     self.swim.step(now, packet, &mut out);
                 }
-                Happened::Datagram(from, addr, bytes) => {
-                    self.board.heard(now);
+                LoopEvent::Datagram(from, addr, bytes) => {
+                    self.publisher.record_received(now);
                     let (addr, path) = (Some(addr), Path::Datagram);
                     let packet = Input::Packet { from, addr, path, bytes: &bytes };
                     self.swim.step(now, packet, &mut out);
                 }
-                Happened::Peer(event) => self.peer_event(now, event, &mut out),
-                Happened::Contacted(contacted) => self.contacted(now, contacted, &mut out),
-                Happened::Discovered(list) => self.discovered(now, list),
-                Happened::Woke => self.swim.step(now, Input::Woke, &mut out),
+                LoopEvent::Peer(event) => self.peer_event(now, event, &mut out),
+                LoopEvent::Contacted(contacted) => self.contacted(now, contacted, &mut out),
+                LoopEvent::Discovered(list) => self.discovered(now, list),
+                LoopEvent::Timer => self.swim.step(now, Input::Woke, &mut out),
             }
             let mut changed = now >= self.refresh_at;
             for output in out.drain(..) {
-                changed |= self.carry_out(output, &mut events);
+                changed |= self.perform(output, &mut events);
             }
             if changed {
                 self.publish(now, std::mem::take(&mut events));
             }
         }
-        self.board.close();
+        self.publisher.close();
         tracing::debug!(node = %self.swim.node(), "membership stopped");
     }
 
-    async fn wait(&mut self) -> Happened {
+    async fn wait(&mut self) -> LoopEvent {
         let mut wake = self.swim.wake_at().min(self.refresh_at);
         if let Some(at) = self.seeding.wake_at() {
             wake = wake.min(at);
         }
         let now = self.clock.now();
-        if self.heard_in_a_row >= HEARD_IN_A_ROW {
-            self.heard_in_a_row = 0;
+        if self.consecutive_packets >= CONSECUTIVE_PACKETS_MAX {
+            self.consecutive_packets = 0;
             if wake <= now {
-                return Happened::Woke;
+                return LoopEvent::Timer;
             }
             if let Ok((from, bytes)) = self.frames.try_recv() {
-                return Happened::Frame(from, bytes);
+                return LoopEvent::Frame(from, bytes);
             }
         }
         let sleep = tokio::time::sleep(wake - now);
@@ -169,21 +169,21 @@ impl Driver {
             // before its probe times out. The counter above stops a packet flood from starving the
             // timer and the frames.
             biased;
-            command = self.commands.recv() => Happened::Command(command),
-            event = self.peer_events.recv() => Happened::Peer(event),
-            Some(Ok(contacted)) = self.contacts.join_next() => Happened::Contacted(contacted),
-            list = self.discovery.next() => Happened::Discovered(list),
+            command = self.commands.recv() => LoopEvent::Command(command),
+            event = self.peer_events.recv() => LoopEvent::Peer(event),
+            Some(Ok(contacted)) = self.contacts.join_next() => LoopEvent::Contacted(contacted),
+            list = self.discovery.next() => LoopEvent::Discovered(list),
             (from, addr, bytes) = datagrams.recv() => {
-                self.heard_in_a_row += 1;
-                Happened::Datagram(from, addr, bytes)
+                self.consecutive_packets += 1;
+                LoopEvent::Datagram(from, addr, bytes)
             }
             Some((from, bytes)) = self.frames.recv() => {
-                self.heard_in_a_row += 1;
-                Happened::Frame(from, bytes)
+                self.consecutive_packets += 1;
+                LoopEvent::Frame(from, bytes)
             }
             () = sleep => {
-                self.heard_in_a_row = 0;
-                Happened::Woke
+                self.consecutive_packets = 0;
+                LoopEvent::Timer
             }
         }
     }
@@ -246,9 +246,9 @@ impl Driver {
         self.swim.step(now, input, out);
     }
 
-    fn contacted(&mut self, now: Instant, contacted: Contacted, out: &mut Vec<Output>) {
+    fn contacted(&mut self, now: Instant, contacted: ContactResult, out: &mut Vec<Output>) {
         let (reason, addr, result) = contacted;
-        if matches!(reason, Reason::Seed) {
+        if matches!(reason, ContactReason::Seed) {
             if self.seeding.contacted(now, addr, result.is_ok())
                 && let Err(error) = &result
             {
@@ -258,7 +258,7 @@ impl Driver {
                     "no node can be reached at this seed address: start one there, or remove the address from `cluster.seeds`"
                 );
             }
-            self.troubles.contact(addr, result.as_ref().err());
+            self.seed_errors.contact(addr, result.as_ref().err());
         }
         if let Ok(contact) = result {
             self.swim.step(
@@ -274,12 +274,12 @@ impl Driver {
             Ok(addrs) => {
                 tracing::debug!(?addrs, discovery = self.discovery.describe(), "discovered");
                 self.seeding.replace(now, &addrs);
-                self.troubles.discovered(&addrs);
+                self.seed_errors.discovered(&addrs);
             }
             Err(error) => {
-                tracing::warn!(%error, "discovery");
+                tracing::warn!(%error, "discovery failed");
                 metrics::counter!("purlin_cluster_discovery_errors_total").increment(1);
-                self.troubles.discovery(&error);
+                self.seed_errors.discovery(&error);
             }
         }
     }
@@ -289,15 +289,15 @@ impl Driver {
         if self.seeding.wake_at().is_none_or(|at| at > now) {
             return;
         }
-        let here = self.swim.sightings().into_iter().filter(|s| s.state == State::Alive);
+        let here = self.swim.snapshots().into_iter().filter(|s| s.state == State::Alive);
         let mut occupied: BTreeSet<_> = here.map(|s| s.meta.cluster_addr).collect();
         occupied.insert(self.transport.local_addr());
         for addr in self.seeding.due(now, &occupied) {
-            self.contact(Reason::Seed, addr);
+            self.contact(ContactReason::Seed, addr);
         }
     }
 
-    fn contact(&mut self, reason: Reason, addr: SocketAddr) {
+    fn contact(&mut self, reason: ContactReason, addr: SocketAddr) {
         let transport = self.transport.clone();
         let deadline = Deadline::after(self.clock.now(), CONTACT_WITHIN);
         self.contacts.spawn(async move {
@@ -307,7 +307,7 @@ impl Driver {
     }
 
     /// Performs one output. Returns `true` if the view changed.
-    fn carry_out(&mut self, output: Output, events: &mut Vec<Event>) -> bool {
+    fn perform(&mut self, output: Output, events: &mut Vec<Event>) -> bool {
         match output {
             Output::Send { to, addr, path, bytes } => {
                 self.send(&to, addr, path, &bytes);
@@ -320,7 +320,7 @@ impl Driver {
             Output::Changed => true,
             Output::Keep { node, addr } => {
                 if let Err(error) = self.transport.add_peer(node.clone(), addr) {
-                    tracing::warn!(%node, %error, "cannot keep connections");
+                    tracing::warn!(%node, %error, "cannot add the member as a peer");
                 }
                 false
             }
@@ -334,7 +334,7 @@ impl Driver {
             }
             Output::Recontact { addr, .. } => {
                 if self.contacts.len() < RECONTACTS_MAX {
-                    self.contact(Reason::Down, addr);
+                    self.contact(ContactReason::Down, addr);
                 }
                 false
             }
@@ -345,7 +345,7 @@ impl Driver {
                 false
             }
             Output::Superseded => {
-                tracing::error!(node = %self.swim.node(), "a later life of this node is in the cluster");
+                tracing::error!(node = %self.swim.node(), "a later incarnation of this node is in the cluster");
                 self.superseded.send_replace(true);
                 false
             }
@@ -386,7 +386,7 @@ impl Driver {
                 .increment(1);
         }
         let wall: WallTime = self.clock.wall();
-        self.board.publish(wall, self.swim.sightings(), events);
+        self.publisher.publish(wall, self.swim.snapshots(), events);
         if now >= self.refresh_at {
             self.refresh_at = now + REFRESH;
             self.report();
@@ -394,7 +394,7 @@ impl Driver {
     }
 
     fn report(&self) {
-        let view = self.board.view();
+        let view = self.publisher.view();
         for state in [State::Alive, State::Suspect, State::Down, State::Left] {
             let count = view.members.iter().filter(|m| m.state == state).count();
             let count = u32::try_from(count).unwrap_or(u32::MAX);

@@ -16,6 +16,7 @@
 //! - `driver`, `drainer`: the I/O loops around the two state machines, without protocol decisions
 
 pub mod cluster;
+mod deprecated;
 pub mod discovery;
 pub mod drain;
 mod drainer;
@@ -33,5 +34,9 @@ pub use drain::{DrainHook, DrainProgress, Intake, Phase, Stage};
 pub use forget::{ForgetError, ForgetReport};
 pub use members_rpc::{MemberCallError, MembersRpc};
 pub use remote::{Remote, RemoteLimits, RemoteStats, WhereisError};
-pub use swim::{Event, Meta, MetaError, State, Why};
+pub use swim::{DownReason, Event, Meta, MetaError, State};
 pub use view::{ClusterEvent, Events, Member, Selector, View, Watch};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Why;

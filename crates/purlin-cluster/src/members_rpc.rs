@@ -26,7 +26,7 @@ use crate::{
 #[non_exhaustive]
 pub enum MemberCallError {
     /// No member has this name. Nothing was sent.
-    #[error("no member is called {0}")]
+    #[error("no member is named {0}")]
     NoMember(NodeName),
     /// The member is down or has left. Nothing was sent.
     #[error("member {node} is {state}")]
@@ -153,7 +153,7 @@ impl MembersRpc {
 
     /// Calls `method` on the member called `name` and waits for its reply.
     ///
-    /// # Units and limits
+    /// # Limits
     /// As [`Rpc::call`].
     ///
     /// # Errors

@@ -18,12 +18,12 @@
 //! Calls use the call table and the spans of [`purlin_net::rpc`].
 //!
 //! In reading order: `wire` (message format), `caller` (results of calls), `target`
-//! (sending), `inbound` (receiving), `watching` (monitors).
+//! (sending), `inbound` (receiving), `monitors`.
 
 mod caller;
 mod inbound;
+mod monitors;
 mod target;
-mod watching;
 pub mod wire;
 
 use std::{
@@ -48,7 +48,7 @@ use purlin_process::{
 };
 use tokio::sync::broadcast;
 
-use self::{caller::Caller, inbound::Route, target::Target, watching::Watching};
+use self::{caller::Caller, inbound::Route, monitors::Monitors, target::Target};
 use crate::drain::Intake;
 
 /// The service number of remote processes.
@@ -132,7 +132,7 @@ pub enum WhereisError {
         wanted: &'static str,
     },
     /// The node did not reply. Retrying is safe.
-    #[error("node {node} could not be asked: {error}")]
+    #[error("node {node} did not reply to the lookup: {error}")]
     NoAnswer {
         /// The node that was queried.
         node: NodeId,
@@ -165,7 +165,7 @@ pub(crate) struct Inner {
     targets: Mutex<BTreeMap<Pid, Weak<Target>>>,
     /// One route per connection that has delivered a call or cast.
     routes: RwLock<Vec<(u64, Arc<Route>)>>,
-    watching: Watching,
+    monitors: Monitors,
     counts: Counts,
     /// The number of incoming calls whose reply is not yet queued for sending.
     unanswered: Arc<AtomicUsize>,
@@ -192,13 +192,13 @@ impl Remote {
             calls: CallTable::start(SERVICE, Arc::clone(transport.clock()), limits.calls_max),
             targets: Mutex::new(BTreeMap::new()),
             routes: RwLock::new(Vec::new()),
-            watching: Watching::new(limits.monitors_per_node_max),
+            monitors: Monitors::new(limits.monitors_per_node_max),
             counts: Counts::default(),
             unanswered: Arc::default(),
         });
         // The transport must not keep itself alive through its own service.
         transport.register(SERVICE, Arc::new(Receiver(Arc::downgrade(&inner))));
-        tokio::spawn(follow(transport.events(), Arc::downgrade(&inner)));
+        tokio::spawn(follow_peer_events(transport.events(), Arc::downgrade(&inner)));
         Self(inner)
     }
 
@@ -270,7 +270,7 @@ impl Remote {
             let peer = inner.transport.peers().into_iter().find(|peer| peer.name() == node);
             let peer = peer.ok_or_else(|| WhereisError::NoNode(node.clone()))?;
             let node = peer.node().clone();
-            let found = inner.ask_whereis(&peer, name, within).await;
+            let found = inner.remote_whereis(&peer, name, within).await;
             let found =
                 found.map_err(|error| WhereisError::NoAnswer { node: node.clone(), error })?;
             (node, found)
@@ -326,7 +326,7 @@ impl Remote {
 /// Lets a drain refuse messages from other nodes to local processes, and wait for accepted calls.
 impl Intake for Remote {
     fn name(&self) -> &str {
-        "calls of processes"
+        "process calls"
     }
 
     fn refuse_new(&self) {
@@ -371,7 +371,7 @@ impl Inner {
 
     /// The error for a `pid` whose node is not connected: a later incarnation is known, the node is
     /// this node, or it is unreachable.
-    fn absent(&self, pid: &Pid) -> CallError {
+    fn not_connected_error(&self, pid: &Pid) -> CallError {
         let peers = self.transport.peers();
         let later =
             peers.iter().map(purlin_net::Peer::node).find(|node| node.supersedes(&pid.node));
@@ -397,7 +397,7 @@ impl Inner {
             SendError::Encode(reason) => CallError::Unencodable(reason),
             SendError::NotConnected { .. }
             | SendError::NotAPeer(_)
-            | SendError::UnknownChannel(_) => self.absent(pid),
+            | SendError::UnknownChannel(_) => self.not_connected_error(pid),
             // `SendError` is non-exhaustive. Every variant means that nothing was sent.
             _ => CallError::Unreachable(pid.node.clone()),
         }
@@ -448,20 +448,20 @@ impl Inner {
 }
 
 /// Follows peer events: resends monitors when a node connects, and fires them when it goes down.
-async fn follow(mut events: broadcast::Receiver<PeerEvent>, inner: Weak<Inner>) {
+async fn follow_peer_events(mut events: broadcast::Receiver<PeerEvent>, inner: Weak<Inner>) {
     loop {
         let event = events.recv().await;
         let Some(inner) = inner.upgrade() else { return };
         match event {
-            Ok(PeerEvent::Up { peer }) => inner.watch_again(&peer),
+            Ok(PeerEvent::Up { peer }) => inner.resend_monitors(&peer),
             Ok(PeerEvent::ChannelUp { peer, channel: ChannelId::CONTROL }) => {
                 if let Some(peer) = inner.transport.peer(&peer) {
-                    inner.watch_again(&peer);
+                    inner.resend_monitors(&peer);
                 }
             }
             Ok(PeerEvent::Down { peer, .. }) => inner.node_down(&peer),
             Ok(_) => {}
-            Err(broadcast::error::RecvError::Lagged(_)) => inner.look_around(),
+            Err(broadcast::error::RecvError::Lagged(_)) => inner.reconcile_monitors(),
             Err(broadcast::error::RecvError::Closed) => return,
         }
     }

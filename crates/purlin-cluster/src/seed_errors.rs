@@ -12,12 +12,12 @@ use crate::{discovery::DiscoveryError, seeding::SEEDS_MAX};
 
 /// The latest errors in discovering and contacting seeds. Bounded: one per address.
 #[derive(Debug, Default)]
-pub(crate) struct Troubles {
+pub(crate) struct SeedErrors {
     contacts: Mutex<BTreeMap<SocketAddr, Option<String>>>,
     discovery: Mutex<Option<String>>,
 }
 
-impl Troubles {
+impl SeedErrors {
     pub(crate) fn contact(&self, addr: SocketAddr, error: Option<&ContactError>) {
         let mut contacts = self.contacts.lock();
         if contacts.contains_key(&addr) || contacts.len() < SEEDS_MAX {

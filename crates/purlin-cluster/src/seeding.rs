@@ -19,9 +19,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long contacts to an address may fail before a warning is logged. The nodes of a cluster are
 /// often started together, and the first ones contact the others a little early.
-const SILENT_MAX: Duration = Duration::from_secs(5);
+const WARN_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent contacts.
-const AT_ONCE_MAX: usize = 8;
+const CONCURRENT_MAX: usize = 8;
 /// How many addresses are kept; discovery results beyond it are ignored, in address order.
 pub(crate) const SEEDS_MAX: usize = 1_024;
 
@@ -29,7 +29,7 @@ pub(crate) const SEEDS_MAX: usize = 1_024;
 struct Seed {
     next_at: Instant,
     pause: Duration,
-    under_way: bool,
+    in_progress: bool,
     /// When the first contact in the current series of failures ended.
     failing_since: Option<Instant>,
     is_reported: bool,
@@ -54,7 +54,7 @@ impl Seeding {
             self.seeds.entry(*addr).or_insert(Seed {
                 next_at: now,
                 pause: PAUSE_MIN,
-                under_way: false,
+                in_progress: false,
                 failing_since: None,
                 is_reported: false,
             });
@@ -66,10 +66,10 @@ impl Seeding {
     /// members.
     pub(crate) fn due(&mut self, now: Instant, occupied: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
         let mut free =
-            AT_ONCE_MAX.saturating_sub(self.seeds.values().filter(|s| s.under_way).count());
+            CONCURRENT_MAX.saturating_sub(self.seeds.values().filter(|s| s.in_progress).count());
         let mut due = Vec::new();
         for (addr, seed) in &mut self.seeds {
-            if seed.under_way || seed.next_at > now {
+            if seed.in_progress || seed.next_at > now {
                 continue;
             }
             if occupied.contains(addr) {
@@ -78,7 +78,7 @@ impl Seeding {
                 (seed.failing_since, seed.is_reported) = (None, false);
             } else if free > 0 {
                 free -= 1;
-                seed.under_way = true;
+                seed.in_progress = true;
                 due.push(*addr);
             }
         }
@@ -89,25 +89,25 @@ impl Seeding {
     /// member will then soon occupy the address.
     ///
     /// Returns `true` if the address should be logged as unreachable, once per series of failures.
-    pub(crate) fn contacted(&mut self, now: Instant, addr: SocketAddr, went_well: bool) -> bool {
+    pub(crate) fn contacted(&mut self, now: Instant, addr: SocketAddr, succeeded: bool) -> bool {
         let Some(seed) = self.seeds.get_mut(&addr) else { return false };
-        seed.under_way = false;
+        seed.in_progress = false;
         seed.next_at = now + seed.pause / 2 + self.rng.jitter(seed.pause / 2);
         seed.pause = (seed.pause * 2).min(PAUSE_MAX);
-        if went_well {
+        if succeeded {
             (seed.failing_since, seed.is_reported) = (None, false);
             return false;
         }
         let since = *seed.failing_since.get_or_insert(now);
-        let is_due = !seed.is_reported && now - since >= SILENT_MAX;
+        let is_due = !seed.is_reported && now - since >= WARN_AFTER;
         seed.is_reported |= is_due;
         is_due
     }
 
     /// When something is due next; `None` while there is nothing to wait for.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        let waiting = self.seeds.values().filter(|seed| !seed.under_way);
-        if self.seeds.values().filter(|s| s.under_way).count() >= AT_ONCE_MAX {
+        let waiting = self.seeds.values().filter(|seed| !seed.in_progress);
+        if self.seeds.values().filter(|s| s.in_progress).count() >= CONCURRENT_MAX {
             return None;
         }
         waiting.map(|seed| seed.next_at).min()
@@ -127,15 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_is_contacted_again_and_again_with_growing_pauses_until_a_member_is_there() {
+    fn a_seed_is_retried_with_backoff_until_a_member_has_its_address() {
         let mut seeding = Seeding::new(Rng::from_seed(1));
         seeding.replace(at(0), &[addr(1)].into());
-        let nobody = BTreeSet::new();
+        let no_members = BTreeSet::new();
         let mut now = at(0);
         let mut pauses = Vec::new();
         for _ in 0..8 {
-            assert_eq!(seeding.due(now, &nobody), [addr(1)]);
-            assert_eq!(seeding.due(now, &nobody), [], "one contact at a time");
+            assert_eq!(seeding.due(now, &no_members), [addr(1)]);
+            assert_eq!(seeding.due(now, &no_members), [], "one contact at a time");
             assert_eq!(seeding.wake_at(), None);
             seeding.contacted(now, addr(1), false);
             let next = seeding.wake_at().unwrap();
@@ -146,7 +146,11 @@ mod tests {
         assert!(pauses[7] >= PAUSE_MAX / 2);
         assert_eq!(seeding.due(now, &[addr(1)].into()), [], "a member is there");
         now = now + PAUSE_MAX;
-        assert_eq!(seeding.due(now, &nobody), [addr(1)], "and there no more");
+        assert_eq!(
+            seeding.due(now, &no_members),
+            [addr(1)],
+            "the member no longer has the address"
+        );
     }
 
     #[test]
@@ -159,22 +163,22 @@ mod tests {
     }
 
     #[test]
-    fn contacts_at_once_are_bounded() {
+    fn concurrent_contacts_are_bounded() {
         let mut seeding = Seeding::new(Rng::from_seed(1));
         seeding.replace(at(0), &(1..100).map(addr).collect());
-        assert_eq!(seeding.due(at(0), &BTreeSet::new()).len(), AT_ONCE_MAX);
+        assert_eq!(seeding.due(at(0), &BTreeSet::new()).len(), CONCURRENT_MAX);
         assert_eq!(seeding.wake_at(), None);
         seeding.contacted(at(0), addr(1), true);
         assert_eq!(seeding.due(at(0), &BTreeSet::new()).len(), 1);
     }
 
     #[test]
-    fn a_dead_seed_is_reported_once_and_again_only_after_it_had_worked() {
+    fn an_unreachable_seed_is_reported_once_per_outage() {
         let mut seeding = Seeding::new(Rng::from_seed(1));
         seeding.replace(at(0), &[addr(1)].into());
-        let mut reports = |from: u64, to: u64, went_well: bool| {
+        let mut reports = |from: u64, to: u64, succeeded: bool| {
             let seconds =
-                (from..to).filter(|s| seeding.contacted(at(s * 1000), addr(1), went_well));
+                (from..to).filter(|s| seeding.contacted(at(s * 1000), addr(1), succeeded));
             seconds.collect::<Vec<_>>()
         };
         assert_eq!(reports(0, 100, false), [5]);

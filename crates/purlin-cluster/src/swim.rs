@@ -3,7 +3,7 @@
 //!
 //! All-to-all heartbeats cause traffic that is quadratic in the cluster size, and mistake one
 //! broken link for a failed node. SWIM probes one member at a time, falls back to indirect probes
-//! through other members (helpers), and piggybacks membership updates (rumours) on the probes. This
+//! through other members (helpers), and piggybacks membership updates on the probes. This
 //! implementation adds:
 //!
 //! - **Local health** (Lifeguard): a node lengthens its own timeouts when helpers do not reply or
@@ -20,7 +20,7 @@
 //! [`Swim`] receives events with the current time ([`Input`]) and returns actions ([`Output`]). Two
 //! loops run it: the driver in production and the simulator in the tests.
 //!
-//! In reading order: [`config`](Config), `member` (states and their order), `wire`, `beliefs`
+//! In reading order: [`config`](Config), `member` (states and their order), `wire`, `updates`
 //! (applying updates), `probing`, `suspicion`, `health`, `dissemination`, `exchange`.
 //!
 //! # Source
@@ -28,7 +28,6 @@
 //! 2018 (Rapid) for the idea of several observers per member. We differ from SWIM in that a
 //! `Down` member of the same incarnation may refute, see `docs/decisions/0002-down-is-refutable.md`.
 
-mod beliefs;
 mod config;
 mod dissemination;
 mod exchange;
@@ -36,6 +35,7 @@ mod health;
 mod member;
 mod probing;
 mod suspicion;
+mod updates;
 mod wire;
 
 #[cfg(test)]
@@ -53,15 +53,23 @@ use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
 pub use config::{
     Config, ConfigBuilder, ConfigError, LOCAL_HEALTH_MAX, SMALL_CLUSTER, TOMBSTONES_MAX,
 };
-use dissemination::{Kind, Rumours};
-use exchange::{Announcement, Road};
+use dissemination::{GossipQueue, UpdateKind};
+use exchange::{Announcement, PacketSource};
 use health::{LocalHealth, RunningTime};
 pub use member::{
-    LABELS_MAX, META_BYTES_MAX, META_TEXT_BYTES_MAX, Meta, MetaError, ROLES_MAX, Refutation, State,
-    Why,
+    DownReason, LABELS_MAX, META_BYTES_MAX, META_TEXT_BYTES_MAX, Meta, MetaError, ROLES_MAX,
+    Refutation, State,
 };
-use member::{Member, Standing, Tombstones};
+use member::{Member, Status, Tombstones};
 use probing::{Probe, Purpose, Relay};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Why;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Sighting;
 
 /// The network path that carries the packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -201,7 +209,7 @@ pub enum Event {
         /// The member that is down.
         node: NodeId,
         /// Why the member was marked down.
-        why: Why,
+        why: DownReason,
     },
     /// A member left the cluster.
     Left {
@@ -255,13 +263,13 @@ pub struct Counters {
 
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sighting {
+pub struct MemberSnapshot {
     /// The member's name and incarnation.
     pub node: NodeId,
     /// The member's state in this node's view.
     pub state: State,
     /// Why the member is down; `None` in other states.
-    pub why: Option<Why>,
+    pub why: Option<DownReason>,
     /// The member's refutation counter.
     pub refutation: Refutation,
     /// The member's metadata.
@@ -275,24 +283,24 @@ pub struct Sighting {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MeState {
-    Here,
+enum LocalState {
+    Active,
     Left,
     Superseded,
 }
 
 #[derive(Debug)]
-struct Me {
+struct LocalMember {
     id: NodeId,
     refutation: Refutation,
     meta: Arc<Meta>,
     meta_version: u32,
-    state: MeState,
+    state: LocalState,
 }
 
 /// The schedule of periodic work, on the `RunningTime` clock, which excludes stalls.
 #[derive(Debug)]
-struct Due {
+struct Timers {
     probe: Instant,
     /// Counts probes, to alternate between the ring successor and the shuffled round.
     turn: u32,
@@ -302,8 +310,8 @@ struct Due {
     pull_from: Option<NodeName>,
     /// The full identity of `pull_from` while it is not yet a member.
     pull_id: Option<NodeId>,
-    pull_free: Instant,
-    recontact_free: Instant,
+    pull_allowed_at: Instant,
+    recontact_allowed_at: Instant,
     forget: Instant,
 }
 
@@ -320,16 +328,16 @@ const CONTACTED_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct Swim {
     config: Config,
-    me: Me,
+    me: LocalMember,
     members: BTreeMap<NodeName, Member>,
     /// The suspect and down members, which are the only members with their own timers. The next
     /// timer is computed after every packet, and this index avoids a scan of all members.
-    unsettled: BTreeSet<NodeName>,
+    suspect_or_down: BTreeSet<NodeName>,
     /// Nodes whose control channel is connected but whose first packet has not arrived yet. At most
     /// `members_max`. A missing entry makes failure detection slower, but not wrong.
-    met_strangers: BTreeMap<NodeName, Incarnation>,
+    connected_non_members: BTreeMap<NodeName, Incarnation>,
     tombstones: Tombstones,
-    rumours: Rumours,
+    gossip_queue: GossipQueue,
     probes: BTreeMap<NodeName, Probe>,
     relays: BTreeMap<u32, Relay>,
     /// Nodes found by a contact. A full sync with each starts when its control channel connects.
@@ -337,10 +345,10 @@ pub struct Swim {
     announcement: Option<Announcement>,
     health: LocalHealth,
     time: RunningTime,
-    due: Due,
+    due: Timers,
     /// Whether to gossip accepted updates. `false` only while a new node applies its first full
     /// sync.
-    pass_on: bool,
+    gossips_updates: bool,
     seq: u32,
     rng: Rng,
     counters: Counters,
@@ -360,7 +368,7 @@ impl Swim {
     ) -> Result<Self, MetaError> {
         meta.check()?;
         let settings = config.settings();
-        let due = Due {
+        let due = Timers {
             // Add jitter, so that nodes started together do not probe at the same time.
             probe: now + rng.jitter(settings.probe_interval),
             turn: 0,
@@ -369,24 +377,24 @@ impl Swim {
             sync: now + rng.jitter(settings.sync_interval),
             pull_from: None,
             pull_id: None,
-            pull_free: now,
-            recontact_free: now,
+            pull_allowed_at: now,
+            recontact_allowed_at: now,
             forget: now + FORGET_INTERVAL,
         };
         Ok(Self {
             config,
-            me: Me {
+            me: LocalMember {
                 id,
                 refutation: Refutation(0),
                 meta: Arc::new(meta),
                 meta_version: 1,
-                state: MeState::Here,
+                state: LocalState::Active,
             },
             members: BTreeMap::new(),
-            unsettled: BTreeSet::new(),
-            met_strangers: BTreeMap::new(),
+            suspect_or_down: BTreeSet::new(),
+            connected_non_members: BTreeMap::new(),
             tombstones: Tombstones::default(),
-            rumours: Rumours::default(),
+            gossip_queue: GossipQueue::default(),
             probes: BTreeMap::new(),
             relays: BTreeMap::new(),
             contacted: BTreeSet::new(),
@@ -394,7 +402,7 @@ impl Swim {
             health: LocalHealth::default(),
             time: RunningTime::new(now),
             due,
-            pass_on: true,
+            gossips_updates: true,
             seq: 0,
             rng,
             counters: Counters::default(),
@@ -407,16 +415,16 @@ impl Swim {
     pub fn step(&mut self, now: Instant, input: Input<'_>, out: &mut Vec<Output>) {
         let now = self.running(now);
         match input {
-            Input::Woke => self.handle_woke(now, out),
+            Input::Woke => self.handle_timer(now, out),
             Input::Packet { from, addr, path, bytes } => {
-                let road = Road { from: &from, addr, path };
-                self.handle_packet(now, road, bytes, out);
+                let source = PacketSource { from: &from, addr, path };
+                self.handle_packet(now, source, bytes, out);
             }
             Input::Contacted { node, addr } => self.handle_contacted(node, addr, out),
-            Input::Met { node } => self.handle_met(&node, out),
+            Input::Met { node } => self.handle_connected(&node, out),
             Input::Refused { node } => self.handle_refused(now, &node, out),
-            Input::Silent { node } => self.handle_silent(now, &node, out),
-            Input::Outlived => self.handle_outlived(out),
+            Input::Silent { node } => self.handle_disconnected(now, &node, out),
+            Input::Outlived => self.handle_superseded(out),
             Input::Meta(meta) => self.handle_meta(now, meta, out),
             Input::Announce => self.announce(now, out),
             Input::Leave => self.handle_leave(now, out),
@@ -429,20 +437,20 @@ impl Swim {
         self.time.plan(wake)
     }
 
-    fn handle_woke(&mut self, now: Instant, out: &mut Vec<Output>) {
+    fn handle_timer(&mut self, now: Instant, out: &mut Vec<Output>) {
         match self.me.state {
-            MeState::Superseded | MeState::Left => {
+            LocalState::Superseded | LocalState::Left => {
                 self.due.probe = now + FORGET_INTERVAL;
                 self.due.forget = now + FORGET_INTERVAL;
                 self.gossip_due(now, out);
                 self.announcement_due(now, out);
                 return;
             }
-            MeState::Here => {}
+            LocalState::Active => {}
         }
         self.expire_relays(now, out);
         self.advance_probes(now, out);
-        self.judge(now, out);
+        self.expire_suspicions(now, out);
         if self.due.probe <= now {
             self.probe_next(now, out);
         }
@@ -457,11 +465,11 @@ impl Swim {
     }
 
     fn handle_contacted(&mut self, node: NodeId, addr: SocketAddr, out: &mut Vec<Output>) {
-        if !self.is_here() || node.name == self.me.id.name {
+        if !self.is_active() || node.name == self.me.id.name {
             return;
         }
-        let has_left = |standing: Option<Standing>| {
-            standing.is_some_and(|s| s.state == State::Left && s.incarnation >= node.incarnation)
+        let has_left = |status: Option<Status>| {
+            status.is_some_and(|s| s.state == State::Left && s.incarnation >= node.incarnation)
         };
         let wanted = match self.members.get(&node.name) {
             Some(known) if known.id == node => known.state == State::Down,
@@ -479,60 +487,60 @@ impl Swim {
     /// Handles a new control channel, dialled by either side. Always sends this node's own record,
     /// so both sides know each other. A full sync runs only with contacted nodes and with members
     /// that were not alive, because in a growing cluster every pair of nodes connects.
-    fn handle_met(&mut self, node: &NodeId, out: &mut Vec<Output>) {
-        if !self.is_here() || node.name == self.me.id.name {
+    fn handle_connected(&mut self, node: &NodeId, out: &mut Vec<Output>) {
+        if !self.is_active() || node.name == self.me.id.name {
             return;
         }
         let was_contacted = self.contacted.remove(node);
         let known = self.members.get_mut(&node.name).filter(|m| m.id == *node);
         let was_lost = known.as_ref().is_some_and(|m| m.state != State::Alive);
         if let Some(member) = known {
-            member.was_met = true;
-        } else if self.met_strangers.len() < self.config.settings().members_max {
-            self.met_strangers.insert(node.name.clone(), node.incarnation);
+            member.was_connected = true;
+        } else if self.connected_non_members.len() < self.config.settings().members_max {
+            self.connected_non_members.insert(node.name.clone(), node.incarnation);
         }
-        self.greet(node, was_contacted || was_lost, out);
+        self.send_own_record(node, was_contacted || was_lost, out);
     }
 
     fn handle_refused(&mut self, now: Instant, node: &NodeId, out: &mut Vec<Output>) {
-        self.met_strangers.remove(&node.name);
+        self.connected_non_members.remove(&node.name);
         let Some(member) = self.members.get(&node.name) else { return };
-        if member.id != *node || !member.is_contactable() || !self.is_here() {
+        if member.id != *node || !member.is_contactable() || !self.is_active() {
             return;
         }
-        if !member.was_met {
+        if !member.was_connected {
             self.start_probe(now, &node.name, Purpose::Round, out);
             return;
         }
-        let standing = Standing { state: State::Down, ..member.standing() };
+        let status = Status { state: State::Down, ..member.status() };
         let me = self.me.id.name.clone();
-        self.believe(now, &node.name, standing, Some(Why::Refused), &[me], out);
+        self.set_status(now, &node.name, status, Some(DownReason::Refused), &[me], out);
     }
 
-    fn handle_silent(&mut self, now: Instant, node: &NodeId, out: &mut Vec<Output>) {
-        self.met_strangers.remove(&node.name);
-        if self.members.get(&node.name).is_some_and(|m| m.id == *node) && self.is_here() {
+    fn handle_disconnected(&mut self, now: Instant, node: &NodeId, out: &mut Vec<Output>) {
+        self.connected_non_members.remove(&node.name);
+        if self.members.get(&node.name).is_some_and(|m| m.id == *node) && self.is_active() {
             self.start_probe(now, &node.name, Purpose::Round, out);
         }
     }
 
     fn handle_meta(&mut self, now: Instant, meta: Meta, out: &mut Vec<Output>) {
-        assert_eq!(meta.check(), Ok(()), "the shell checks metadata before it hands it in");
-        if *self.me.meta == meta || !self.is_here() {
+        assert_eq!(meta.check(), Ok(()), "the driver validates metadata first");
+        if *self.me.meta == meta || !self.is_active() {
             return;
         }
         self.me.meta = Arc::new(meta);
         self.me.meta_version += 1;
-        self.rumours.spread(self.me.id.name.clone(), Kind::Whole, true);
-        self.hurry_gossip(now);
+        self.gossip_queue.enqueue(self.me.id.name.clone(), UpdateKind::Full, true);
+        self.schedule_gossip(now);
         out.push(Output::Changed);
     }
 
-    fn handle_outlived(&mut self, out: &mut Vec<Output>) {
-        if self.me.state == MeState::Superseded {
+    fn handle_superseded(&mut self, out: &mut Vec<Output>) {
+        if self.me.state == LocalState::Superseded {
             return;
         }
-        self.me.state = MeState::Superseded;
+        self.me.state = LocalState::Superseded;
         self.probes.clear();
         self.relays.clear();
         self.announcement = None;
@@ -541,13 +549,13 @@ impl Swim {
     }
 
     fn handle_leave(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if !self.is_here() {
+        if !self.is_active() {
             return;
         }
-        self.me.state = MeState::Left;
+        self.me.state = LocalState::Left;
         self.probes.clear();
         self.relays.clear();
-        self.spread_standing(now, &self.me.id.name.clone());
+        self.gossip_status(now, &self.me.id.name.clone());
         out.push(Output::Changed);
         let members = self.members.values().filter(|m| m.is_contactable());
         out.extend(members.map(|m| Output::Release { node: m.id.clone() }));
@@ -567,9 +575,9 @@ impl Swim {
                 .iter()
                 .filter(|(_, m)| matches!(m.state, State::Suspect | State::Down))
                 .map(|(name, _)| name)
-                .eq(&self.unsettled),
-            "{:?} are unsettled",
-            self.unsettled
+                .eq(&self.suspect_or_down),
+            "the index of suspect and down members is stale: {:?}",
+            self.suspect_or_down
         );
         let names: Vec<_> =
             self.members.values().filter(|m| expired(m)).map(|m| m.id.name.clone()).collect();
@@ -593,17 +601,17 @@ impl Swim {
     /// Replaces a member with a tombstone, so that stale gossip cannot add it again.
     fn remove_member(&mut self, name: NodeName, out: &mut Vec<Output>) {
         let Some(member) = self.members.remove(&name) else { return };
-        self.unsettled.remove(&name);
+        self.suspect_or_down.remove(&name);
         out.push(Output::Forget { node: member.id.clone() });
-        self.rumours.forget(&name);
-        self.tombstones.bar(name, member.standing());
+        self.gossip_queue.forget(&name);
+        self.tombstones.insert(name, member.status());
         out.push(Output::Changed);
     }
 
     fn running(&mut self, now: Instant) -> Instant {
         let (now, stall) = self.time.advance(now, self.config.settings().stall_tolerance);
         if !stall.is_zero() {
-            self.start_over(now);
+            self.restart_after_stall(now);
             if stall >= self.config.settings().suspicion_min {
                 // The stall was long enough to miss updates, so run a full sync now.
                 self.due.sync = now;
@@ -622,18 +630,18 @@ impl Swim {
         };
         at(self.due.gossip);
         at(self.announcement.as_ref().map(|a| a.resend_at));
-        if self.is_here() {
+        if self.is_active() {
             at(Some(self.due.sync));
-            at(self.due.pull_from.as_ref().map(|_| self.due.pull_free));
+            at(self.due.pull_from.as_ref().map(|_| self.due.pull_allowed_at));
             at(self.probes.values().map(|probe| probe.next_at).min());
             at(self.relays.values().map(Relay::due).min());
-            for member in self.unsettled.iter().filter_map(|name| self.members.get(name)) {
+            for member in self.suspect_or_down.iter().filter_map(|name| self.members.get(name)) {
                 match member.state {
-                    State::Suspect => at(self.judgement_at(&member.id.name)),
+                    State::Suspect => at(self.suspicion_due_at(&member.id.name)),
                     State::Down => at(member
                         .recontact
                         .as_ref()
-                        .map(|recontact| recontact.at.max(self.due.recontact_free))),
+                        .map(|recontact| recontact.at.max(self.due.recontact_allowed_at))),
                     State::Alive | State::Left => {}
                 }
             }
@@ -641,8 +649,8 @@ impl Swim {
         next
     }
 
-    fn is_here(&self) -> bool {
-        self.me.state == MeState::Here
+    fn is_active(&self) -> bool {
+        self.me.state == LocalState::Active
     }
 
     fn next_seq(&mut self) -> u32 {
@@ -650,11 +658,11 @@ impl Swim {
         self.seq
     }
 
-    fn my_standing(&self) -> Standing {
-        Standing {
+    fn local_status(&self) -> Status {
+        Status {
             incarnation: self.me.id.incarnation,
             refutation: self.me.refutation,
-            state: if self.me.state == MeState::Here { State::Alive } else { State::Left },
+            state: if self.me.state == LocalState::Active { State::Alive } else { State::Left },
         }
     }
 
@@ -672,10 +680,10 @@ impl Swim {
 
     /// All known members, including this node, sorted by name.
     #[must_use]
-    pub fn sightings(&self) -> Vec<Sighting> {
-        let me = Sighting {
+    pub fn snapshots(&self) -> Vec<MemberSnapshot> {
+        let me = MemberSnapshot {
             node: self.me.id.clone(),
-            state: self.my_standing().state,
+            state: self.local_status().state,
             why: None,
             refutation: self.me.refutation,
             meta: Arc::clone(&self.me.meta),
@@ -686,7 +694,7 @@ impl Swim {
         let mut all: Vec<_> = self
             .members
             .values()
-            .map(|m| Sighting {
+            .map(|m| MemberSnapshot {
                 node: m.id.clone(),
                 state: m.state,
                 why: m.why,

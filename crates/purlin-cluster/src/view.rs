@@ -24,7 +24,7 @@ use purlin_core::{
     watch,
 };
 
-use crate::swim::{Event, Meta, Sighting, State, Why};
+use crate::swim::{DownReason, Event, MemberSnapshot, Meta, State};
 
 /// How many events are retained for late or slow readers.
 pub const EVENTS_MAX: usize = 4_096;
@@ -37,7 +37,7 @@ pub struct Member {
     /// The member's state in this node's view.
     pub state: State,
     /// Why the member is down; `None` in other states.
-    pub why: Option<Why>,
+    pub why: Option<DownReason>,
     /// The member's metadata.
     pub meta: Arc<Meta>,
     /// The smoothed round trip of direct probes; absent for this node, and until measured.
@@ -98,7 +98,7 @@ impl View {
 
     /// Alive members that match `selector`, including this node if it matches.
     pub fn select<'a>(&'a self, selector: &'a Selector) -> impl Iterator<Item = &'a Member> {
-        self.alive().filter(|m| selector.fits(m))
+        self.alive().filter(|m| selector.matches(m))
     }
 
     /// All suspicions, as pairs of (suspecting member, suspected member).
@@ -110,7 +110,8 @@ impl View {
 /// A filter that matches the members that meet all its conditions.
 ///
 /// ```
-/// use purlin_cluster::view::Selector;
+/// # mod purlin { pub use purlin_cluster as cluster; }
+/// use purlin::cluster::view::Selector;
 /// let web_in_a = Selector::all().role("web").zone("a").placeable();
 /// # drop(web_in_a);
 /// ```
@@ -121,7 +122,7 @@ pub struct Selector {
     roles: Vec<String>,
     labels: BTreeMap<String, String>,
     placeable: bool,
-    others: Option<NodeName>,
+    excluded: Option<NodeName>,
 }
 
 impl Selector {
@@ -168,22 +169,22 @@ impl Selector {
 
     /// Excludes the member named `me`.
     #[must_use]
-    pub fn but(mut self, me: NodeName) -> Self {
-        self.others = Some(me);
+    pub fn except(mut self, me: NodeName) -> Self {
+        self.excluded = Some(me);
         self
     }
 
     /// Whether `member` meets all conditions. Its state is ignored, except by
     /// [`placeable`](Self::placeable).
     #[must_use]
-    pub fn fits(&self, member: &Member) -> bool {
+    pub fn matches(&self, member: &Member) -> bool {
         let meta = &member.meta;
         (self.zone.is_none() || self.zone == meta.zone)
             && (self.region.is_none() || self.region == meta.region)
             && self.roles.iter().all(|role| meta.roles.contains(role))
             && self.labels.iter().all(|(key, value)| meta.labels.get(key) == Some(value))
             && (!self.placeable || member.is_placeable())
-            && self.others.as_ref() != Some(member.name())
+            && self.excluded.as_ref() != Some(member.name())
     }
 }
 
@@ -233,55 +234,55 @@ impl Event {
 
 /// Shared state through which the driver publishes views and events to readers.
 #[derive(Debug)]
-pub(crate) struct Board {
+pub(crate) struct ViewPublisher {
     view: ArcSwap<View>,
     /// `None` once the membership has stopped.
     changed: Mutex<Option<watch::Sender<Epoch>>>,
     epochs: watch::Receiver<Epoch>,
-    story: EventLog<ClusterEvent>,
+    event_log: EventLog<ClusterEvent>,
     /// When a packet from another node last arrived, in nanoseconds since the start of the clock.
-    heard_at: AtomicU64,
+    last_received_at: AtomicU64,
 }
 
-impl Board {
-    pub(crate) fn new(me: NodeId, sightings: Vec<Sighting>) -> Self {
-        let view = View { epoch: Epoch(0), me, members: members(sightings) };
+impl ViewPublisher {
+    pub(crate) fn new(me: NodeId, snapshots: Vec<MemberSnapshot>) -> Self {
+        let view = View { epoch: Epoch(0), me, members: members(snapshots) };
         let (changed, epochs) = watch::channel(Epoch(0));
         Self {
             view: ArcSwap::from_pointee(view),
             changed: Mutex::new(Some(changed)),
             epochs,
-            story: EventLog::new(EVENTS_MAX),
-            heard_at: AtomicU64::new(0),
+            event_log: EventLog::new(EVENTS_MAX),
+            last_received_at: AtomicU64::new(0),
         }
     }
 
     /// Records that a packet from another node arrived.
-    pub(crate) fn heard(&self, now: Instant) {
+    pub(crate) fn record_received(&self, now: Instant) {
         let since_start = u64::try_from(now.since_start().as_nanos()).unwrap_or(u64::MAX);
-        self.heard_at.store(since_start, Ordering::Relaxed);
+        self.last_received_at.store(since_start, Ordering::Relaxed);
     }
 
-    pub(crate) fn heard_at(&self) -> Instant {
-        Instant::from_start(Duration::from_nanos(self.heard_at.load(Ordering::Relaxed)))
+    pub(crate) fn last_received_at(&self) -> Instant {
+        Instant::from_start(Duration::from_nanos(self.last_received_at.load(Ordering::Relaxed)))
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
 
-    /// Publishes a view of `sightings` and the `events` that led to it. Starts a new epoch unless
+    /// Publishes a view of `snapshots` and the `events` that led to it. Starts a new epoch unless
     /// only round-trip times changed, which they do constantly.
-    pub(crate) fn publish(&self, at: WallTime, sightings: Vec<Sighting>, events: Vec<Event>) {
+    pub(crate) fn publish(&self, at: WallTime, snapshots: Vec<MemberSnapshot>, events: Vec<Event>) {
         let old = self.view.load();
-        let members = members(sightings);
+        let members = members(snapshots);
         let same = members.len() == old.members.len()
             && members.iter().zip(&old.members).all(|(new, old)| is_same(new, old));
         let is_new = !same || !events.is_empty();
         let epoch = if is_new { old.epoch.next() } else { old.epoch };
         self.view.store(Arc::new(View { epoch, me: old.me.clone(), members }));
         for what in events {
-            self.story.push(|seq| ClusterEvent { seq, at, epoch, what });
+            self.event_log.push(|seq| ClusterEvent { seq, at, epoch, what });
         }
         if is_new && let Some(changed) = &*self.changed.lock() {
             changed.send_replace(epoch);
@@ -291,22 +292,22 @@ impl Board {
     /// Ends the streams of views and events.
     pub(crate) fn close(&self) {
         *self.changed.lock() = None;
-        self.story.close();
+        self.event_log.close();
     }
 
     pub(crate) fn watch(self: &Arc<Self>) -> Watch {
         let mut changed = self.epochs.clone();
         changed.mark_unchanged();
-        Watch { changed, board: Arc::clone(self) }
+        Watch { changed, publisher: Arc::clone(self) }
     }
 
-    pub(crate) fn story(&self) -> &EventLog<ClusterEvent> {
-        &self.story
+    pub(crate) fn event_log(&self) -> &EventLog<ClusterEvent> {
+        &self.event_log
     }
 }
 
-fn members(sightings: Vec<Sighting>) -> Vec<Member> {
-    let member = |s: Sighting| Member {
+fn members(snapshots: Vec<MemberSnapshot>) -> Vec<Member> {
+    let member = |s: MemberSnapshot| Member {
         id: s.node,
         state: s.state,
         why: s.why,
@@ -314,7 +315,7 @@ fn members(sightings: Vec<Sighting>) -> Vec<Member> {
         rtt: s.rtt,
         suspected_by: s.accusers,
     };
-    sightings.into_iter().map(member).collect()
+    snapshots.into_iter().map(member).collect()
 }
 
 fn is_same(new: &Member, old: &Member) -> bool {
@@ -331,7 +332,7 @@ fn is_same(new: &Member, old: &Member) -> bool {
 #[derive(Debug, Clone)]
 pub struct Watch {
     changed: watch::Receiver<Epoch>,
-    board: Arc<Board>,
+    publisher: Arc<ViewPublisher>,
 }
 
 impl Watch {
@@ -345,14 +346,14 @@ impl Watch {
         if self.changed.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-        self.board.view()
+        self.publisher.view()
     }
 
     /// Returns the latest view and marks it as seen.
     #[must_use]
     pub fn view(&mut self) -> Arc<View> {
         self.changed.mark_unchanged();
-        self.board.view()
+        self.publisher.view()
     }
 }
 
@@ -360,7 +361,7 @@ impl Stream for Watch {
     type Item = Arc<View>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Arc<View>>> {
-        self.changed.poll_changed(cx).map(|changed| changed.ok().map(|()| self.board.view()))
+        self.changed.poll_changed(cx).map(|changed| changed.ok().map(|()| self.publisher.view()))
     }
 }
 
@@ -379,11 +380,11 @@ mod tests {
         NodeId::new(NodeName::parse(name).unwrap(), Incarnation(1))
     }
 
-    fn sighting(name: &str, state: State) -> Sighting {
+    fn snapshot(name: &str, state: State) -> MemberSnapshot {
         let mut meta = Meta::new("127.0.0.1:1".parse().unwrap());
         meta.zone = Some("a".into());
         meta.roles.insert("web".into());
-        Sighting {
+        MemberSnapshot {
             node: id(name),
             state,
             why: None,
@@ -395,43 +396,45 @@ mod tests {
         }
     }
 
-    fn board() -> Arc<Board> {
-        Arc::new(Board::new(id("n1"), vec![sighting("n1", State::Alive)]))
+    fn publisher() -> Arc<ViewPublisher> {
+        Arc::new(ViewPublisher::new(id("n1"), vec![snapshot("n1", State::Alive)]))
     }
 
     #[test]
-    fn a_drifting_round_trip_is_shown_but_begins_no_epoch() {
-        let board = board();
-        let mut seen = sighting("n1", State::Alive);
+    fn a_changed_round_trip_time_starts_no_epoch() {
+        let publisher = publisher();
+        let mut seen = snapshot("n1", State::Alive);
         seen.rtt = Some(Duration::from_millis(1));
-        board.publish(WallTime::default(), vec![seen.clone()], vec![]);
-        assert_eq!(board.view().epoch, Epoch(0));
-        assert_eq!(board.view().members[0].rtt, seen.rtt);
-        board.publish(WallTime::default(), vec![sighting("n1", State::Left)], vec![]);
-        assert_eq!(board.view().epoch, Epoch(1));
+        publisher.publish(WallTime::default(), vec![seen.clone()], vec![]);
+        assert_eq!(publisher.view().epoch, Epoch(0));
+        assert_eq!(publisher.view().members[0].rtt, seen.rtt);
+        publisher.publish(WallTime::default(), vec![snapshot("n1", State::Left)], vec![]);
+        assert_eq!(publisher.view().epoch, Epoch(1));
     }
 
     #[tokio::test]
     async fn a_watch_skips_to_the_latest_view() {
-        let board = board();
-        let mut watch = board.watch();
+        let publisher = publisher();
+        let mut watch = publisher.watch();
         for state in [State::Suspect, State::Down] {
-            board.publish(WallTime::default(), vec![sighting("n2", state)], vec![]);
+            publisher.publish(WallTime::default(), vec![snapshot("n2", state)], vec![]);
         }
         assert_eq!(watch.changed().await.members[0].state, State::Down);
     }
 
     #[test]
-    fn a_selector_wants_everything_it_asks_for() {
-        let board =
-            Board::new(id("n1"), vec![sighting("n1", State::Alive), sighting("n2", State::Down)]);
-        let view = board.view();
+    fn a_selector_requires_all_its_conditions() {
+        let publisher = ViewPublisher::new(
+            id("n1"),
+            vec![snapshot("n1", State::Alive), snapshot("n2", State::Down)],
+        );
+        let view = publisher.view();
         let count = |selector: Selector| view.select(&selector).count();
-        assert_eq!(count(Selector::all()), 1, "only the living");
+        assert_eq!(count(Selector::all()), 1, "only alive members");
         assert_eq!(count(Selector::all().zone("a").role("web").placeable()), 1);
         assert_eq!(count(Selector::all().zone("b")), 0);
         assert_eq!(count(Selector::all().role("db")), 0);
         assert_eq!(count(Selector::all().label("k", "v")), 0);
-        assert_eq!(count(Selector::all().but(NodeName::parse("n1").unwrap())), 0);
+        assert_eq!(count(Selector::all().except(NodeName::parse("n1").unwrap())), 0);
     }
 }

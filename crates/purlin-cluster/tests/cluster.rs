@@ -88,20 +88,20 @@ fn state(view: &View, of: &str) -> Option<State> {
 }
 
 /// The kinds of the events that `node` has recorded about `of`.
-fn story(node: &Node, of: &str) -> Vec<&'static str> {
+fn event_kinds(node: &Node, of: &str) -> Vec<&'static str> {
     let mut events = node.cluster.events_after(0);
-    let mut story = Vec::new();
+    let mut event_kinds = Vec::new();
     while let Some(event) = events.try_next() {
         let event = event.unwrap();
         if event.what.node().name == name(of) {
-            story.push(event.what.as_str());
+            event_kinds.push(event.what.as_str());
         }
     }
-    story
+    event_kinds
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_with_one_seed_see_each_other_and_what_they_say_of_themselves() {
+async fn nodes_with_one_seed_receive_the_metadata_of_all_members() {
     let nodes = cluster_of(3).await;
     for node in &nodes {
         let view = node.cluster.view();
@@ -128,17 +128,17 @@ async fn three_nodes_with_one_seed_see_each_other_and_what_they_say_of_themselve
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_boot_barrier_says_who_was_seen_and_what_stood_in_the_way() {
-    let nobody = "127.0.0.1:1".parse().unwrap();
-    let alone = start("n1", &[nobody]).await;
+async fn a_failed_wait_for_members_reports_the_seed_errors() {
+    let missing = "127.0.0.1:1".parse().unwrap();
+    let alone = start("n1", &[missing]).await;
     let error = alone.cluster.wait_for_members(3, Duration::from_millis(500)).await.unwrap_err();
     let text = error.to_string();
-    assert!(text.starts_with("3 members wanted within 500ms, 1 alive: n1"), "{text}");
+    assert!(text.starts_with("3 members required within 500ms, 1 alive: n1"), "{text}");
     assert!(text.contains("cannot contact 127.0.0.1:1: connection refused"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_process_is_gone_is_down_and_comes_back_as_a_new_life() {
+async fn a_stopped_node_rejoins_as_a_new_incarnation() {
     let mut nodes = cluster_of(3).await;
     let n2 = nodes.remove(1);
     let addr = n2.transport.local_addr();
@@ -158,15 +158,15 @@ async fn a_node_whose_process_is_gone_is_down_and_comes_back_as_a_new_life() {
         })
         .await;
     }
-    let of_n3 = story(&nodes[0], "n3");
+    let of_n3 = event_kinds(&nodes[0], "n3");
     assert!(!of_n3.contains(&"down"), "{of_n3:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_node_is_suspected_and_down_and_refutes_when_it_is_heard_again() {
+async fn a_partitioned_node_keeps_its_incarnation_after_the_heal() {
     let nodes = cluster_of(3).await;
     for other in ["n1", "n2"] {
-        nodes[2].transport.faults().add(FaultRule::cut(name(other))).unwrap();
+        nodes[2].transport.faults().add(FaultRule::partition(name(other))).unwrap();
     }
     for node in &nodes[..2] {
         until(node, "n3 down", |view| state(view, "n3") == Some(State::Down)).await;
@@ -180,26 +180,29 @@ async fn a_silent_node_is_suspected_and_down_and_refutes_when_it_is_heard_again(
         until(node, "healed", |view| view.alive().count() == 3).await;
         assert_eq!(node.cluster.view().get(&name("n3")).unwrap().id.incarnation, Incarnation(1));
     }
-    let story = story(&nodes[0], "n3");
-    assert!(story.contains(&"suspected") && story.contains(&"refuted"), "{story:?}");
+    let event_kinds = event_kinds(&nodes[0], "n3");
+    assert!(
+        event_kinds.contains(&"suspected") && event_kinds.contains(&"refuted"),
+        "{event_kinds:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_way_loss_between_two_of_three_takes_nobody_down() {
+async fn one_way_loss_on_real_sockets_marks_no_member_down() {
     let nodes = cluster_of(3).await;
-    let rule = FaultRule::one_way_cut(name("n2"), purlin_net::Direction::Outgoing);
+    let rule = FaultRule::one_way_partition(name("n2"), purlin_net::Direction::Outgoing);
     nodes[0].transport.faults().add(rule).unwrap();
     // Longer than the keepalive timeout and several suspicion timeouts.
     tokio::time::sleep(Duration::from_secs(8)).await;
     for node in &nodes {
         for of in ["n1", "n2", "n3"] {
-            assert!(!story(node, of).contains(&"down"), "{of}: {:?}", story(node, of));
+            assert!(!event_kinds(node, of).contains(&"down"), "{of}: {:?}", event_kinds(node, of));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leaver_is_left_everywhere_and_is_not_dialled_again() {
+async fn a_member_that_left_is_not_dialled_again() {
     let nodes = cluster_of(3).await;
     nodes[2].cluster.leave().await.unwrap();
     for node in &nodes {
@@ -210,20 +213,22 @@ async fn a_leaver_is_left_everywhere_and_is_not_dialled_again() {
     nodes[2].cluster.stop().await;
     nodes[2].transport.close();
     for node in &nodes[..2] {
-        eventually("n3 is no peer", || node.transport.peer(nodes[2].cluster.node()).is_none())
-            .await;
+        eventually("n3 is removed as a peer", || {
+            node.transport.peer(nodes[2].cluster.node()).is_none()
+        })
+        .await;
     }
     // Longer than the recontact interval, so a down member would have been dialled by then.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for node in &nodes[..2] {
-        assert!(!story(node, "n3").contains(&"down"));
+        assert!(!event_kinds(node, "n3").contains(&"down"));
         assert_eq!(state(&node.cluster.view(), "n3"), Some(State::Left));
     }
     assert_eq!(dials, nodes[..2].iter().map(|node| node.transport.stats().dials).sum::<u64>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_processes_with_one_name_the_older_hears_that_it_is_over() {
+async fn the_older_of_two_nodes_with_one_name_is_superseded() {
     let nodes = cluster_of(2).await;
     let seed = nodes[0].transport.local_addr();
     let twin = start_at("n2", 7, "127.0.0.1:0".parse().unwrap(), &[seed]).await;
@@ -235,14 +240,14 @@ async fn of_two_processes_with_one_name_the_older_hears_that_it_is_over() {
 }
 
 #[derive(Default)]
-struct Desk {
+struct TestIntake {
     closed: AtomicBool,
     unanswered: AtomicUsize,
 }
 
-impl Intake for Desk {
+impl Intake for TestIntake {
     fn name(&self) -> &str {
-        "desk"
+        "test requests"
     }
     fn refuse_new(&self) {
         self.closed.store(true, Ordering::SeqCst);
@@ -252,16 +257,16 @@ impl Intake for Desk {
     }
 }
 
-struct HandOver {
+struct RecordingHook {
     stage: Stage,
     order: Arc<AtomicUsize>,
     ran_as: AtomicUsize,
     result: Result<(), String>,
 }
 
-impl DrainHook for HandOver {
+impl DrainHook for RecordingHook {
     fn name(&self) -> &str {
-        "hand over"
+        "handoff"
     }
     fn stage(&self) -> Stage {
         self.stage
@@ -275,41 +280,41 @@ impl DrainHook for HandOver {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_announces_hands_over_finishes_and_leaves() {
+async fn a_drain_runs_every_phase_before_leaving() {
     let nodes = cluster_of(3).await;
     let n3 = &nodes[2];
     let order = Arc::new(AtomicUsize::new(0));
     let hook = |stage, result| {
         let (order, ran_as) = (Arc::clone(&order), AtomicUsize::new(0));
-        Arc::new(HandOver { stage, order, ran_as, result })
+        Arc::new(RecordingHook { stage, order, ran_as, result })
     };
     let transfer = hook(Stage::Transfer, Err("one leadership stayed".into()));
     let hand_off = hook(Stage::HandOff, Ok(()));
     n3.cluster.on_drain(Arc::clone(&transfer) as Arc<dyn DrainHook>);
     n3.cluster.on_drain(Arc::clone(&hand_off) as Arc<dyn DrainHook>);
-    let desk = Arc::new(Desk::default());
-    desk.unanswered.store(2, Ordering::SeqCst);
-    n3.cluster.add_intake(Arc::clone(&desk) as Arc<dyn Intake>);
+    let intake = Arc::new(TestIntake::default());
+    intake.unanswered.store(2, Ordering::SeqCst);
+    n3.cluster.add_intake(Arc::clone(&intake) as Arc<dyn Intake>);
 
     let draining = n3.cluster.clone();
     let drain = tokio::spawn(async move { draining.drain(PATIENCE).await });
     let mut progress = n3.cluster.drain_progress();
     let finishing = progress.wait_for(|p| p.phase == Phase::Finishing && p.in_flight == 2);
     tokio::time::timeout(PATIENCE, finishing).await.unwrap().unwrap();
-    assert!(desk.closed.load(Ordering::SeqCst) && n3.cluster.is_draining());
+    assert!(intake.closed.load(Ordering::SeqCst) && n3.cluster.is_draining());
     for node in &nodes[..2] {
         // All members acknowledged the drain announcement before the later phases began.
         let n3 = node.cluster.member(&name("n3")).unwrap();
         assert!(n3.meta.draining && !n3.is_placeable() && n3.state == State::Alive);
-        assert!(story(node, "n3").contains(&"draining"));
+        assert!(event_kinds(node, "n3").contains(&"draining"));
     }
     assert_eq!(hand_off.ran_as.load(Ordering::SeqCst), 1);
     assert_eq!(transfer.ran_as.load(Ordering::SeqCst), 2);
 
-    desk.unanswered.store(0, Ordering::SeqCst);
+    intake.unanswered.store(0, Ordering::SeqCst);
     let report = tokio::time::timeout(PATIENCE, drain).await.unwrap().unwrap();
     assert_eq!(report.phase, Phase::Left);
-    assert_eq!(report.problems, ["hand over: one leadership stayed"]);
+    assert_eq!(report.problems, ["handoff: one leadership stayed"]);
     for node in &nodes[..2] {
         until(node, "n3 left", |view| state(view, "n3") == Some(State::Left)).await;
     }
@@ -320,11 +325,11 @@ const ECHO: Method<u64, u64> = Method::new("test.echo");
 
 /// Serves `ECHO` with a delay and returns the node's `MembersRpc`.
 fn serve_echo(node: &Node) -> MembersRpc {
-    serve_noting(node, Arc::default())
+    serve_recording(node, Arc::default())
 }
 
 /// As `serve_echo`, and notes which requests were accepted.
-fn serve_noting(node: &Node, accepted: Arc<Mutex<BTreeSet<u64>>>) -> MembersRpc {
+fn serve_recording(node: &Node, accepted: Arc<Mutex<BTreeSet<u64>>>) -> MembersRpc {
     let rpc = Rpc::new(&node.transport);
     let members = MembersRpc::new(node.cluster.clone(), node.transport.clone(), rpc);
     let echo = move |_context, number| {
@@ -339,7 +344,7 @@ fn serve_noting(node: &Node, accepted: Arc<Mutex<BTreeSet<u64>>>) -> MembersRpc 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_called_by_name_and_by_selector() {
+async fn members_can_be_called_by_name_or_selector() {
     let nodes = cluster_of(3).await;
     let rpcs: Vec<_> = nodes.iter().map(serve_echo).collect();
     assert_eq!(rpcs[0].call(&name("n2"), ECHO, &7, PATIENCE).await, Ok(7));
@@ -352,7 +357,7 @@ async fn members_are_called_by_name_and_by_selector() {
     let error = rpcs[0].call(&name("n9"), ECHO, &7, PATIENCE).await.unwrap_err();
     assert_eq!(
         (error.to_string().as_str(), error.outcome()),
-        ("no member is called n9", Outcome::NotDone)
+        ("no member is named n9", Outcome::NotDone)
     );
     nodes[2].cluster.leave().await.unwrap();
     until(&nodes[0], "n3 left", |view| state(view, "n3") == Some(State::Left)).await;
@@ -361,11 +366,11 @@ async fn members_are_called_by_name_and_by_selector() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_accepted_before_a_drain_are_answered_and_later_ones_refused_with_nothing_done() {
+async fn a_drain_leaves_no_call_with_an_unknown_outcome() {
     let nodes = cluster_of(3).await;
     let accepted: Arc<Mutex<BTreeSet<u64>>> = Arc::default();
     let caller = serve_echo(&nodes[0]);
-    let _served = serve_noting(&nodes[2], Arc::clone(&accepted));
+    let _served = serve_recording(&nodes[2], Arc::clone(&accepted));
     let mut calls = tokio::task::JoinSet::new();
     let mut before = BTreeSet::new();
     let mut every_millisecond = tokio::time::interval(Duration::from_millis(1));

@@ -1,10 +1,6 @@
 //! Processes across nodes: two real transports, TLS included, in one test process.
 
-#![allow(
-    missing_docs,
-    clippy::unwrap_used,
-    reason = "a test has no readers of its docs, and may fail"
-)]
+#![allow(missing_docs, clippy::unwrap_used, reason = "tests need no docs and may panic")]
 
 #[path = "../../purlin-net/tests/loopback/mod.rs"]
 mod loopback;
@@ -68,8 +64,8 @@ async fn pair_with(limits: RemoteLimits) -> (Node, Node) {
     (one, two)
 }
 
-async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("happens in time")
+async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, what).await.expect("the future completes in time")
 }
 
 // --- the server of these tests
@@ -119,7 +115,7 @@ impl Ledger {
 
     #[call]
     fn fail(&mut self) {
-        panic!("as told");
+        panic!("deliberate panic");
     }
 
     #[call]
@@ -143,12 +139,13 @@ async fn ledger(on: &Node, name: &str) -> (LedgerHandle, Arc<tokio::sync::Notify
 }
 
 async fn find(from: &Node, on: &Node, name: &str) -> LedgerHandle {
-    let found = soon(from.remote.whereis::<Ledger>(on.name(), name, PATIENCE)).await.unwrap();
-    found.expect("it is there").into()
+    let found =
+        with_timeout(from.remote.whereis::<Ledger>(on.name(), name, PATIENCE)).await.unwrap();
+    found.expect("the name is registered").into()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_handle_works_alike_here_and_there() {
+async fn a_remote_handle_behaves_like_a_local_one() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
@@ -167,7 +164,7 @@ async fn a_handle_works_alike_here_and_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_found_only_where_it_is_and_only_as_what_it_is() {
+async fn a_lookup_returns_only_a_process_of_the_requested_kind() {
     struct Other;
     #[server(crate = "::purlin_process")]
     impl Other {
@@ -181,7 +178,7 @@ async fn a_name_is_found_only_where_it_is_and_only_as_what_it_is() {
     }
     let (one, two) = pair().await;
     let (_ledger, _) = ledger(&two, "ledger").await;
-    let missing = one.remote.whereis::<Ledger>(two.name(), "nobody", PATIENCE).await;
+    let missing = one.remote.whereis::<Ledger>(two.name(), "missing", PATIENCE).await;
     assert!(matches!(missing, Ok(None)), "{missing:?}");
     let wrong = one.remote.whereis::<Other>(two.name(), "ledger", PATIENCE).await.unwrap_err();
     let WhereisError::AnotherKind { found, wanted, .. } = &wrong else { panic!("{wrong}") };
@@ -192,7 +189,7 @@ async fn a_name_is_found_only_where_it_is_and_only_as_what_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn casts_and_calls_of_one_sender_arrive_in_order() {
+async fn remote_messages_of_one_sender_arrive_in_order() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
@@ -221,7 +218,7 @@ async fn many_callers_each_get_their_own_answer() {
         })
         .collect();
     for caller in callers {
-        soon(caller).await.unwrap();
+        with_timeout(caller).await.unwrap();
     }
     let stats = one.remote.stats();
     assert_eq!((stats.calls, stats.calls_pending, stats.answers_late), (64 * 50, 0, 0));
@@ -230,14 +227,14 @@ async fn many_callers_each_get_their_own_answer() {
 // --- what can go wrong
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stale_incarnation_is_told_apart_from_an_unknown_process() {
+async fn a_stale_incarnation_is_distinguished_from_an_unknown_process() {
     let (one, two) = pair().await;
     let (_ledger, _) = ledger(&two, "ledger").await;
     let old = find(&one, &two, "ledger").await;
     let old_id = two.transport.node().clone();
     let unknown: LedgerHandle =
         one.remote.address(&Pid { node: old_id.clone(), process: ProcessId(4_711) }).into();
-    let error = soon(unknown.add(1)).await.unwrap_err();
+    let error = with_timeout(unknown.add(1)).await.unwrap_err();
     assert!(matches!(error, CallError::NoProcess(_)), "{error}");
     assert_eq!((error.outcome(), error.advice()), (Outcome::NotDone, Advice::Retry));
     assert_eq!(two.processes.inbound_counts().no_process, 1);
@@ -247,77 +244,78 @@ async fn a_stale_incarnation_is_told_apart_from_an_unknown_process() {
     let two = node("n2", 2, RemoteLimits::default()).await;
     one.meet(&two).await;
     let (_new_ledger, _) = ledger(&two, "ledger").await;
-    let error = soon(old.add(1)).await.unwrap_err();
+    let error = with_timeout(old.add(1)).await.unwrap_err();
     let CallError::Stale { process, asked, now } = &error else { panic!("{error}") };
     assert_eq!((process, asked, now), (&old.pid().process, &old_id, two.transport.node()));
     assert_eq!(error.outcome(), Outcome::NotDone);
-    let error = soon(old.note(1)).await.unwrap_err();
+    let error = with_timeout(old.note(1)).await.unwrap_err();
     assert!(matches!(error, CastError::Stale { .. }), "{error}");
     assert_eq!(find(&one, &two, "ledger").await.add(1).await.unwrap(), [1]);
 }
 
 /// The ledger as another release might define it: one unknown message, and one with a different
 /// payload type.
-struct Newer;
+struct NewerLedger;
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Unheard(u64);
+struct UnknownRequest(u64);
 #[derive(Debug, Serialize, Deserialize)]
-struct Differently(String);
+struct MistypedRequest(String);
 
-impl Message for Unheard {
+impl Message for UnknownRequest {
     type Reply = u64;
-    const NAME: &'static str = "Ledger.unheard";
+    const NAME: &'static str = "Ledger.unknown";
 }
-impl Message for Differently {
+impl Message for MistypedRequest {
     type Reply = u64;
     const NAME: &'static str = "Ledger.divide";
 }
-impl Server for Newer {
+impl Server for NewerLedger {
     const KIND: &'static str = "Ledger";
     type Args = ();
     async fn init((): (), _ctx: &mut Context<Self>) -> Result<Self, ExitReason> {
         Ok(Self)
     }
 }
-impl Handle<Unheard> for Newer {
-    async fn handle(&mut self, message: Unheard, _ctx: &mut Context<Self>) -> u64 {
+impl Handle<UnknownRequest> for NewerLedger {
+    async fn handle(&mut self, message: UnknownRequest, _ctx: &mut Context<Self>) -> u64 {
         message.0
     }
 }
-impl Handle<Differently> for Newer {
-    async fn handle(&mut self, _: Differently, _ctx: &mut Context<Self>) -> u64 {
+impl Handle<MistypedRequest> for NewerLedger {
+    async fn handle(&mut self, _: MistypedRequest, _ctx: &mut Context<Self>) -> u64 {
         0
     }
 }
-impl purlin_process::RemoteServer for Newer {
+impl purlin_process::RemoteServer for NewerLedger {
     fn receive(
         kind: purlin_process::MessageKind,
         payload: &[u8],
         inbound: purlin_process::Inbound,
     ) -> Result<purlin_process::Envelope<Self>, purlin_process::Undelivered> {
         match kind {
-            Unheard::KIND => inbound.decode::<Self, Unheard>(payload),
-            Differently::KIND => inbound.decode::<Self, Differently>(payload),
+            UnknownRequest::KIND => inbound.decode::<Self, UnknownRequest>(payload),
+            MistypedRequest::KIND => inbound.decode::<Self, MistypedRequest>(payload),
             _ => Err(inbound.unknown::<Self>(kind)),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_and_undecodable_messages_are_told_and_counted_and_harm_nobody() {
+async fn invalid_messages_are_refused_without_affecting_the_process() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
-    let Address::Remote(newer) = one.remote.address::<Newer>(local.pid()) else { panic!() };
-    let error = soon(newer.call(Unheard(1))).await.unwrap_err();
-    let expected = CallError::UnknownMessage { kind: Unheard::KIND, server: "Ledger".to_owned() };
+    let Address::Remote(newer) = one.remote.address::<NewerLedger>(local.pid()) else { panic!() };
+    let error = with_timeout(newer.call(UnknownRequest(1))).await.unwrap_err();
+    let expected =
+        CallError::UnknownMessage { kind: UnknownRequest::KIND, server: "Ledger".to_owned() };
     assert_eq!(error, expected);
     assert_eq!((error.outcome(), error.advice()), (Outcome::NotDone, Advice::GiveUp));
-    let error = soon(newer.call(Differently("x".repeat(40)))).await.unwrap_err();
-    assert!(matches!(error, CallError::Undecodable { kind: Differently::KIND, .. }), "{error}");
+    let error = with_timeout(newer.call(MistypedRequest("x".repeat(40)))).await.unwrap_err();
+    assert!(matches!(error, CallError::Undecodable { kind: MistypedRequest::KIND, .. }), "{error}");
     assert_eq!(error.outcome(), Outcome::NotDone);
-    newer.cast(Unheard(1)).await.unwrap();
-    newer.cast(Differently("x".repeat(40))).await.unwrap();
+    newer.cast(UnknownRequest(1)).await.unwrap();
+    newer.cast(MistypedRequest("x".repeat(40))).await.unwrap();
     until("the casts are counted", || two.remote.stats().casts_refused == 2).await;
     let counts = two.processes.inbound_counts();
     assert_eq!((counts.unknown_message, counts.undecodable, counts.delivered), (2, 2, 0));
@@ -332,14 +330,14 @@ async fn a_process_that_was_not_started_for_remote_use_is_not_reachable() {
     let found = one.remote.whereis::<Ledger>(two.name(), "hidden", PATIENCE).await;
     assert!(matches!(found, Ok(None)), "{found:?}");
     let guessed: LedgerHandle = one.remote.address(hidden.pid()).into();
-    let error = soon(guessed.add(1)).await.unwrap_err();
+    let error = with_timeout(guessed.add(1)).await.unwrap_err();
     assert!(matches!(error, CallError::UnknownMessage { .. }), "{error}");
-    let down = soon(monitored(&one, guessed.address())).await;
+    let down = with_timeout(monitored(&one, guessed.address())).await;
     assert_eq!(down, ExitReason::NoProcess);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_for_this_service_is_counted_and_the_connection_lives() {
+async fn a_malformed_process_message_leaves_the_connection_open() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
@@ -351,61 +349,64 @@ async fn garbage_for_this_service_is_counted_and_the_connection_lives() {
         .unwrap();
     }
     until("all of it is counted", || two.remote.stats().malformed == 5).await;
-    assert_eq!(soon(remote.add(1)).await.unwrap(), [1]);
+    assert_eq!(with_timeout(remote.add(1)).await.unwrap(), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deadline_is_kept_and_the_answer_that_comes_late_is_nobodys() {
+async fn a_reply_after_the_deadline_reaches_no_caller() {
     let (one, two) = pair().await;
     let (local, stuck) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
     // Long enough for the handler to start, even on a busy machine.
     let within = Duration::from_secs(2);
-    let error = soon(remote.within(within).wait()).await.unwrap_err();
+    let error = with_timeout(remote.within(within).wait()).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
     let process = local.address().local().unwrap().untyped();
     assert_eq!(process.info().handling, Some("Ledger.wait"), "it was not begun in {within:?}");
     let within = Duration::from_millis(60);
     assert_eq!((error.outcome(), error.advice()), (Outcome::Unknown, Advice::SameRequestIdOnly));
     // A second call whose deadline passes while it is in the mailbox never runs.
-    let error = soon(remote.within(within).add(1)).await.unwrap_err();
+    let error = with_timeout(remote.within(within).add(1)).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
     stuck.notify_one();
-    assert_eq!(soon(remote.add(2)).await.unwrap(), [2]);
+    assert_eq!(with_timeout(remote.add(2)).await.unwrap(), [2]);
     until("the late answers are counted", || one.remote.stats().answers_late == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_caller_that_goes_away_leaves_nothing_behind() {
+async fn a_dropped_call_frees_its_slot() {
     let (one, two) = pair().await;
     let (_local, stuck) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
     assert!(tokio::time::timeout(Duration::from_millis(20), remote.wait()).await.is_err());
     assert_eq!(one.remote.stats().calls_pending, 0);
     stuck.notify_one();
-    assert_eq!(soon(remote.add(1)).await.unwrap(), [1]);
+    assert_eq!(with_timeout(remote.add(1)).await.unwrap(), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_and_a_large_reply_reach_the_caller_as_what_they_are() {
+async fn a_failure_after_the_handler_started_has_an_unknown_outcome() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
-    let big = soon(remote.large(100_000)).await.unwrap();
+    let big = with_timeout(remote.large(100_000)).await.unwrap();
     assert_eq!(big.len(), 100_000);
-    let error = soon(remote.large(5 << 20)).await.unwrap_err();
+    let error = with_timeout(remote.large(5 << 20)).await.unwrap_err();
     assert!(matches!(error, CallError::ReplyUndecodable(_)), "{error}");
     assert_eq!(error.outcome(), Outcome::Unknown);
-    let error = soon(remote.fail()).await.unwrap_err();
+    let error = with_timeout(remote.fail()).await.unwrap_err();
     assert!(matches!(error, CallError::ExitedDuring(ExitReason::Panicked(_))), "{error}");
     assert_eq!(error.outcome(), Outcome::Unknown);
-    until("it is gone", || local.address().local().is_some_and(|local| !local.is_alive())).await;
-    let error = soon(remote.add(1)).await.unwrap_err();
+    until("the process has exited", || {
+        local.address().local().is_some_and(|local| !local.is_alive())
+    })
+    .await;
+    let error = with_timeout(remote.add(1)).await.unwrap_err();
     assert!(matches!(error, CallError::NoProcess(_)), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_mailbox_is_told_to_callers_elsewhere() {
+async fn a_full_mailbox_is_reported_to_remote_callers() {
     let (one, two) = pair().await;
     let stuck = Arc::new(tokio::sync::Notify::new());
     let mailbox =
@@ -419,14 +420,14 @@ async fn a_full_mailbox_is_told_to_callers_elsewhere() {
     until("it is stuck", || process.info().handling == Some("Ledger.pause")).await;
     remote.note(1).await.unwrap();
     remote.note(2).await.unwrap();
-    let error = soon(remote.add(3)).await.unwrap_err();
+    let error = with_timeout(remote.add(3)).await.unwrap_err();
     assert!(matches!(error, CallError::Overloaded { messages: 2, messages_max: 2, .. }), "{error}");
     assert_eq!((error.outcome(), error.advice()), (Outcome::NotDone, Advice::Retry));
     stuck.notify_one();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_window_holds_up_its_own_target_and_nobody_else() {
+async fn a_full_window_blocks_only_its_own_target() {
     let limits = RemoteLimits { window: 128, ..RemoteLimits::default() };
     let (one, two) = pair_with(limits).await;
     let (slow, stuck) = ledger(&two, "slow").await;
@@ -447,34 +448,34 @@ async fn a_full_window_holds_up_its_own_target_and_nobody_else() {
     assert_eq!(one.remote.stats().window_full, 1);
     // Casts to another process on the same channel are not blocked.
     for n in 0..1_000 {
-        soon(to_quick.note(n)).await.unwrap();
+        with_timeout(to_quick.note(n)).await.unwrap();
     }
-    assert_eq!(soon(to_quick.in_order()).await.unwrap(), (1_000, true));
+    assert_eq!(with_timeout(to_quick.in_order()).await.unwrap(), (1_000, true));
     // A sender configured to wait blocks, and succeeds once the process resumes.
     let impatient = target.clone().overload(Overload::Wait(Duration::from_millis(30)));
-    let refused = soon(impatient.cast(LedgerNote { entry: 0 })).await.unwrap_err();
+    let refused = with_timeout(impatient.cast(LedgerNote { entry: 0 })).await.unwrap_err();
     assert!(matches!(refused, CastError::Full(_)), "{refused}");
     let waiting = tokio::spawn({
         let to_slow = to_slow.clone();
         async move { to_slow.note(sent).await }
     });
     stuck.notify_one();
-    soon(waiting).await.unwrap().unwrap();
+    with_timeout(waiting).await.unwrap().unwrap();
     for n in sent + 1..5_000 {
-        soon(to_slow.note(n)).await.unwrap();
+        with_timeout(to_slow.note(n)).await.unwrap();
     }
-    assert_eq!(soon(to_slow.within(PATIENCE).in_order()).await.unwrap(), (5_000, true));
+    assert_eq!(with_timeout(to_slow.within(PATIENCE).in_order()).await.unwrap(), (5_000, true));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn casts_to_the_dead_are_refused_once_their_node_has_said_so() {
+async fn casts_are_refused_once_the_process_is_reported_missing() {
     let limits = RemoteLimits { window: 128, ..RemoteLimits::default() };
     let (one, two) = pair_with(limits).await;
     let pid = Pid { node: two.transport.node().clone(), process: ProcessId(4_711) };
-    let nobody: LedgerHandle = one.remote.address(&pid).into();
-    let refused = soon(async {
+    let missing: LedgerHandle = one.remote.address(&pid).into();
+    let refused = with_timeout(async {
         loop {
-            if let Err(error) = nobody.note(1).await {
+            if let Err(error) = missing.note(1).await {
                 break error;
             }
             tokio::task::yield_now().await;
@@ -482,15 +483,15 @@ async fn casts_to_the_dead_are_refused_once_their_node_has_said_so() {
     });
     let error = refused.await;
     assert!(matches!(error, CastError::NoProcess(_) | CastError::Full(_)), "{error}");
-    until("it is known to be gone", || {
-        let Address::Remote(nobody) = nobody.address() else { return false };
-        matches!(nobody.try_cast(&LedgerNote { entry: 1 }), Err(CastError::NoProcess(_)))
+    until("the sender knows that the process does not exist", || {
+        let Address::Remote(missing) = missing.address() else { return false };
+        matches!(missing.try_cast(&LedgerNote { entry: 1 }), Err(CastError::NoProcess(_)))
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_trace_of_a_call_travels_along() {
+async fn a_call_propagates_its_trace_context() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
@@ -520,8 +521,8 @@ impl Message for Watch {
 impl Server for Watcher {
     const KIND: &'static str = "Watcher";
     type Args = mpsc::UnboundedSender<ExitReason>;
-    async fn init(tell: Self::Args, _ctx: &mut Context<Self>) -> Result<Self, ExitReason> {
-        Ok(Self(tell))
+    async fn init(sender: Self::Args, _ctx: &mut Context<Self>) -> Result<Self, ExitReason> {
+        Ok(Self(sender))
     }
     async fn info(&mut self, info: Info, _ctx: &mut Context<Self>) {
         if let Info::Down { reason, .. } = info {
@@ -539,39 +540,42 @@ async fn watch(
     from: &Node,
     target: &Address<Ledger>,
 ) -> (purlin_process::ProcessRef<Watcher>, mpsc::UnboundedReceiver<ExitReason>) {
-    let (tell, seen) = mpsc::unbounded_channel();
-    let watcher = from.processes.spawn::<Watcher>(tell, SpawnOptions::default()).await.unwrap();
+    let (sender, seen) = mpsc::unbounded_channel();
+    let watcher = from.processes.spawn::<Watcher>(sender, SpawnOptions::default()).await.unwrap();
     watcher.call(Watch(target.clone())).await.unwrap();
     (watcher, seen)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_monitor_elsewhere_fires_with_the_reason_and_on_the_dead_at_once() {
+async fn a_remote_monitor_receives_the_exit_reason() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
     let process = local.address().local().unwrap().untyped();
     let (_watcher, mut seen) = watch(&one, remote.address()).await;
-    until("it is watched", || process.info().monitors == 1).await;
+    until("the monitor is registered", || process.info().monitors == 1).await;
     drop(local.fail().await);
-    assert_eq!(soon(seen.recv()).await, Some(ExitReason::Panicked("as told".into())));
-    assert_eq!(soon(monitored(&one, remote.address())).await, ExitReason::NoProcess);
+    assert_eq!(
+        with_timeout(seen.recv()).await,
+        Some(ExitReason::Panicked("deliberate panic".into()))
+    );
+    assert_eq!(with_timeout(monitored(&one, remote.address())).await, ExitReason::NoProcess);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_that_ends_watches_no_more() {
+async fn a_monitor_is_removed_when_its_owner_exits() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
     let process = local.address().local().unwrap().untyped();
     let (watcher, _seen) = watch(&one, remote.address()).await;
-    until("it is watched", || process.info().monitors == 1).await;
+    until("the monitor is registered", || process.info().monitors == 1).await;
     watcher.kill();
-    until("it is watched no more", || process.info().monitors == 0).await;
+    until("the monitor is removed", || process.info().monitors == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_that_was_watched_on_a_node_ends_with_it() {
+async fn monitors_fire_when_the_monitored_node_goes_down() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
@@ -583,36 +587,36 @@ async fn all_that_was_watched_on_a_node_ends_with_it() {
     });
     until("the call is there", || two.processes.inbound_counts().delivered == 1).await;
     two.transport.close();
-    assert_eq!(soon(seen.recv()).await, Some(ExitReason::NodeDown(node.clone())));
-    let error = soon(waiting).await.unwrap().unwrap_err();
+    assert_eq!(with_timeout(seen.recv()).await, Some(ExitReason::NodeDown(node.clone())));
+    let error = with_timeout(waiting).await.unwrap().unwrap_err();
     assert_eq!(error, CallError::Disconnected(node.clone()));
     assert_eq!(error.outcome(), Outcome::Unknown);
-    let error = soon(remote.add(1)).await.unwrap_err();
+    let error = with_timeout(remote.add(1)).await.unwrap_err();
     assert!(matches!(error, CallError::Unreachable(_) | CallError::Disconnected(_)), "{error}");
     // A monitor created now fires immediately, or when the dial fails.
-    assert_eq!(soon(monitored(&one, remote.address())).await, ExitReason::NodeDown(node));
+    assert_eq!(with_timeout(monitored(&one, remote.address())).await, ExitReason::NodeDown(node));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_watched_and_went_down_is_forgotten_by_the_watched() {
+async fn monitors_are_removed_when_the_monitoring_node_goes_down() {
     let (one, two) = pair().await;
     let (local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
     let process = local.address().local().unwrap().untyped();
     let (_watcher, _seen) = watch(&one, remote.address()).await;
-    until("it is watched", || process.info().monitors == 1).await;
+    until("the monitor is registered", || process.info().monitors == 1).await;
     one.transport.close();
-    until("it is watched no more", || process.info().monitors == 0).await;
+    until("the monitor is removed", || process.info().monitors == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_question_that_is_lost_on_the_way_expires() {
+async fn a_dropped_request_expires_at_its_deadline() {
     let (one, two) = pair().await;
     let (_local, _) = ledger(&two, "ledger").await;
     let remote = find(&one, &two, "ledger").await;
-    assert!(two.transport.faults().add(FaultRule::cut(name("n1"))).is_some());
+    assert!(two.transport.faults().add(FaultRule::partition(name("n1"))).is_some());
     let within = Duration::from_millis(50);
-    let error = soon(remote.within(within).add(1)).await.unwrap_err();
+    let error = with_timeout(remote.within(within).add(1)).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
     let error = one.remote.whereis::<Ledger>(two.name(), "ledger", within).await.unwrap_err();
     assert!(
@@ -622,14 +626,14 @@ async fn a_question_that_is_lost_on_the_way_expires() {
 }
 
 #[tokio::test]
-async fn a_process_of_this_node_that_has_ended_says_so_by_its_address_too() {
+async fn the_address_of_an_exited_local_process_reports_no_process() {
     let (one, _two) = pair().await;
     let pid = Pid { node: one.transport.node().clone(), process: ProcessId(4_711) };
-    let Address::Remote(nobody) = one.remote.address::<Ledger>(&pid) else { panic!() };
-    let nobody: RemoteRef<Ledger> = nobody;
-    let error = nobody.call(LedgerAdd { entry: 1 }).await.unwrap_err();
+    let Address::Remote(missing) = one.remote.address::<Ledger>(&pid) else { panic!() };
+    let missing: RemoteRef<Ledger> = missing;
+    let error = missing.call(LedgerAdd { entry: 1 }).await.unwrap_err();
     assert!(matches!(error, CallError::NoProcess(_)), "{error}");
-    let (tell, mut told) = mpsc::unbounded_channel();
+    let (sender, mut reasons) = mpsc::unbounded_channel();
     struct Sink(mpsc::UnboundedSender<ExitReason>);
     impl purlin_process::DownSink for Sink {
         fn down(&self, _: purlin_process::MonitorId, _: &Pid, reason: &ExitReason) {
@@ -637,6 +641,6 @@ async fn a_process_of_this_node_that_has_ended_says_so_by_its_address_too() {
         }
     }
     let monitor = one.processes.next_monitor();
-    let _unwatch = nobody.watch(monitor, Arc::new(Sink(tell)));
-    assert!(told.recv().await.is_some());
+    let _unwatch = missing.watch(monitor, Arc::new(Sink(sender)));
+    assert!(reasons.recv().await.is_some());
 }

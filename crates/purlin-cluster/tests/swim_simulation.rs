@@ -11,19 +11,30 @@ use world::{World, addr, lan, ms, name, secs, sweep};
 /// Runs until all other nodes have marked `of` down, and returns the time that took.
 fn detection(world: &mut World, of: usize, within: Duration) -> Duration {
     let observers: Vec<_> = world.up().into_iter().filter(|n| *n != of).collect();
-    world.until("all others see it down", within, |w| w.all_believe(&observers, of, State::Down))
+    world.until("all others see it down", within, |w| w.all_see(&observers, of, State::Down))
 }
 
-fn no_verdicts(world: &World) {
-    let verdicts = world.verdicts();
-    assert!(verdicts.is_empty(), "nobody died, yet {verdicts:?}\n{}", world.describe());
+fn assert_none_down(world: &World) {
+    let down_events = world.down_events();
+    assert!(
+        down_events.is_empty(),
+        "no node crashed, but members were marked down: {down_events:?}\n{}",
+        world.describe()
+    );
 }
 
-fn no_verdicts_but_about(world: &World, dead: &[usize]) {
-    let dead: Vec<_> = dead.iter().map(|n| name(*n)).collect();
-    let verdicts: Vec<_> =
-        world.verdicts().into_iter().filter(|(.., node)| !dead.contains(&node.name)).collect();
-    assert!(verdicts.is_empty(), "false verdicts {verdicts:?}\n{}", world.describe());
+fn assert_only_down(world: &World, crashed: &[usize]) {
+    let crashed: Vec<_> = crashed.iter().map(|n| name(*n)).collect();
+    let down_events: Vec<_> = world
+        .down_events()
+        .into_iter()
+        .filter(|(.., node)| !crashed.contains(&node.name))
+        .collect();
+    assert!(
+        down_events.is_empty(),
+        "running members were marked down: {down_events:?}\n{}",
+        world.describe()
+    );
 }
 
 #[test]
@@ -41,19 +52,19 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn three_nodes_see_a_silent_one_down_within_two_seconds() {
+fn an_unresponsive_node_of_three_is_down_within_two_seconds() {
     sweep("three_nodes_see_a_silent_one_down_within_two_seconds", 100, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.run_for(ms(seed * 13 % 1_000));
         world.crash(2);
         let took = detection(&mut world, 2, secs(5));
         assert!(took <= secs(2), "took {took:?}\n{}", world.describe());
-        no_verdicts_but_about(&world, &[2]);
+        assert_only_down(&world, &[2]);
     });
 }
 
 #[test]
-fn a_reset_and_refused_node_is_down_at_once() {
+fn a_node_that_refuses_connections_is_down_immediately() {
     sweep("a_reset_and_refused_node_is_down_at_once", 20, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.resets = true;
@@ -65,7 +76,7 @@ fn a_reset_and_refused_node_is_down_at_once() {
 
 /// The control channel connects shortly before the peer's first packet makes it a member.
 #[test]
-fn a_node_met_before_it_was_known_is_down_when_its_address_refuses() {
+fn a_node_connected_before_joining_is_down_when_its_address_refuses() {
     let config = lan().build().unwrap();
     let now = Instant::from_start(secs(1));
     let swim = |n: usize| {
@@ -89,18 +100,18 @@ fn a_node_met_before_it_was_known_is_down_when_its_address_refuses() {
 }
 
 #[test]
-fn a_cut_is_seen_on_both_sides_within_three_seconds_and_heals_within_five() {
+fn views_follow_a_partition_within_seconds() {
     sweep("a_cut_is_seen_on_both_sides", 100, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.run_for(ms(seed * 17 % 1_000));
         world.partition(&[0, 1], &[2]);
-        let took = world.until("both sides see the cut", secs(10), |w| {
-            w.all_believe(&[0, 1], 2, State::Down)
-                && w.belief(2, 0) == Some(State::Down)
-                && w.belief(2, 1) == Some(State::Down)
+        let took = world.until("both sides detect the partition", secs(10), |w| {
+            w.all_see(&[0, 1], 2, State::Down)
+                && w.state_seen_by(2, 0) == Some(State::Down)
+                && w.state_seen_by(2, 1) == Some(State::Down)
         });
         assert!(took <= secs(3), "seen after {took:?}\n{}", world.describe());
-        assert_eq!(world.belief(0, 1), Some(State::Alive));
+        assert_eq!(world.state_seen_by(0, 1), Some(State::Alive));
         world.run_for(ms(5_000 + seed * 41 % 3_000));
         world.heal();
         let took = world.until("healed", secs(10), World::agrees);
@@ -109,48 +120,48 @@ fn a_cut_is_seen_on_both_sides_within_three_seconds_and_heals_within_five() {
 }
 
 #[test]
-fn one_way_loss_takes_nobody_down() {
+fn one_way_loss_marks_no_member_down() {
     sweep("one_way_loss_takes_nobody_down", 30, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.cut(0, 1);
         world.run_for(secs(30));
-        no_verdicts(&world);
+        assert_none_down(&world);
         world.heal();
         world.run_for(secs(10));
         assert!(world.agrees(), "{}", world.describe());
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn a_cut_between_two_of_three_takes_nobody_down() {
+fn one_broken_link_marks_no_member_down() {
     sweep("a_cut_between_two_of_three_takes_nobody_down", 30, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.partition(&[0], &[1]);
         world.run_for(secs(30));
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn datagrams_blocked_everywhere_take_nobody_down_while_the_control_channel_works() {
+fn blocked_datagrams_mark_no_member_down_while_the_control_channel_works() {
     sweep("datagrams_blocked_everywhere", 10, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.loss = 1.0;
         world.run_for(secs(30));
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn a_stopped_node_is_down_and_comes_back_without_anybody_else_flapping() {
+fn a_paused_node_returns_without_other_members_being_suspected() {
     sweep("a_stopped_node_is_down_and_comes_back", 60, |seed| {
         let nodes = [3, 5, 12][usize::try_from(seed % 3).unwrap()];
         let mut world = World::formed(seed, nodes, lan());
         world.run_for(ms(seed * 29 % 1_000));
         world.pause(1);
         let others = world.others(1);
-        world.until("the others see it down", secs(4), |w| w.all_believe(&others, 1, State::Down));
+        world.until("the others see it down", secs(4), |w| w.all_see(&others, 1, State::Down));
         world.run_for(secs(8));
         world.resume(1);
         world.until("all are back", secs(5), World::agrees);
@@ -164,14 +175,14 @@ fn a_stopped_node_is_down_and_comes_back_without_anybody_else_flapping() {
                     continue;
                 };
                 assert_eq!(about.name, name(1), "n{n}: {event:?}\n{}", world.describe());
-                assert_ne!(*n, 1, "the stopped node blamed somebody: {event:?}");
+                assert_ne!(*n, 1, "the stopped node suspected another member: {event:?}");
             }
         }
     });
 }
 
 #[test]
-fn short_stalls_under_load_accuse_nobody() {
+fn short_stalls_mark_no_member_down() {
     sweep("short_stalls_under_load_accuse_nobody", 20, |seed| {
         let mut world = World::formed(seed, 5, lan());
         let mut rng = Rng::from_seed(seed);
@@ -182,12 +193,12 @@ fn short_stalls_under_load_accuse_nobody() {
             world.resume(n);
             world.run_for(rng.jitter(ms(300)));
         }
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn a_leaver_is_left_everywhere_at_once_and_never_comes_back() {
+fn a_member_that_left_stays_left_in_every_view() {
     sweep("a_leaver_is_left_everywhere", 30, |seed| {
         let mut world = World::formed(seed, 5, lan());
         world.loss = 0.2;
@@ -195,19 +206,19 @@ fn a_leaver_is_left_everywhere_at_once_and_never_comes_back() {
         world.input(4, Input::Leave);
         world.until("all have confirmed", secs(3), |w| w.nodes[&4].announced == 1);
         let others = world.others(4);
-        assert!(world.all_believe(&others, 4, State::Left), "{}", world.describe());
+        assert!(world.all_see(&others, 4, State::Left), "{}", world.describe());
         world.crash(4);
         world.run_for(secs(60));
-        assert!(world.all_believe(&others, 4, State::Left));
+        assert!(world.all_see(&others, 4, State::Left));
         for n in others {
-            assert!(!world.nodes[&n].kept.contains(&old), "n{n} still dials a leaver");
+            assert!(!world.nodes[&n].kept.contains(&old), "n{n} still dials a member that left");
         }
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn a_restarted_node_is_back_and_its_old_life_never_is() {
+fn a_restart_permanently_replaces_the_old_incarnation() {
     sweep("a_restarted_node_is_back", 40, |seed| {
         let mut world = World::formed(seed, 5, lan());
         world.loss = 0.1;
@@ -235,7 +246,7 @@ fn a_restarted_node_is_back_and_its_old_life_never_is() {
 }
 
 #[test]
-fn the_older_of_two_with_one_name_learns_that_it_is_over() {
+fn all_members_adopt_the_later_of_two_incarnations() {
     let mut world = World::formed(1, 3, lan());
     // Model a second process with the same name by replacing the old node without a crash.
     let old = world.nodes.remove(&2).unwrap();
@@ -245,7 +256,7 @@ fn the_older_of_two_with_one_name_learns_that_it_is_over() {
 }
 
 #[test]
-fn after_all_nodes_restart_nobody_is_left_for_dead() {
+fn the_cluster_forms_again_after_all_nodes_restart() {
     sweep("after_all_nodes_restart", 10, |seed| {
         let mut world = World::formed(seed, 9, lan());
         for n in 0..9 {
@@ -265,7 +276,7 @@ fn after_all_nodes_restart_nobody_is_left_for_dead() {
 }
 
 #[test]
-fn halves_that_were_cut_find_each_other_again() {
+fn partitioned_halves_merge_after_the_heal() {
     sweep("halves_that_were_cut", 8, |seed| {
         let mut world = World::formed(seed, 16, lan());
         let (a, b): (Vec<_>, Vec<_>) = (0..16).partition(|n| n % 2 == 0);
@@ -273,11 +284,11 @@ fn halves_that_were_cut_find_each_other_again() {
         world.run_for(secs(20));
         for n in &a {
             assert!(
-                b.iter().all(|m| world.belief(*n, *m) == Some(State::Down)),
+                b.iter().all(|m| world.state_seen_by(*n, *m) == Some(State::Down)),
                 "{}",
                 world.describe()
             );
-            assert!(a.iter().all(|m| m == n || world.belief(*n, *m) == Some(State::Alive)));
+            assert!(a.iter().all(|m| m == n || world.state_seen_by(*n, *m) == Some(State::Alive)));
         }
         world.heal();
         let took = world.until("healed", secs(20), World::agrees);
@@ -286,7 +297,7 @@ fn halves_that_were_cut_find_each_other_again() {
 }
 
 #[test]
-fn storms_of_faults_end_in_agreement() {
+fn views_converge_after_random_faults() {
     sweep("storms_of_faults_end_in_agreement", 40, |seed| {
         let mut world = World::formed(seed, 7, lan());
         let mut rng = Rng::from_seed(seed ^ 0x5eed);
@@ -333,27 +344,27 @@ fn storms_of_faults_end_in_agreement() {
 }
 
 #[test]
-fn a_slow_node_is_not_taken_for_dead() {
+fn a_slow_node_is_not_marked_down() {
     sweep("a_slow_node_is_not_taken_for_dead", 10, |seed| {
         let mut world = World::formed(seed, 16, lan());
         world.slow.insert(3, ms(300));
         world.slow.insert(7, ms(250));
         world.run_for(secs(60));
-        no_verdicts(&world);
+        assert_none_down(&world);
     });
 }
 
 #[test]
-fn metadata_reaches_everybody() {
+fn metadata_reaches_all_members() {
     let mut world = World::formed(3, 32, lan());
     let mut meta = world.nodes[&5].swim.meta().as_ref().clone();
     meta.draining = true;
     meta.roles.insert("web".to_owned());
     world.input(5, Input::Meta(meta.clone()));
-    let took = world.until("everybody knows", secs(5), |w| {
+    let took = world.until("all members have the metadata", secs(5), |w| {
         w.up()
             .iter()
-            .all(|n| w.sightings(*n)[..].iter().any(|s| s.node.name == name(5) && *s.meta == meta))
+            .all(|n| w.snapshots(*n)[..].iter().any(|s| s.node.name == name(5) && *s.meta == meta))
     });
     assert!(took <= secs(1), "{took:?}");
 }
@@ -364,7 +375,7 @@ mod at_128_nodes {
     use super::*;
 
     #[test]
-    fn an_idle_node_sends_little_and_a_silent_one_is_down_everywhere_within_three_seconds() {
+    fn a_crash_is_detected_in_three_seconds_within_the_traffic_budget() {
         sweep("an_idle_node_sends_little", 2, |seed| {
             let mut world = World::formed(seed, 128, lan());
             world.run_for(secs(5));
@@ -372,18 +383,18 @@ mod at_128_nodes {
             world.run_for(secs(20));
             let rate = world.bytes_per_node_second(secs(20));
             assert!(rate < 500.0, "{rate} B/s");
-            no_verdicts(&world);
+            assert_none_down(&world);
             world.run_for(ms(seed * 331 % 1_000));
             world.crash(64);
             let took = detection(&mut world, 64, secs(10));
             println!("seed {seed}: idle {rate:.0} B/s per node, last observer after {took:?}");
             assert!(took < secs(3), "took {took:?}");
-            no_verdicts_but_about(&world, &[64]);
+            assert_only_down(&world, &[64]);
         });
     }
 
     #[test]
-    fn a_quarter_of_datagrams_lost_kills_nobody_and_hides_no_death() {
+    fn only_a_crashed_node_is_down_at_25_percent_datagram_loss() {
         sweep("a_quarter_of_datagrams_lost", 1, |seed| {
             let mut world = World::formed(seed, 128, lan());
             // Datagrams only: the control channel would hide most of the loss.
@@ -392,11 +403,11 @@ mod at_128_nodes {
             world.clear_records();
             world.run_for(secs(60));
             let rate = world.bytes_per_node_second(secs(60));
-            no_verdicts(&world);
+            assert_none_down(&world);
             world.crash(64);
             let took = detection(&mut world, 64, secs(20));
             println!("seed {seed}: {rate:.0} B/s per node, last observer after {took:?}");
-            no_verdicts_but_about(&world, &[64]);
+            assert_only_down(&world, &[64]);
         });
     }
 }

@@ -227,7 +227,7 @@ async fn callers_rate(
                 let mut count = 0_u64;
                 while !count.is_multiple_of(64) || clock.now() - begin < lasts {
                     let echoed = rpc.call(&peer, ECHO, &caller, Duration::from_secs(5)).await?;
-                    assert_eq!(echoed, caller, "a reply for somebody else");
+                    assert_eq!(echoed, caller, "the reply belongs to another caller");
                     count += 1;
                 }
                 Ok::<_, Failure>(count)

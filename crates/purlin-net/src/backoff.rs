@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_grow_to_the_maximum_and_start_over_after_a_success() {
+    fn delays_grow_to_the_maximum_until_reset() {
         let reconnect = Reconnect::default();
         let mut backoff = Backoff::new(reconnect);
         let mut rng = Rng::from_seed(1);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_do_not_come_back_in_step() {
+    fn reconnect_delays_differ_between_nodes() {
         let delay = |seed| Backoff::new(Reconnect::default()).next_delay(&mut Rng::from_seed(seed));
         let distinct: std::collections::BTreeSet<_> = (0..100).map(delay).collect();
         assert!(distinct.len() > 90);

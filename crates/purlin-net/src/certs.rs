@@ -29,7 +29,7 @@ use x509::AuthorityName;
 
 mod x509;
 
-pub(crate) use x509::pem_fault;
+pub(crate) use x509::describe_pem_error;
 pub use x509::{CertificateSummary, date};
 
 /// Why a certificate or key cannot be made, read or written.
@@ -46,7 +46,7 @@ pub enum CertError {
     },
     /// A key file is readable by users other than its owner. Generate a new key, or `chmod 600` the
     /// file if you are sure that no other user has read it.
-    #[error("key {} has mode {mode:o}; others can read it, expected 600, or 640 for a file of root", path.display())]
+    #[error("key {} has mode {mode:o}; other users can read it: set mode 600, or 640 if root owns the file", path.display())]
     KeyReadable {
         /// The path of the file.
         path: PathBuf,
@@ -226,7 +226,7 @@ impl Authority {
             [name] => NodeName::parse(name).map_err(|error| CertError::Issue(error.to_string()))?,
             names => {
                 let names = names.len();
-                let why = format!("a node's certificate has one DNS name, this one has {names}");
+                let why = format!("a node certificate must have one DNS name, found {names}");
                 return Err(CertError::Issue(why));
             }
         };
@@ -253,18 +253,18 @@ fn signing_key(pem: &str) -> Result<KeyPair, String> {
         Ok(_) => Err("the private key in it is not PKCS #8: convert it with \
                       `openssl pkcs8 -topk8 -nocrypt`"
             .to_owned()),
-        Err(error) => Err(private_key_fault(pem, &error)),
+        Err(error) => Err(describe_key_error(pem, &error)),
     }
 }
 
 /// Describes why a PEM private key cannot be read, without quoting the key.
-pub(crate) fn private_key_fault(pem: &str, error: &pem::Error) -> String {
+pub(crate) fn describe_key_error(pem: &str, error: &pem::Error) -> String {
     if pem.contains("-----BEGIN ENCRYPTED PRIVATE KEY-----") {
         return "the private key in it needs a passphrase: store it without one, \
                 with `openssl pkcs8 -topk8 -nocrypt`"
             .to_owned();
     }
-    pem_fault(error).to_owned()
+    describe_pem_error(error).to_owned()
 }
 
 fn authority_params(cluster: &str) -> CertificateParams {
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn timeless_certificates_are_valid_in_any_year_and_of_one_length() {
+    fn timeless_certificates_are_interchangeable_between_simulations() {
         let authority = Authority::timeless(&ClusterName::parse("sim").unwrap()).unwrap();
         let issue = || {
             let name = NodeName::parse("n1").unwrap();
@@ -438,7 +438,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn keys_are_private_and_a_readable_one_is_refused() {
+    fn a_key_file_must_be_private() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         shop().store(dir.path()).unwrap();

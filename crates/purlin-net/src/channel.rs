@@ -155,7 +155,8 @@ impl ChannelSpec {
     /// their own. Their backlogs hold at most 120 MiB for a peer that reads nothing.
     #[must_use]
     pub fn built_in() -> Vec<Self> {
-        let named = |name| Self::named(ChannelName::parse(name).expect("a literal that fits"));
+        let named =
+            |name| Self::named(ChannelName::parse(name).expect("built-in channel names are valid"));
         vec![
             Self { priority: Priority::High, ..named("control") },
             named("rpc"),
@@ -176,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_short_and_lower_case() {
+    fn invalid_channel_names_are_rejected() {
         assert_eq!(ChannelName::parse("my-lane-2").unwrap().as_str(), "my-lane-2");
         for bad in ["", "Upper", "under_score", &"x".repeat(33)] {
             assert!(ChannelName::parse(bad).is_err(), "{bad}");

@@ -115,7 +115,7 @@ impl TransportConfig {
             |field: &str, why: String| Err(BindError::Config { field: field.to_owned(), why });
         let frame_max = self.limits.frame_bytes_max;
         if !(FRAME_BYTES_LEAST..=16 << 20).contains(&frame_max) {
-            let why = format!("{frame_max} is not {FRAME_BYTES_LEAST} to 16777216");
+            let why = format!("{frame_max} is outside {FRAME_BYTES_LEAST} to 16777216");
             return wrong("limits.frame_bytes_max", why);
         }
         if self.keep_alive.silent_after < 3 * self.keep_alive.interval {
@@ -143,7 +143,7 @@ impl TransportConfig {
                 return wrong("channels", format!("`{}` occurs twice", spec.name));
             }
             if !(1..=16).contains(&spec.parallelism) {
-                let why = format!("{} is not 1 to 16", spec.parallelism);
+                let why = format!("{} is outside 1 to 16", spec.parallelism);
                 return wrong(&field("parallelism"), why);
             }
             if spec.credit_bytes < 1024 {

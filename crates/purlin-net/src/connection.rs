@@ -20,16 +20,16 @@ use tokio::sync::Notify;
 
 use crate::{
     channel::ChannelId,
-    environment::{Surroundings, nanos},
+    environment::{Environment, nanos},
     error::{Bound, Cause, SendError},
     fault::{Direction, Lane},
-    frame::{Farewell, Kind, ServiceId},
+    frame::{CloseReason, Kind, ServiceId},
     handshake::Window,
     link::ConnectionNumber,
     network::WriteHalf,
-    outbox::{Bounds, Outbox, Refused, Sent, Step, Urgency},
+    outbox::{AppendError, Bounds, Outbox, SendCounts, Urgency, WriteAction},
     payload::PayloadBuf,
-    tls::{Session, Written},
+    tls::{Session, WriteStatus},
 };
 
 /// The owner of a connection, which is notified once when the connection closes.
@@ -38,7 +38,7 @@ pub(crate) trait CloseObserver: Send + Sync {
 }
 
 #[derive(Debug)]
-pub(crate) struct Wire {
+pub(crate) struct TlsSocket {
     session: Mutex<Session>,
     socket: WriteHalf,
     number: ConnectionNumber,
@@ -52,15 +52,15 @@ pub(crate) struct Connection {
     pub(crate) channel: ChannelId,
     pub(crate) index: u8,
     observer: Weak<dyn CloseObserver>,
-    around: Arc<Surroundings>,
+    env: Arc<Environment>,
     outbox: Mutex<Outbox>,
-    wire: OnceLock<Wire>,
+    wire: OnceLock<TlsSocket>,
     turn_bytes: usize,
     /// Wakes the flusher.
     flush: Notify,
     /// Wakes senders that wait for backlog space or credit.
-    room: Notify,
-    /// The number of senders waiting on `room`. The writer skips the notification when it is zero.
+    capacity: Notify,
+    /// The number of senders waiting on `capacity`. The writer skips the notification when it is zero.
     waiting: AtomicU64,
     /// Payload bytes we allow the peer to have outstanding.
     credit_bytes: u64,
@@ -71,9 +71,9 @@ pub(crate) struct Connection {
     pub(crate) received_frames: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     /// When data was last received, in nanoseconds on the monotonic clock.
-    heard_at: AtomicU64,
+    last_received_at: AtomicU64,
     pinged_at: AtomicU64,
-    delayed: Mutex<VecDeque<Delayed>>,
+    delayed: Mutex<VecDeque<DelayedMessage>>,
     /// Set while the reader delivers frames. It does not read the socket then, so the keepalive
     /// must not time out.
     is_delivering: AtomicBool,
@@ -90,14 +90,14 @@ impl std::fmt::Debug for Connection {
 }
 
 #[derive(Debug)]
-struct Delayed {
+struct DelayedMessage {
     due: Instant,
     service: ServiceId,
     payload: Vec<u8>,
 }
 
 /// The result of one call to `write_turn`.
-enum Turn {
+enum WriteResult {
     /// All pending bytes were written.
     Idle,
     /// Bytes remain; the flusher task writes them.
@@ -116,11 +116,11 @@ impl Connection {
         channel: ChannelId,
         index: u8,
         observer: Weak<dyn CloseObserver>,
-        around: Arc<Surroundings>,
+        env: Arc<Environment>,
         bounds: Bounds,
         turn_bytes: usize,
     ) -> Arc<Self> {
-        let now = nanos(around.clock.now());
+        let now = nanos(env.clock.now());
         Arc::new_cyclic(|me| Self {
             me: Weak::clone(me),
             id,
@@ -128,19 +128,19 @@ impl Connection {
             channel,
             index,
             observer,
-            around,
+            env,
             outbox: Mutex::new(Outbox::new(bounds)),
             wire: OnceLock::new(),
             turn_bytes,
             flush: Notify::new(),
-            room: Notify::new(),
+            capacity: Notify::new(),
             waiting: AtomicU64::new(0),
             credit_bytes: bounds.credit_bytes,
             consumed_bytes: AtomicU64::new(0),
             outstanding_bytes: AtomicU64::new(0),
             received_frames: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
-            heard_at: AtomicU64::new(now),
+            last_received_at: AtomicU64::new(now),
             pinged_at: AtomicU64::new(now),
             delayed: Mutex::new(VecDeque::new()),
             is_delivering: AtomicBool::new(false),
@@ -157,21 +157,21 @@ impl Connection {
         number: ConnectionNumber,
         theirs: Window,
     ) {
-        self.heard_at.store(nanos(self.around.clock.now()), Ordering::Relaxed);
+        self.last_received_at.store(nanos(self.env.clock.now()), Ordering::Relaxed);
         let has_more = session.wants_write();
-        let wire = Wire { session: Mutex::new(session), socket, number };
-        self.wire.set(wire).expect("a connection gets one socket in its life");
+        let wire = TlsSocket { session: Mutex::new(session), socket, number };
+        self.wire.set(wire).expect("a connection is attached to a socket only once");
         let step = self.outbox.lock().attach(theirs);
-        if step != Step::Done {
+        if step != WriteAction::Done {
             self.flush.notify_one();
         } else if has_more {
-            self.push_own(|outbox| outbox.wake_for_session());
+            self.push_control(|outbox| outbox.wake_for_session());
         }
     }
 
-    fn push_own(&self, append: impl FnOnce(&mut Outbox) -> Step) {
+    fn push_control(&self, append: impl FnOnce(&mut Outbox) -> WriteAction) {
         let step = append(&mut self.outbox.lock());
-        self.follow(step);
+        self.perform(step);
     }
 
     pub(crate) fn number(&self) -> Option<ConnectionNumber> {
@@ -194,7 +194,7 @@ impl Connection {
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
-        if self.around.faults.is_active() || self.has_delayed.load(Ordering::Relaxed) {
+        if self.env.faults.is_active() || self.has_delayed.load(Ordering::Relaxed) {
             return self.send_through_faults(service, urgency, write);
         }
         self.send_now(service, urgency, write)
@@ -210,106 +210,108 @@ impl Connection {
         let appended = self.outbox.lock().append(service, urgency, write);
         match appended {
             Ok(step) => {
-                self.follow(step);
+                self.perform(step);
                 Ok(())
             }
             Err(refused) => Err(self.send_error(refused)),
         }
     }
 
-    fn send_error(&self, refused: Refused) -> SendError {
+    fn send_error(&self, refused: AppendError) -> SendError {
         match refused {
-            Refused::Full { bound, bytes, max } => SendError::Full { bound, bytes, max },
-            Refused::TooLarge { bytes, max } => SendError::TooLarge { bytes, max },
-            Refused::Encode(text) => SendError::Encode(text),
-            Refused::Closed(cause) => SendError::NotConnected { peer: self.node.clone(), cause },
+            AppendError::Full { bound, bytes, max } => SendError::Full { bound, bytes, max },
+            AppendError::TooLarge { bytes, max } => SendError::TooLarge { bytes, max },
+            AppendError::Encode(text) => SendError::Encode(text),
+            AppendError::Closed(cause) => {
+                SendError::NotConnected { peer: self.node.clone(), cause }
+            }
         }
     }
 
     /// Waits until `bound` is no longer full, at most until `deadline`.
-    pub(crate) async fn wait_for_room(
+    pub(crate) async fn wait_for_capacity(
         &self,
         bound: Bound,
         deadline: Deadline,
     ) -> Result<(), SendError> {
         let remaining =
-            deadline.remaining(self.around.clock.now()).ok_or(SendError::Deadline { bound })?;
-        let room = self.room.notified();
-        tokio::pin!(room);
-        room.as_mut().enable();
+            deadline.remaining(self.env.clock.now()).ok_or(SendError::Deadline { bound })?;
+        let capacity = self.capacity.notified();
+        tokio::pin!(capacity);
+        capacity.as_mut().enable();
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _leave = Leave(&self.waiting);
+        let _guard = WaiterGuard(&self.waiting);
         {
             let outbox = self.outbox.lock();
-            let has_room = match bound {
+            let has_capacity = match bound {
                 Bound::Credit => outbox.credit_left() > 0,
-                Bound::Backlog => outbox.has_room(),
+                Bound::Backlog => outbox.has_capacity(),
             };
-            if has_room || outbox.closed().is_some() {
+            if has_capacity || outbox.closed().is_some() {
                 return Ok(());
             }
         }
-        tokio::time::timeout(remaining, room)
+        tokio::time::timeout(remaining, capacity)
             .await
             .map_err(|_elapsed| SendError::Deadline { bound })
     }
 
     #[inline]
-    fn follow(&self, step: Step) {
+    fn perform(&self, step: WriteAction) {
         match step {
-            Step::Done => {}
-            Step::Wake => self.flush.notify_one(),
-            Step::Write => self.write_from_here(),
+            WriteAction::Done => {}
+            WriteAction::Wake => self.flush.notify_one(),
+            WriteAction::Write => self.write_inline(),
         }
     }
 
-    fn write_from_here(&self) {
+    fn write_inline(&self) {
         match self.write_turn() {
-            Turn::Idle => {}
-            Turn::More | Turn::Blocked => self.flush.notify_one(),
-            Turn::Failed(cause) => self.close(cause, None),
+            WriteResult::Idle => {}
+            WriteResult::More | WriteResult::Blocked => self.flush.notify_one(),
+            WriteResult::Failed(cause) => self.close(cause, None),
         }
     }
 
     /// Writes until nothing is pending, the socket is full, or `turn_bytes` have been written. The
     /// caller must be the active writer.
-    fn write_turn(&self) -> Turn {
+    fn write_turn(&self) -> WriteResult {
         let wire = self.wire.get().expect("there is no writer before the socket");
         let mut session = wire.session.lock();
         let mut socket = wire.socket.writer();
         let mut written = 0;
         loop {
             match session.write_to(&mut socket) {
-                Ok(Written::All) => {}
-                Ok(Written::Blocked) => {
+                Ok(WriteStatus::All) => {}
+                Ok(WriteStatus::Blocked) => {
                     self.outbox.lock().block(session.batch_left());
-                    self.tell_room();
-                    return Turn::Blocked;
+                    self.notify_capacity();
+                    return WriteResult::Blocked;
                 }
-                Err(error) => return Turn::Failed(Cause::of_io(&error)),
+                Err(error) => return WriteResult::Failed(Cause::of_io(&error)),
             }
             let mut outbox = self.outbox.lock();
             if written >= self.turn_bytes && outbox.has_pending() {
-                outbox.give_way(0);
+                outbox.yield_turn(0);
                 drop(outbox);
-                self.tell_room();
-                return Turn::More;
+                self.notify_capacity();
+                return WriteResult::More;
             }
             if !outbox.take(&mut session.batch) {
                 drop(outbox);
                 if written > 0 {
-                    self.tell_room();
+                    self.notify_capacity();
                 }
-                return Turn::Idle;
+                return WriteResult::Idle;
             }
             written += session.batch.len();
         }
     }
 
     #[inline]
-    fn tell_room(&self) {
+    fn notify_capacity(&self) {
         if self.waiting.load(Ordering::Relaxed) > 0 {
-            self.room.notify_waiters();
+            self.capacity.notify_waiters();
         }
     }
 
@@ -328,9 +330,9 @@ impl Connection {
             }
             loop {
                 match self.write_turn() {
-                    Turn::Idle => break,
-                    Turn::More => tokio::task::yield_now().await,
-                    Turn::Blocked => {
+                    WriteResult::Idle => break,
+                    WriteResult::More => tokio::task::yield_now().await,
+                    WriteResult::Blocked => {
                         let wire = self.wire.get().expect("there is no writer before the socket");
                         tokio::select! {
                             // Here a `flush` notification only means that the connection may have
@@ -342,7 +344,7 @@ impl Connection {
                             () = self.flush.notified() => {}
                         }
                     }
-                    Turn::Failed(cause) => return self.close(cause, None),
+                    WriteResult::Failed(cause) => return self.close(cause, None),
                 }
                 if self.is_closed() {
                     return;
@@ -359,11 +361,11 @@ impl Connection {
         let wire = self.wire.get().expect("there is no reader before the socket");
         let mut session = wire.session.lock();
         let end = session.receive(records, plain);
-        let answers = session.wants_control_write();
+        let has_output = session.wants_control_write();
         drop(session);
-        if answers {
+        if has_output {
             // TLS has a key update or an alert to send; the writer sends it.
-            self.push_own(Outbox::wake_for_session);
+            self.push_control(Outbox::wake_for_session);
         }
         end.map_err(|error| Cause::Tls(error.to_string()))
     }
@@ -378,16 +380,16 @@ impl Connection {
     }
 
     pub(crate) fn uncork(&self, messages: usize) {
-        if self.is_delivering.swap(false, Ordering::Relaxed) && !self.around.faults.is_active() {
-            self.heard();
+        if self.is_delivering.swap(false, Ordering::Relaxed) && !self.env.faults.is_active() {
+            self.record_received();
         }
         let step = self.outbox.lock().uncork(messages);
-        self.follow(step);
+        self.perform(step);
     }
 
     /// Records that data arrived now. The keepalive timeout counts from this time.
-    pub(crate) fn heard(&self) {
-        self.heard_at.store(nanos(self.around.clock.now()), Ordering::Relaxed);
+    pub(crate) fn record_received(&self) {
+        self.last_received_at.store(nanos(self.env.clock.now()), Ordering::Relaxed);
     }
 
     /// Counts a received message against the peer's credit. Returns `false` if the peer exceeds its
@@ -410,30 +412,30 @@ impl Connection {
             return;
         }
         self.outstanding_bytes.fetch_sub(all, Ordering::Relaxed);
-        self.push_own(|outbox| {
-            outbox.append_own(Kind::Credit, ServiceId(0), &all.to_le_bytes(), Urgency::Batch)
+        self.push_control(|outbox| {
+            outbox.append_control(Kind::Credit, ServiceId(0), &all.to_le_bytes(), Urgency::Batch)
         });
     }
 
     /// Applies `bytes` of credit returned by the peer. Returns `false` if that is more than was
     /// outstanding.
     pub(crate) fn on_credit(&self, bytes: u64) -> bool {
-        let fits = self.outbox.lock().give_back(bytes);
-        self.tell_room();
+        let fits = self.outbox.lock().return_credit(bytes);
+        self.notify_capacity();
         fits
     }
 
-    pub(crate) fn send_own(&self, kind: Kind, service: ServiceId, payload: &[u8]) {
-        if self.own_is_lost() {
+    pub(crate) fn send_control(&self, kind: Kind, service: ServiceId, payload: &[u8]) {
+        if self.is_control_frame_dropped() {
             return;
         }
-        self.push_own(|outbox| outbox.append_own(kind, service, payload, Urgency::Batch));
+        self.push_control(|outbox| outbox.append_control(kind, service, payload, Urgency::Batch));
     }
 
     /// Whether a fault rule drops an outgoing control frame, such as a ping.
-    fn own_is_lost(&self) -> bool {
-        let (faults, lane) = (&self.around.faults, Lane::Channel(self.channel));
-        faults.is_active() && faults.fate(&self.node.name, lane, Direction::Outgoing).lost
+    fn is_control_frame_dropped(&self) -> bool {
+        let (faults, lane) = (&self.env.faults, Lane::Channel(self.channel));
+        faults.is_active() && faults.effects(&self.node.name, lane, Direction::Outgoing).lost
     }
 
     /// Runs one keepalive check. Sends a ping every `interval`, and closes the connection if
@@ -442,29 +444,29 @@ impl Connection {
         if !self.is_open() {
             return;
         }
-        let quiet_for = since(now, &self.heard_at);
-        if quiet_for >= silent_after && !self.is_delivering.load(Ordering::Relaxed) {
-            self.around.counters.silent(1);
+        let idle_for = since(now, &self.last_received_at);
+        if idle_for >= silent_after && !self.is_delivering.load(Ordering::Relaxed) {
+            self.env.counters.silent(1);
             self.close(Cause::Silent, None);
             return;
         }
         if since(now, &self.pinged_at) >= interval {
             self.pinged_at.store(nanos(now), Ordering::Relaxed);
-            if self.own_is_lost() {
+            if self.is_control_frame_dropped() {
                 return;
             }
-            self.push_own(|outbox| {
+            self.push_control(|outbox| {
                 let sent_at = nanos(now).to_le_bytes();
-                outbox.append_own(Kind::Ping, ServiceId(0), &sent_at, Urgency::Now)
+                outbox.append_control(Kind::Ping, ServiceId(0), &sent_at, Urgency::Now)
             });
         }
     }
 
     /// Closes the connection and notifies the services and the `Peer`. Unwritten bytes are dropped
-    /// and counted. Only the first cause is kept. A `farewell` is sent to the peer as the reason.
-    pub(crate) fn close(&self, cause: Cause, farewell: Option<Farewell>) {
-        if let (Some(farewell), Some(wire)) = (farewell, self.wire.get()) {
-            self.say_goodbye(wire, farewell);
+    /// and counted. Only the first cause is kept. A `reason` is sent to the peer as the reason.
+    pub(crate) fn close(&self, cause: Cause, reason: Option<CloseReason>) {
+        if let (Some(reason), Some(wire)) = (reason, self.wire.get()) {
+            self.send_goodbye(wire, reason);
         }
         let (lost, first) = {
             let mut outbox = self.outbox.lock();
@@ -474,12 +476,12 @@ impl Connection {
         if !first {
             return;
         }
-        self.around.counters.bytes_lost(lost as u64);
+        self.env.counters.bytes_lost(lost as u64);
         self.flush.notify_one();
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
         self.delayed.lock().clear();
         if let Some(wire) = self.wire.get() {
-            let how = match farewell {
+            let how = match reason {
                 // The peer closes after reading the goodbye frame. A full shutdown here could reset
                 // the connection before that.
                 Some(_) => std::net::Shutdown::Write,
@@ -487,7 +489,7 @@ impl Connection {
             };
             // Ignore errors: the socket may already be closed.
             drop(wire.socket.shutdown(how));
-            if farewell.is_some() {
+            if reason.is_some() {
                 self.linger();
             }
         }
@@ -510,9 +512,9 @@ impl Connection {
         });
     }
 
-    fn say_goodbye(&self, wire: &Wire, farewell: Farewell) {
+    fn send_goodbye(&self, wire: &TlsSocket, reason: CloseReason) {
         let mut frame = Vec::new();
-        crate::frame::append(&mut frame, Kind::Goodbye, ServiceId(0), 0, &[farewell as u8]);
+        crate::frame::append(&mut frame, Kind::Goodbye, ServiceId(0), 0, &[reason as u8]);
         // Best effort, queued after the writer's current batch. A peer that does not receive the
         // frame sees a reset.
         let Some(mut session) = wire.session.try_lock_for(Duration::from_millis(5)) else {
@@ -520,7 +522,7 @@ impl Connection {
         };
         session.push(&frame);
         let mut socket = wire.socket.writer();
-        if matches!(session.write_to(&mut socket), Ok(Written::All)) {
+        if matches!(session.write_to(&mut socket), Ok(WriteStatus::All)) {
             session.push_close_notify();
             drop(session.write_to(&mut socket));
         }
@@ -533,13 +535,13 @@ impl Connection {
         write: impl FnOnce(&mut PayloadBuf<'_>),
     ) -> Result<(), SendError> {
         let lane = Lane::Channel(self.channel);
-        let fate = self.around.faults.fate(&self.node.name, lane, Direction::Outgoing);
-        if fate.lost {
-            self.around.counters.faults_lost(1);
+        let effects = self.env.faults.effects(&self.node.name, lane, Direction::Outgoing);
+        if effects.lost {
+            self.env.counters.faults_lost(1);
             return Ok(());
         }
         let mut delayed = self.delayed.lock();
-        if fate.delay.is_zero() && !fate.doubled && delayed.is_empty() {
+        if effects.delay.is_zero() && !effects.duplicated && delayed.is_empty() {
             drop(delayed);
             return self.send_now(service, urgency, write);
         }
@@ -554,15 +556,15 @@ impl Connection {
         if held + payload.len() > max {
             return Err(SendError::Full { bound: Bound::Backlog, bytes: held, max });
         }
-        let now = self.around.clock.now();
+        let now = self.env.clock.now();
         // Preserve order: a message is never due before an earlier delayed message.
-        let due = delayed.back().map_or(now, |last| last.due.max(now)).max(now + fate.delay);
+        let due = delayed.back().map_or(now, |last| last.due.max(now)).max(now + effects.delay);
         let was_empty = delayed.is_empty();
         self.has_delayed.store(true, Ordering::Relaxed);
-        if fate.doubled {
-            delayed.push_back(Delayed { due, service, payload: payload.clone() });
+        if effects.duplicated {
+            delayed.push_back(DelayedMessage { due, service, payload: payload.clone() });
         }
-        delayed.push_back(Delayed { due, service, payload });
+        delayed.push_back(DelayedMessage { due, service, payload });
         drop(delayed);
         if was_empty && let Some(me) = self.me.upgrade() {
             tokio::spawn(me.delay_loop());
@@ -573,19 +575,20 @@ impl Connection {
     /// Releases delayed messages when they are due; ends when none is left.
     pub(crate) async fn delay_loop(self: Arc<Self>) {
         loop {
-            let now = self.around.clock.now();
+            let now = self.env.clock.now();
             let wait = {
                 let mut delayed = self.delayed.lock();
                 while let Some(message) = delayed.front()
                     && message.due <= now
                 {
-                    let message = delayed.pop_front().expect("there is a front");
+                    let message =
+                        delayed.pop_front().expect("the loop checked that the queue is not empty");
                     // Drop the message if the outbox is full, as a congested network would.
                     if self
                         .send_now(message.service, Urgency::Batch, |p| p.put(&message.payload))
                         .is_err()
                     {
-                        self.around.counters.faults_lost(1);
+                        self.env.counters.faults_lost(1);
                     }
                 }
                 self.has_delayed.store(!delayed.is_empty(), Ordering::Relaxed);
@@ -598,7 +601,7 @@ impl Connection {
         }
     }
 
-    pub(crate) fn sent(&self) -> Sent {
+    pub(crate) fn sent(&self) -> SendCounts {
         self.outbox.lock().sent()
     }
 
@@ -607,14 +610,14 @@ impl Connection {
         (outbox.backlog_bytes() as u64, outbox.credit_left())
     }
 
-    pub(crate) fn around(&self) -> &Arc<Surroundings> {
-        &self.around
+    pub(crate) fn env(&self) -> &Arc<Environment> {
+        &self.env
     }
 }
 
-struct Leave<'a>(&'a AtomicU64);
+struct WaiterGuard<'a>(&'a AtomicU64);
 
-impl Drop for Leave<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -19,18 +19,18 @@ use crate::{
 };
 
 /// How often the files are polled. They are small: reading them takes about 50 µs.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Files that belong together and are read again when they have changed.
 #[derive(Debug)]
-struct Watched {
+struct ChangeDetector {
     /// The fingerprint at the last load, successful or not.
     taken: Fingerprint,
     /// The fingerprint at the last poll.
     seen: Fingerprint,
 }
 
-impl Watched {
+impl ChangeDetector {
     fn new(taken: Fingerprint) -> Self {
         Self { taken, seen: taken }
     }
@@ -38,7 +38,7 @@ impl Watched {
     /// Whether to reload: the files changed since the last load and were the same in two
     /// consecutive polls. The wait is needed because a certificate and its key are not written
     /// atomically.
-    fn look(&mut self, found: Fingerprint) -> bool {
+    fn should_reload(&mut self, found: Fingerprint) -> bool {
         let has_settled = found == self.seen;
         self.seen = found;
         let is_due = has_settled && found != self.taken;
@@ -53,8 +53,8 @@ impl Watched {
 /// two concurrent reloads reads the newer content.
 #[derive(Debug)]
 struct WatchedFiles {
-    tls: Option<Watched>,
-    gossip: Option<Watched>,
+    tls: Option<ChangeDetector>,
+    gossip: Option<ChangeDetector>,
 }
 
 /// Reloads the credentials of one transport.
@@ -76,8 +76,8 @@ impl Reloader {
     ) -> Self {
         let (tls, gossip_keys) = (config.tls.clone(), config.gossip_keys.clone());
         let files = Mutex::new(WatchedFiles {
-            tls: tls.fingerprint().map(Watched::new),
-            gossip: gossip_keys.fingerprint().map(Watched::new),
+            tls: tls.fingerprint().map(ChangeDetector::new),
+            gossip: gossip_keys.fingerprint().map(ChangeDetector::new),
         });
         Self { files, node: config.node.clone(), tls, gossip_keys, datagrams, clock }
     }
@@ -91,7 +91,7 @@ impl Reloader {
     /// Reloads the files whenever they change, until the future is dropped.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let reloader = Arc::clone(&self);
             // File reads can block on a slow disk.
             if tokio::task::spawn_blocking(move || reloader.reload_changed()).await.is_err() {
@@ -104,17 +104,20 @@ impl Reloader {
     fn reload_changed(&self) {
         let report = |reloaded: Result<(), CertError>| {
             if let Err(error) = reloaded {
-                tracing::warn!(%error, "a changed file is not used; what was read before stays in force");
+                tracing::warn!(%error, "a changed file is not used because it is invalid; the previous credentials stay in use");
             }
         };
         let mut files = self.files.lock();
         if let Some(watched) = &mut files.tls
-            && self.tls.fingerprint_of_files().is_some_and(|found| watched.look(found))
+            && self.tls.fingerprint_of_files().is_some_and(|found| watched.should_reload(found))
         {
             report(self.reload_tls());
         }
         if let Some(watched) = &mut files.gossip
-            && self.gossip_keys.fingerprint_of_file().is_some_and(|found| watched.look(found))
+            && self
+                .gossip_keys
+                .fingerprint_of_file()
+                .is_some_and(|found| watched.should_reload(found))
         {
             report(self.reload_gossip_keys());
         }
@@ -126,11 +129,11 @@ impl Reloader {
         let mut files = self.files.lock();
         let mut outcome = Ok(());
         if let Some(found) = self.tls.fingerprint_of_files() {
-            files.tls = Some(Watched::new(found));
+            files.tls = Some(ChangeDetector::new(found));
             outcome = self.reload_tls();
         }
         if let Some(found) = self.gossip_keys.fingerprint_of_file() {
-            files.gossip = Some(Watched::new(found));
+            files.gossip = Some(ChangeDetector::new(found));
             let gossip = self.reload_gossip_keys();
             outcome = outcome.and(gossip);
         }
@@ -150,7 +153,7 @@ impl Reloader {
     }
 
     fn reload_gossip_keys(&self) -> Result<(), CertError> {
-        let keys = self.gossip_keys.read_again()?;
+        let keys = self.gossip_keys.read_from_disk()?;
         tracing::info!(node = %self.node, keys = keys.count(), "gossip keys reloaded");
         self.datagrams.set_keys(&keys);
         Ok(())
@@ -165,10 +168,10 @@ mod tests {
     #[test]
     fn files_are_read_again_once_they_have_settled() {
         let [old, half, new] = ["old", "half", "new"].map(|text| Fingerprint::of([text]));
-        let mut watched = Watched::new(old);
-        let looks = [old, half, new, new, new, old, old];
+        let mut watched = ChangeDetector::new(old);
+        let polls = [old, half, new, new, new, old, old];
         assert_eq!(
-            looks.map(|found| watched.look(found)),
+            polls.map(|found| watched.should_reload(found)),
             [false, false, false, true, false, false, true]
         );
     }

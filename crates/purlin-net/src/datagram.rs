@@ -28,15 +28,15 @@ use purlin_core::{ClusterName, NodeId, Rng};
 
 use crate::{
     certs::{self, CertError},
-    environment::Surroundings,
+    environment::Environment,
     fault::{Direction, Lane},
     fingerprint::Fingerprint,
+    log_once::LogOnce,
     network::DatagramSocket,
-    reports::Reports,
 };
 
 use self::{
-    replay::{ReplayGuard, Seen},
+    replay::{ReplayCheck, ReplayGuard},
     seal::{GossipKey, Opener, Sealer, UnsealError},
 };
 
@@ -113,7 +113,7 @@ impl GossipKeys {
     }
 
     /// Reads the key file again. Returns the current keys if they did not come from a file.
-    pub(crate) fn read_again(&self) -> Result<Self, CertError> {
+    pub(crate) fn read_from_disk(&self) -> Result<Self, CertError> {
         match &self.file {
             Some((path, _)) => Self::from_file(path),
             None => Ok(self.clone()),
@@ -144,7 +144,7 @@ impl GossipKeys {
         let mut key = [0; 32];
         ring::rand::SystemRandom::new()
             .fill(&mut key)
-            .expect("the operating system gives randomness after boot");
+            .expect("the operating system provides random bytes after boot");
         let mut text: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         text.push('\n');
         text
@@ -165,7 +165,7 @@ pub enum DatagramError {
     },
     /// The operating system rejected the datagram: its buffer is full or there is no route. The
     /// failure is counted; retry later.
-    #[error("the system did not send it: {0}")]
+    #[error("cannot send the datagram: {0}")]
     Unsent(String),
 }
 
@@ -177,12 +177,12 @@ pub struct Datagrams(Arc<Inner>);
 struct Inner {
     /// `None` once the transport is closed: the port is free then, however many clones are left.
     socket: ArcSwapOption<Box<dyn DatagramSocket>>,
-    around: Arc<Surroundings>,
+    env: Arc<Environment>,
     sealer: ArcSwap<Sealer>,
     /// The next packet number. Not reset when the key changes, so no number repeats under one key.
     counter: AtomicU64,
-    /// `Reports` holds the addresses already logged for sending datagrams under an unknown key.
-    opener: Mutex<(Opener, ReplayGuard, Reports<SocketAddr>)>,
+    /// `LogOnce` holds the addresses already logged for sending datagrams under an unknown key.
+    opener: Mutex<(Opener, ReplayGuard, LogOnce<SocketAddr>)>,
 }
 
 impl Datagrams {
@@ -191,7 +191,7 @@ impl Datagrams {
         node: NodeId,
         keys: &GossipKeys,
         socket: Box<dyn DatagramSocket>,
-        around: Arc<Surroundings>,
+        env: Arc<Environment>,
         rng: &mut Rng,
     ) -> Self {
         let salt = rng.next_u64().to_le_bytes();
@@ -200,11 +200,11 @@ impl Datagrams {
             opener: Mutex::new((
                 Opener::new(keys.keys.clone(), cluster.clone(), node),
                 ReplayGuard::new(),
-                Reports::default(),
+                LogOnce::default(),
             )),
             counter: AtomicU64::new(0),
             socket: ArcSwapOption::from_pointee(socket),
-            around,
+            env,
         }))
     }
 
@@ -222,7 +222,7 @@ impl Datagrams {
     /// Seals `payload` for `to` and sends it to `addr`. Does not wait: a full system buffer is an
     /// error.
     ///
-    /// # Units and limits
+    /// # Limits
     /// At most [`DATAGRAM_PAYLOAD_BYTES_MAX`] bytes.
     ///
     /// # Errors
@@ -238,19 +238,19 @@ impl Datagrams {
         let inner = &self.0;
         let number = inner.counter.fetch_add(1, Ordering::Relaxed);
         let sealed = inner.sealer.load().seal(to, number, payload);
-        if inner.around.faults.is_active() {
-            let fate = inner.around.faults.fate(&to.name, Lane::Datagrams, Direction::Outgoing);
-            if fate.lost {
-                inner.around.counters.faults_lost(1);
+        if inner.env.faults.is_active() {
+            let effects = inner.env.faults.effects(&to.name, Lane::Datagrams, Direction::Outgoing);
+            if effects.lost {
+                inner.env.counters.faults_lost(1);
                 return Ok(());
             }
-            if fate.doubled {
+            if effects.duplicated {
                 self.put(&sealed, addr)?;
             }
-            if !fate.delay.is_zero() {
+            if !effects.delay.is_zero() {
                 let later = self.clone();
                 tokio::spawn(async move {
-                    tokio::time::sleep(fate.delay).await;
+                    tokio::time::sleep(effects.delay).await;
                     drop(later.put(&sealed, addr));
                 });
                 return Ok(());
@@ -267,11 +267,11 @@ impl Datagrams {
         };
         match sent {
             Ok(()) => {
-                self.0.around.counters.datagrams_sent(1);
+                self.0.env.counters.datagrams_sent(1);
                 Ok(())
             }
             Err(error) => {
-                self.0.around.counters.datagrams_unsent(1);
+                self.0.env.counters.datagrams_unsent(1);
                 Err(DatagramError::Unsent(error.to_string()))
             }
         }
@@ -302,11 +302,11 @@ impl Datagrams {
                 }
             };
             let Some((from, payload)) = self.open(addr, &mut buffer[..bytes]) else { continue };
-            let faults = &self.0.around.faults;
+            let faults = &self.0.env.faults;
             if faults.is_active()
-                && faults.fate(&from.name, Lane::Datagrams, Direction::Incoming).lost
+                && faults.effects(&from.name, Lane::Datagrams, Direction::Incoming).lost
             {
-                self.0.around.counters.faults_lost(1);
+                self.0.env.counters.faults_lost(1);
                 continue;
             }
             return (from, addr, payload);
@@ -314,8 +314,8 @@ impl Datagrams {
     }
 
     fn open(&self, addr: SocketAddr, sealed: &mut [u8]) -> Option<(NodeId, Bytes)> {
-        let counters = &self.0.around.counters;
-        let (opener, guard, reports) = &mut *self.0.opener.lock();
+        let counters = &self.0.env.counters;
+        let (opener, guard, logged) = &mut *self.0.opener.lock();
         let opened = match opener.open(sealed) {
             Ok(opened) => opened,
             Err(error) => {
@@ -323,7 +323,7 @@ impl Datagrams {
                     UnsealError::Malformed => counters.datagrams_malformed(1),
                     UnsealError::UnknownKey => {
                         counters.datagrams_unknown_key(1);
-                        if reports.is_due(addr) {
+                        if logged.is_due(addr) {
                             tracing::warn!(
                                 %addr,
                                 "datagrams from this address are sealed under a gossip key that this node does not have, so the two cannot probe each other: put the same keys into the `gossip.key_file` of all nodes"
@@ -335,17 +335,17 @@ impl Datagrams {
                 return None;
             }
         };
-        reports.worked(|reported| *reported == addr);
+        logged.clear_where(|reported| *reported == addr);
         match guard.check(&opened.sender, opened.salt, opened.number) {
-            Seen::New => {
+            ReplayCheck::New => {
                 counters.datagrams_received(1);
                 Some((opened.sender, Bytes::copy_from_slice(opened.payload)))
             }
-            Seen::Before => {
+            ReplayCheck::Before => {
                 counters.datagrams_replayed(1);
                 None
             }
-            Seen::Stale => {
+            ReplayCheck::Stale => {
                 counters.datagrams_stale(1);
                 None
             }
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_keys_parse_and_differ() {
+    fn generated_keys_parse() {
         assert!(GossipKeys::parse(&GossipKeys::generate()).is_ok());
         assert_ne!(GossipKeys::generate(), GossipKeys::generate());
     }

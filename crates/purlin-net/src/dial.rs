@@ -14,14 +14,14 @@ use crate::{
     error::Cause,
     event::PeerEvent,
     handshake::{
-        Acceptor, Answer, Capabilities, Confirm, HandshakeError, Hello, Purpose, Refusal,
+        Acceptor, Capabilities, Confirm, HandshakeError, Hello, HelloReply, Purpose, Refusal,
         RefusalCode, Welcome, Window,
     },
-    link::{ConnectionNumber, Order},
+    handshake_io::{HandshakeFailure, HandshakeIo},
+    link::{ConnectionNumber, LinkAction},
     network::Stream,
-    peer::{LinkSlot, Peer, Verdict},
-    shaking::{Broken, Shaking},
-    state::Inner,
+    peer::{LinkSlot, Peer, TieBreak},
+    state::TransportState,
 };
 
 /// Retry delays after a reset during the handshake. Right after a lost connection, such a reset
@@ -37,7 +37,7 @@ const QUICK_RETRIES: [Duration; 5] = [
 
 /// How a dial ended, when it did not fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Dialled {
+enum DialResult {
     /// The dialled connection is in use.
     Used,
     /// The peer's simultaneous dial won the tie-break.
@@ -60,20 +60,20 @@ pub struct Contact {
 }
 
 /// Keeps the control channel to an added peer up until the peer is removed.
-pub(crate) async fn maintain(owner: Weak<Inner>, peer: Peer) {
+pub(crate) async fn maintain(owner: Weak<TransportState>, peer: Peer) {
     let mut removal = peer.removal();
     tokio::select! {
         biased;
         _removed = removal.wait_for(|removed| *removed) => {}
-        () = keep_up(&owner, &peer) => {}
+        () = keep_connected(&owner, &peer) => {}
     }
 }
 
-async fn keep_up(owner: &Weak<Inner>, peer: &Peer) {
+async fn keep_connected(owner: &Weak<TransportState>, peer: &Peer) {
     let Some(slot) = peer.link(ChannelId::CONTROL, 0) else { return };
     let mut established = slot.established.subscribe();
     let mut quick = QUICK_RETRIES.iter();
-    peer.worth_dialling().await;
+    peer.wait_until_dialable().await;
     loop {
         if *established.borrow_and_update() {
             quick = QUICK_RETRIES.iter();
@@ -89,10 +89,10 @@ async fn keep_up(owner: &Weak<Inner>, peer: &Peer) {
             return;
         }
         let Some(now) = owner.upgrade().map(|transport| transport.now()) else { return };
-        let put_off = slot.put_off_for(now);
-        if !put_off.is_zero() {
+        let postpone = slot.postponed_for(now);
+        if !postpone.is_zero() {
             // An incoming connection ends the wait.
-            drop(timeout(put_off, established.wait_for(|up| *up)).await);
+            drop(timeout(postpone, established.wait_for(|up| *up)).await);
             continue;
         }
         slot.set_dialling(true);
@@ -102,9 +102,9 @@ async fn keep_up(owner: &Weak<Inner>, peer: &Peer) {
             continue;
         }
         let pause = match dialled {
-            Ok(Dialled::Used) => continue,
+            Ok(DialResult::Used) => continue,
             // The peer's confirmation is on its way.
-            Ok(Dialled::Lost) => Duration::from_millis(500),
+            Ok(DialResult::Lost) => Duration::from_millis(500),
             Err(Cause::Reset) if let Some(pause) = quick.next() => *pause,
             Err(cause) => {
                 let Some(transport) = owner.upgrade() else { return };
@@ -119,13 +119,18 @@ async fn keep_up(owner: &Weak<Inner>, peer: &Peer) {
 
 /// Opens a channel's connection at the first send. Retries after a lost tie-break, but stops at the
 /// first failed dial.
-pub(crate) async fn open_lazily(owner: Weak<Inner>, peer: Peer, channel: ChannelId, index: u8) {
+pub(crate) async fn open_lazily(
+    owner: Weak<TransportState>,
+    peer: Peer,
+    channel: ChannelId,
+    index: u8,
+) {
     let Some(slot) = peer.link(channel, index) else { return };
     let mut established = slot.established.subscribe();
     for _attempt in 0..5 {
         match dial(&owner, &peer, slot).await {
-            Ok(Dialled::Used) => break,
-            Ok(Dialled::Lost) => {
+            Ok(DialResult::Used) => break,
+            Ok(DialResult::Lost) => {
                 let wait = Duration::from_millis(200);
                 if timeout(wait, established.wait_for(|up| *up)).await.is_ok() {
                     break;
@@ -137,7 +142,7 @@ pub(crate) async fn open_lazily(owner: Weak<Inner>, peer: Peer, channel: Channel
                 if let Some(transport) = owner.upgrade() {
                     slot.on_dial_failed(&*transport, &cause);
                     let peer = peer.node().clone();
-                    transport.tell(PeerEvent::ChannelDown { peer, channel, cause });
+                    transport.emit(PeerEvent::ChannelDown { peer, channel, cause });
                 }
                 return;
             }
@@ -151,7 +156,11 @@ pub(crate) async fn open_lazily(owner: Weak<Inner>, peer: Peer, channel: Channel
     }
 }
 
-async fn dial(owner: &Weak<Inner>, peer: &Peer, slot: &LinkSlot) -> Result<Dialled, Cause> {
+async fn dial(
+    owner: &Weak<TransportState>,
+    peer: &Peer,
+    slot: &LinkSlot,
+) -> Result<DialResult, Cause> {
     let Some(transport) = owner.upgrade() else { return Err(Cause::Closed) };
     transport.counters().dials(1);
     let number = transport.with_rng(|rng| rng.next_u64().max(1));
@@ -161,8 +170,8 @@ async fn dial(owner: &Weak<Inner>, peer: &Peer, slot: &LinkSlot) -> Result<Diall
         Ok(dialled) => dialled,
         Err(_elapsed) => Err(Cause::Unreachable),
     };
-    if !matches!(dialled, Ok(Dialled::Used)) {
-        slot.on_gone(number);
+    if !matches!(dialled, Ok(DialResult::Used)) {
+        slot.on_ended(number);
     }
     if dialled.is_err() {
         transport.counters().dials_failed(1);
@@ -173,17 +182,17 @@ async fn dial(owner: &Weak<Inner>, peer: &Peer, slot: &LinkSlot) -> Result<Diall
 async fn dial_as(
     peer: &Peer,
     slot: &LinkSlot,
-    transport: &Arc<Inner>,
+    transport: &Arc<TransportState>,
     number: ConnectionNumber,
-) -> Result<Dialled, Cause> {
+) -> Result<DialResult, Cause> {
     let addr = peer.address();
-    if !transport.around.faults.lets_dial(peer.name(), slot.channel) {
+    if !transport.env.faults.allows_dial(peer.name(), slot.channel) {
         transport.counters().faults_lost(1);
         // A fault rule black-holes this dial; the caller's timeout ends it.
         return std::future::pending().await;
     }
     // The peer's dial may have been confirmed since it was decided to dial.
-    let Some(last) = slot.last() else { return Ok(Dialled::Lost) };
+    let Some(last) = slot.last() else { return Ok(DialResult::Lost) };
     let spec = &transport.config.channels[slot.channel.index()];
     let ours = window(transport, spec);
     let purpose = Purpose::Channel {
@@ -194,26 +203,26 @@ async fn dial_as(
         window: ours,
     };
     let expects = Some(peer.node().clone());
-    let mut shaking = connect(transport, addr, spec).await?;
-    let welcome = match greet(transport, &mut shaking, addr, purpose, expects).await? {
+    let mut handshake = connect(transport, addr, spec).await?;
+    let welcome = match exchange_hello(transport, &mut handshake, addr, purpose, expects).await? {
         Ok(welcome) => welcome,
-        Err(Refusal { code: RefusalCode::Duplicate, .. }) => return Ok(Dialled::Lost),
+        Err(Refusal { code: RefusalCode::Duplicate, .. }) => return Ok(DialResult::Lost),
         Err(refusal) => return Err(Cause::Handshake(refusal)),
     };
     let theirs = Window {
         frame_bytes_max: ours.frame_bytes_max.min(welcome.window.frame_bytes_max),
         ..welcome.window
     };
-    let (order, verdict) = peer.decide(slot, number, |link, out| link.on_welcome(number, out));
-    let confirmed = match (order, verdict) {
-        (Some(Order::Confirm(_)), _) => true,
-        (Some(Order::Hold(_)), Some(verdict)) => {
+    let (action, decision) = peer.decide(slot, number, |link, out| link.on_welcome(number, out));
+    let confirmed = match (action, decision) {
+        (Some(LinkAction::Confirm(_)), _) => true,
+        (Some(LinkAction::Hold(_)), Some(decision)) => {
             tokio::select! {
                 // Check the local verdict first: it may be the reason that the peer disconnects.
                 biased;
-                told = verdict => told == Ok(Verdict::Confirm),
+                decided = decision => decided == Ok(TieBreak::Confirm),
                 // The peer chose its own dial; its confirmation is in flight.
-                () = gone(&mut shaking) => return Ok(Dialled::Lost),
+                () = wait_for_disconnect(&mut handshake) => return Ok(DialResult::Lost),
             }
         }
         _ => false,
@@ -221,21 +230,21 @@ async fn dial_as(
     let versions = transport.config.versions;
     if !confirmed {
         let refusal = Refusal::new(RefusalCode::Duplicate, "another connection is kept");
-        shaking.send_last(&Confirm::Refused(refusal).encode(versions)).await;
-        return Ok(Dialled::Lost);
+        handshake.send_last(&Confirm::Refused(refusal).encode(versions)).await;
+        return Ok(DialResult::Lost);
     }
     // Do not await between the decision and its effect. The first write sends the confirmation.
-    shaking.session.push(&Confirm::Go.encode(versions));
-    peer.establish(slot, number, shaking, theirs);
-    Ok(Dialled::Used)
+    handshake.session.push(&Confirm::Go.encode(versions));
+    peer.establish(slot, number, handshake, theirs);
+    Ok(DialResult::Used)
 }
 
 /// Waits until the peer disconnects. No data is expected, so receiving any counts as a disconnect.
-async fn gone(shaking: &mut Shaking) {
-    while shaking.fill().await.is_ok() && shaking.plain.is_empty() {}
+async fn wait_for_disconnect(handshake: &mut HandshakeIo) {
+    while handshake.fill().await.is_ok() && handshake.plain.is_empty() {}
 }
 
-fn window(transport: &Inner, spec: &ChannelSpec) -> Window {
+fn window(transport: &TransportState, spec: &ChannelSpec) -> Window {
     Window {
         frame_bytes_max: transport.config.limits.frame_bytes_max,
         payload_bytes_max: u32::try_from(spec.payload_bytes_max).unwrap_or(u32::MAX),
@@ -244,18 +253,18 @@ fn window(transport: &Inner, spec: &ChannelSpec) -> Window {
 }
 
 async fn connect(
-    transport: &Inner,
+    transport: &TransportState,
     addr: SocketAddr,
     spec: &ChannelSpec,
-) -> Result<Shaking, Cause> {
+) -> Result<HandshakeIo, Cause> {
     let network = &transport.config.network;
     let stream = network.connect(addr).await.map_err(|error| Cause::of_io(&error))?;
-    prepare(&stream, spec);
+    set_socket_options(&stream, spec);
     let session = transport.config.tls.dial().map_err(|error| Cause::Tls(error.to_string()))?;
-    Ok(Shaking::new(stream, session))
+    Ok(HandshakeIo::new(stream, session))
 }
 
-fn prepare(stream: &Stream, spec: &ChannelSpec) {
+fn set_socket_options(stream: &Stream, spec: &ChannelSpec) {
     // Socket options apply only to the operating system's TCP sockets.
     let Stream::Tcp(stream) = stream else { return };
     let socket = socket2::SockRef::from(stream);
@@ -276,9 +285,9 @@ fn prepare(stream: &Stream, spec: &ChannelSpec) {
 
 /// Runs the TLS handshake and sends the hello. The outer error is a failed handshake, and the inner
 /// error is a refusal by either side.
-async fn greet(
-    transport: &Inner,
-    shaking: &mut Shaking,
+async fn exchange_hello(
+    transport: &TransportState,
+    handshake: &mut HandshakeIo,
     addr: SocketAddr,
     purpose: Purpose,
     expects: Option<NodeId>,
@@ -298,31 +307,31 @@ async fn greet(
             transport.on_refusal(addr, peer, by_us, refusal);
         }
     };
-    let broken = |broken| match broken {
-        Broken::Lost(cause) => cause,
-        Broken::Tls(error) => {
+    let failure = |failure| match failure {
+        HandshakeFailure::Lost(cause) => cause,
+        HandshakeFailure::Tls(error) => {
             transport.counters().tls_failed(1);
             let refusal = Refusal::new(RefusalCode::Certificate, error.to_string());
             transport.on_refusal(addr, expects.clone(), true, &refusal);
             Cause::Tls(error.to_string())
         }
-        Broken::Message(error) => {
+        HandshakeFailure::Message(error) => {
             transport.on_refusal(addr, expects.clone(), true, &error.refusal());
             Cause::Handshake(error.refusal())
         }
     };
-    shaking.secure().await.map_err(broken)?;
-    shaking.send(&hello.encode()).await.map_err(broken)?;
-    let (prologue, body) = shaking.receive().await.map_err(broken)?;
-    let answer = Answer::decode(&body).map_err(Broken::Message).map_err(broken)?;
+    handshake.secure().await.map_err(failure)?;
+    handshake.send(&hello.encode()).await.map_err(failure)?;
+    let (prologue, body) = handshake.receive().await.map_err(failure)?;
+    let answer = HelloReply::decode(&body).map_err(HandshakeFailure::Message).map_err(failure)?;
     let welcome = match answer {
-        Answer::Welcome(welcome) => welcome,
-        Answer::Refused(refusal) => {
+        HelloReply::Welcome(welcome) => welcome,
+        HelloReply::Refused(refusal) => {
             report(&refusal, expects.clone(), false);
             return Ok(Err(refusal));
         }
     };
-    let refusal = if !shaking.is_for(&welcome.node.name) {
+    let refusal = if !handshake.is_for(&welcome.node.name) {
         let detail = format!("certificate is not for node `{}`", welcome.node.name);
         Refusal::new(RefusalCode::Certificate, detail)
     } else if expects.as_ref().is_some_and(|expected| *expected != welcome.node) {
@@ -335,18 +344,21 @@ async fn greet(
         return Ok(Ok(welcome));
     };
     report(&refusal, Some(welcome.node), true);
-    shaking.send_last(&Confirm::Refused(refusal.clone()).encode(config.versions)).await;
+    handshake.send_last(&Confirm::Refused(refusal.clone()).encode(config.versions)).await;
     Ok(Err(refusal))
 }
 
 /// Identifies the node that listens at `addr`.
-pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<Contact, Cause> {
+pub(crate) async fn contact(
+    transport: &Arc<TransportState>,
+    addr: SocketAddr,
+) -> Result<Contact, Cause> {
     let spec = &transport.config.channels[ChannelId::CONTROL.index()];
-    let mut shaking = connect(transport, addr, spec).await?;
-    let welcome = greet(transport, &mut shaking, addr, Purpose::Contact, None)
+    let mut handshake = connect(transport, addr, spec).await?;
+    let welcome = exchange_hello(transport, &mut handshake, addr, Purpose::Contact, None)
         .await?
         .map_err(Cause::Handshake)?;
-    shaking.send_last(&Confirm::Go.encode(transport.config.versions)).await;
+    handshake.send_last(&Confirm::Go.encode(transport.config.versions)).await;
     Ok(Contact {
         node: welcome.node,
         advertise: welcome.advertise,
@@ -356,74 +368,79 @@ pub(crate) async fn contact(transport: &Arc<Inner>, addr: SocketAddr) -> Result<
 }
 
 /// Runs the handshake on an accepted socket, and establishes or refuses the connection.
-pub(crate) async fn accept(transport: Arc<Inner>, stream: Stream, addr: SocketAddr) {
+pub(crate) async fn accept(transport: Arc<TransportState>, stream: Stream, addr: SocketAddr) {
     let within = transport.config.reconnect.connect_within;
     let Ok(session) = transport.config.tls.accept() else { return };
-    let mut shaking = Shaking::new(stream, session);
-    let hello = match timeout(within, hear_hello(&mut shaking)).await {
+    let mut handshake = HandshakeIo::new(stream, session);
+    let hello = match timeout(within, receive_hello(&mut handshake)).await {
         Ok(Ok(hello)) => hello,
-        Ok(Err(broken)) => return on_broken_accept(&transport, shaking, addr, broken).await,
+        Ok(Err(failure)) => return on_accept_failed(&transport, handshake, addr, failure).await,
         Err(_elapsed) => return transport.counters().handshakes_slow(1),
     };
     let node = hello.node.clone();
-    let answered = timeout(within, answer(&transport, shaking, addr, hello)).await;
+    let answered = timeout(within, reply_to_hello(&transport, handshake, addr, hello)).await;
     if answered.is_err() {
-        tracing::debug!(%addr, %node, "handshake too slow");
+        tracing::debug!(%addr, %node, "handshake timed out");
         transport.counters().handshakes_slow(1);
     }
 }
 
-async fn hear_hello(shaking: &mut Shaking) -> Result<Hello, Broken> {
-    shaking.secure().await?;
-    let (prologue, body) = shaking.receive().await?;
-    Hello::decode(prologue, &body).map_err(Broken::Message)
+async fn receive_hello(handshake: &mut HandshakeIo) -> Result<Hello, HandshakeFailure> {
+    handshake.secure().await?;
+    let (prologue, body) = handshake.receive().await?;
+    Hello::decode(prologue, &body).map_err(HandshakeFailure::Message)
 }
 
-async fn on_broken_accept(
-    transport: &Inner,
-    mut shaking: Shaking,
+async fn on_accept_failed(
+    transport: &TransportState,
+    mut handshake: HandshakeIo,
     addr: SocketAddr,
-    broken: Broken,
+    failure: HandshakeFailure,
 ) {
-    match broken {
-        Broken::Lost(_) => transport.counters().handshakes_cut(1),
-        Broken::Tls(error) => {
+    match failure {
+        HandshakeFailure::Lost(_) => transport.counters().handshakes_cut(1),
+        HandshakeFailure::Tls(error) => {
             transport.counters().tls_failed(1);
             let refusal = Refusal::new(RefusalCode::Certificate, error.to_string());
             transport.on_refusal(addr, None, true, &refusal);
         }
-        Broken::Message(error) => {
-            refuse(transport, &mut shaking, addr, None, &error).await;
+        HandshakeFailure::Message(error) => {
+            refuse(transport, &mut handshake, addr, None, &error).await;
         }
     }
 }
 
 async fn refuse(
-    transport: &Inner,
-    shaking: &mut Shaking,
+    transport: &TransportState,
+    handshake: &mut HandshakeIo,
     addr: SocketAddr,
     peer: Option<NodeId>,
     error: &HandshakeError,
 ) {
     let refusal = error.refusal();
     transport.on_refusal(addr, peer, true, &refusal);
-    let message = Answer::Refused(refusal).encode(transport.config.versions);
-    drop(timeout(Duration::from_secs(1), shaking.send_last(&message)).await);
+    let message = HelloReply::Refused(refusal).encode(transport.config.versions);
+    drop(timeout(Duration::from_secs(1), handshake.send_last(&message)).await);
 }
 
-async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, hello: Hello) {
+async fn reply_to_hello(
+    transport: &Arc<TransportState>,
+    mut handshake: HandshakeIo,
+    addr: SocketAddr,
+    hello: Hello,
+) {
     let config = &transport.config;
     let versions = config.versions;
-    let checked = check(transport, &shaking, &hello);
+    let checked = check(transport, &handshake, &hello);
     let (version, channel) = match checked {
         Ok(found) => found,
         Err(refusal) => {
             transport.on_refusal(addr, Some(hello.node), true, &refusal);
-            return shaking.send_last(&Answer::Refused(refusal).encode(versions)).await;
+            return handshake.send_last(&HelloReply::Refused(refusal).encode(versions)).await;
         }
     };
     let welcome = |spec: &ChannelSpec| {
-        Answer::Welcome(Welcome {
+        HelloReply::Welcome(Welcome {
             version,
             node: config.node.clone(),
             advertise: transport.advertise,
@@ -435,11 +452,11 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
     let Purpose::Channel { index, connection: number, last, window: theirs, .. } = hello.purpose
     else {
         let message = welcome(&config.channels[ChannelId::CONTROL.index()]);
-        return shaking.send_last(&message).await;
+        return handshake.send_last(&message).await;
     };
     let spec = &config.channels[channel.index()];
-    prepare(&shaking.stream, spec);
-    if !transport.around.faults.lets_dial(&hello.node.name, channel) {
+    set_socket_options(&handshake.stream, spec);
+    if !transport.env.faults.allows_dial(&hello.node.name, channel) {
         transport.counters().faults_lost(1);
         return;
     }
@@ -447,26 +464,27 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
         Ok(peer) => peer,
         Err(refusal) => {
             transport.on_refusal(addr, Some(hello.node), true, &refusal);
-            return shaking.send_last(&Answer::Refused(refusal).encode(versions)).await;
+            return handshake.send_last(&HelloReply::Refused(refusal).encode(versions)).await;
         }
     };
     let Some(slot) = peer.link(channel, index) else { return };
-    let (order, verdict) = peer.decide(slot, number, |link, out| link.on_hello(number, last, out));
-    let (Some(Order::Welcome(_)), Some(verdict)) = (order, verdict) else {
+    let (action, decision) =
+        peer.decide(slot, number, |link, out| link.on_hello(number, last, out));
+    let (Some(LinkAction::Welcome(_)), Some(decision)) = (action, decision) else {
         let refusal = Refusal::new(RefusalCode::Duplicate, "another connection is kept");
-        return shaking.send_last(&Answer::Refused(refusal).encode(versions)).await;
+        return handshake.send_last(&HelloReply::Refused(refusal).encode(versions)).await;
     };
     // If this function exits before the confirmation, the guard resumes any local dial on hold.
-    let mut undecided = Undecided { slot, number, armed: true };
-    if shaking.send(&welcome(spec)).await.is_err() {
+    let mut undecided = PendingHandshake { slot, number, armed: true };
+    if handshake.send(&welcome(spec)).await.is_err() {
         return transport.counters().handshakes_cut(1);
     }
     let confirm = tokio::select! {
         // Process a message that has already arrived even if the peer's dial was dropped meanwhile.
         // The tie-break runs again below.
         biased;
-        confirm = shaking.receive() => confirm,
-        _dropped = verdict => return,
+        confirm = handshake.receive() => confirm,
+        _dropped = decision => return,
     };
     match confirm.map(|(_, body)| Confirm::decode(&body)) {
         Ok(Ok(Confirm::Go)) => {}
@@ -476,46 +494,52 @@ async fn answer(transport: &Arc<Inner>, mut shaking: Shaking, addr: SocketAddr, 
             }
             return;
         }
-        Ok(Err(error)) | Err(Broken::Message(error)) => {
+        Ok(Err(error)) | Err(HandshakeFailure::Message(error)) => {
             return transport.on_refusal(addr, Some(hello.node), true, &error.refusal());
         }
-        Err(Broken::Lost(_) | Broken::Tls(_)) => return transport.counters().handshakes_cut(1),
+        Err(HandshakeFailure::Lost(_) | HandshakeFailure::Tls(_)) => {
+            return transport.counters().handshakes_cut(1);
+        }
     }
     transport.on_handshake(addr);
     undecided.armed = false;
-    let (order, _) = peer.decide(slot, number, |link, out| link.on_confirm(number, out));
-    if matches!(order, Some(Order::Use(_))) {
+    let (action, _) = peer.decide(slot, number, |link, out| link.on_confirm(number, out));
+    if matches!(action, Some(LinkAction::Use(_))) {
         let theirs = Window {
             frame_bytes_max: theirs.frame_bytes_max.min(config.limits.frame_bytes_max),
             ..theirs
         };
-        peer.establish(slot, number, shaking, theirs);
+        peer.establish(slot, number, handshake, theirs);
     }
 }
 
-struct Undecided<'a> {
+struct PendingHandshake<'a> {
     slot: &'a LinkSlot,
     number: ConnectionNumber,
     armed: bool,
 }
 
-impl Drop for Undecided<'_> {
+impl Drop for PendingHandshake<'_> {
     fn drop(&mut self) {
         if self.armed {
-            self.slot.on_gone(self.number);
+            self.slot.on_ended(self.number);
         }
     }
 }
 
 /// Validates a hello. The checks are ordered so that an operator sees the most useful error first.
-fn check(transport: &Inner, shaking: &Shaking, hello: &Hello) -> Result<(u16, ChannelId), Refusal> {
+fn check(
+    transport: &TransportState,
+    handshake: &HandshakeIo,
+    hello: &Hello,
+) -> Result<(u16, ChannelId), Refusal> {
     let config = &transport.config;
     let version = Acceptor {
         versions: config.versions,
         cluster: &config.cluster,
         node: &config.node,
         latest: transport.latest_incarnation(&hello.node.name),
-        certificate_fits: shaking.is_for(&hello.node.name),
+        certificate_fits: handshake.is_for(&hello.node.name),
     }
     .check(hello)?;
     transport.admit(&hello.node)?;
@@ -546,7 +570,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn streams_carry_the_priority_of_their_channel_over_ipv4_and_ipv6() {
+    async fn streams_carry_their_channel_priority_in_both_address_families() {
         let control = &ChannelSpec::built_in()[ChannelId::CONTROL.index()];
         let (_, tos) = control.priority.marks();
         assert_ne!(tos, 0);
@@ -557,7 +581,7 @@ mod tests {
             };
             let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let stream = Stream::Tcp(stream);
-            prepare(&stream, control);
+            set_socket_options(&stream, control);
             let Stream::Tcp(stream) = &stream else { unreachable!() };
             let socket = socket2::SockRef::from(stream);
             let marked = match listener.local_addr().unwrap().is_ipv6() {

@@ -8,7 +8,7 @@ use crate::{fault::Faults, stats::Counters};
 
 /// The dependencies that all connections of a transport share.
 #[derive(Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) faults: Faults,
     pub(crate) counters: Counters,

@@ -69,7 +69,7 @@ pub enum SendError {
     Encode(String),
     /// [`Peer::send_wait`](crate::Peer::send_wait) reached its deadline while a bound was still
     /// full.
-    #[error("no room in the {bound} by the deadline")]
+    #[error("the {bound} was still full at the deadline")]
     Deadline {
         /// Which bound stayed full.
         bound: Bound,
@@ -126,7 +126,7 @@ impl fmt::Display for Cause {
         match self {
             Self::Reset => f.write_str("connection reset"),
             Self::Refused => f.write_str("connection refused"),
-            Self::Silent => f.write_str("peer silent"),
+            Self::Silent => f.write_str("keepalive timed out"),
             Self::Unreachable => f.write_str("unreachable"),
             Self::Closed => f.write_str("closed"),
             Self::Replaced => f.write_str("replaced by a newer connection"),

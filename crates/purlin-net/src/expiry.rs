@@ -22,16 +22,16 @@ impl Validity {
     /// remedy. `None` while both certificates are valid for more than 30 days.
     #[must_use]
     pub fn warning(&self, now: WallTime) -> Option<String> {
-        let certificate = Step::at(now, self.certificate).map(|_| {
-            let end = ending(now, self.certificate);
+        let certificate = Threshold::at(now, self.certificate).map(|_| {
+            let end = describe_expiry(now, self.certificate);
             match self.certificate <= now {
                 true => format!("the certificate of this node {end}: other nodes refuse new connections; renew it with `purlin cert renew`"),
                 false => format!("the certificate of this node {end}, and other nodes will refuse it then: renew it with `purlin cert renew`"),
             }
         });
         let authority = || {
-            Step::at(now, self.authority).map(|_| {
-                let end = ending(now, self.authority);
+            Threshold::at(now, self.authority).map(|_| {
+                let end = describe_expiry(now, self.authority);
                 format!("the certificate of the cluster's authority {end}: make a new authority, add its certificate to the `tls.ca` file of every node, then issue new certificates")
             })
         };
@@ -50,8 +50,8 @@ impl Validity {
     }
 }
 
-/// Formats an expiry relative to `now`, such as `ends in 6 days` or `ended 3 hours ago`.
-fn ending(now: WallTime, until: WallTime) -> String {
+/// Formats an expiry relative to `now`, such as `expires in 6 days` or `expired 3 hours ago`.
+fn describe_expiry(now: WallTime, until: WallTime) -> String {
     let (now, until) = (now.as_millis(), until.as_millis());
     let hours = now.abs_diff(until) / 3_600_000;
     let span = match hours {
@@ -60,23 +60,23 @@ fn ending(now: WallTime, until: WallTime) -> String {
         2..48 => format!("{hours} hours"),
         _ => format!("{} days", hours / 24),
     };
-    if until <= now { format!("ended {span} ago") } else { format!("ends in {span}") }
+    if until <= now { format!("expired {span} ago") } else { format!("expires in {span}") }
 }
 
 /// The thresholds of remaining validity at which an expiry warning is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
+enum Threshold {
     Month,
     Week,
     Day,
-    Ended,
+    Expired,
 }
 
-impl Step {
+impl Threshold {
     fn at(now: WallTime, until: WallTime) -> Option<Self> {
         let left = Duration::from_millis(until.as_millis().saturating_sub(now.as_millis()));
         match left {
-            Duration::ZERO => Some(Self::Ended),
+            Duration::ZERO => Some(Self::Expired),
             _ if left <= DAY => Some(Self::Day),
             _ if left <= 7 * DAY => Some(Self::Week),
             _ if left <= 30 * DAY => Some(Self::Month),
@@ -87,24 +87,28 @@ impl Step {
 
 /// Decides when to warn about expiry: once per threshold and certificate.
 #[derive(Debug, Default)]
-pub(crate) struct Reminder {
-    certificate: Option<(WallTime, Step)>,
-    authority: Option<(WallTime, Step)>,
+pub(crate) struct ExpiryWarnings {
+    certificate: Option<(WallTime, Threshold)>,
+    authority: Option<(WallTime, Threshold)>,
 }
 
-impl Reminder {
+impl ExpiryWarnings {
     /// The warning that is due at `now`, if any.
     pub(crate) fn due(&mut self, now: WallTime, validity: Validity) -> Option<String> {
-        let certificate = Self::is_news(&mut self.certificate, now, validity.certificate);
-        let authority = Self::is_news(&mut self.authority, now, validity.authority);
+        let certificate = Self::is_new_threshold(&mut self.certificate, now, validity.certificate);
+        let authority = Self::is_new_threshold(&mut self.authority, now, validity.authority);
         if certificate || authority { validity.warning(now) } else { None }
     }
 
-    fn is_news(told: &mut Option<(WallTime, Step)>, now: WallTime, until: WallTime) -> bool {
-        let step = Step::at(now, until).map(|step| (until, step));
-        let is_news = step.is_some() && *told != step;
-        *told = step;
-        is_news
+    fn is_new_threshold(
+        reported: &mut Option<(WallTime, Threshold)>,
+        now: WallTime,
+        until: WallTime,
+    ) -> bool {
+        let threshold = Threshold::at(now, until).map(|threshold| (until, threshold));
+        let is_new_threshold = threshold.is_some() && *reported != threshold;
+        *reported = threshold;
+        is_new_threshold
     }
 }
 
@@ -123,13 +127,13 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_is_given_once_30_days_7_days_and_1_day_before_the_end_and_at_the_end() {
-        let mut reminder = Reminder::default();
+    fn each_expiry_threshold_warns_once() {
+        let mut warnings = ExpiryWarnings::default();
         let validity = ends(40 * DAY);
         let mut warned = Vec::new();
         for hour in 0..24 * 42_u32 {
             let passed = hour * DAY / 24;
-            if reminder.due(after(passed), validity).is_some() {
+            if warnings.due(after(passed), validity).is_some() {
                 warned.push(hour / 24);
             }
         }
@@ -137,21 +141,24 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_certificate_ends_the_warnings_until_it_ends_itself() {
-        let mut reminder = Reminder::default();
-        assert!(reminder.due(NOW, ends(3 * DAY)).is_some());
-        assert_eq!(reminder.due(NOW, ends(90 * DAY)), None);
-        assert!(reminder.due(after(88 * DAY), ends(90 * DAY)).is_some());
+    fn a_renewal_resets_the_expiry_warnings() {
+        let mut warnings = ExpiryWarnings::default();
+        assert!(warnings.due(NOW, ends(3 * DAY)).is_some());
+        assert_eq!(warnings.due(NOW, ends(90 * DAY)), None);
+        assert!(warnings.due(after(88 * DAY), ends(90 * DAY)).is_some());
     }
 
     #[test]
-    fn a_warning_names_time_effect_and_remedy() {
+    fn a_warning_describes_the_expiry_with_its_remedy() {
         let warning = ends(6 * DAY).warning(NOW).unwrap();
-        assert!(warning.contains("ends in 6 days") && warning.contains("cert renew"), "{warning}");
+        assert!(
+            warning.contains("expires in 6 days") && warning.contains("cert renew"),
+            "{warning}"
+        );
         let ended = ends(DAY).warning(after(3 * DAY)).unwrap();
-        assert!(ended.contains("ended 2 days ago") && ended.contains("refuse"), "{ended}");
+        assert!(ended.contains("expired 2 days ago") && ended.contains("refuse"), "{ended}");
         let authority = Validity { certificate: after(90 * DAY), authority: after(DAY) };
-        assert!(authority.warning(NOW).unwrap().contains("authority ends in 24 hours"));
+        assert!(authority.warning(NOW).unwrap().contains("authority expires in 24 hours"));
         assert_eq!(ends(31 * DAY).warning(NOW), None);
     }
 }

@@ -76,13 +76,13 @@ pub struct FaultRule {
 impl FaultRule {
     /// Creates a rule that drops all traffic from and to `peer`.
     #[must_use]
-    pub fn cut(peer: NodeName) -> Self {
-        Self::one_way_cut(peer, Direction::Both)
+    pub fn partition(peer: NodeName) -> Self {
+        Self::one_way_partition(peer, Direction::Both)
     }
 
     /// Creates a rule that drops all traffic with `peer` in one direction.
     #[must_use]
-    pub fn one_way_cut(peer: NodeName, direction: Direction) -> Self {
+    pub fn one_way_partition(peer: NodeName, direction: Direction) -> Self {
         let effect = Effect::Drop { probability: 1.0 };
         Self { peer: Some(peer), lane: Lane::Everything, direction, effect }
     }
@@ -105,9 +105,9 @@ pub struct Faults {
 
 /// The combined effect of all matching rules on one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Fate {
+pub(crate) struct FaultEffects {
     pub(crate) lost: bool,
-    pub(crate) doubled: bool,
+    pub(crate) duplicated: bool,
     pub(crate) delay: Duration,
 }
 
@@ -160,10 +160,15 @@ impl Faults {
         self.active.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn fate(&self, peer: &NodeName, lane: Lane, direction: Direction) -> Fate {
-        let mut fate = Fate::default();
+    pub(crate) fn effects(
+        &self,
+        peer: &NodeName,
+        lane: Lane,
+        direction: Direction,
+    ) -> FaultEffects {
+        let mut effects = FaultEffects::default();
         if !self.is_active() {
-            return fate;
+            return effects;
         }
         let (rules, rng) = &mut *self.rules.lock();
         let applies = |rule: &FaultRule| {
@@ -173,22 +178,22 @@ impl Faults {
         };
         for (_, rule) in rules.iter().filter(|(_, rule)| applies(rule)) {
             match rule.effect {
-                Effect::Drop { probability } => fate.lost |= rng.chance(probability),
-                Effect::Duplicate { probability } => fate.doubled |= rng.chance(probability),
-                Effect::Delay { by, jitter } => fate.delay += by + rng.jitter(jitter),
+                Effect::Drop { probability } => effects.lost |= rng.chance(probability),
+                Effect::Duplicate { probability } => effects.duplicated |= rng.chance(probability),
+                Effect::Delay { by, jitter } => effects.delay += by + rng.jitter(jitter),
             }
         }
-        fate
+        effects
     }
 
     /// Whether a handshake with `peer` on `channel` gets through.
-    pub(crate) fn lets_dial(&self, peer: &NodeName, channel: ChannelId) -> bool {
+    pub(crate) fn allows_dial(&self, peer: &NodeName, channel: ChannelId) -> bool {
         if !self.is_active() {
             return true;
         }
         let lane = Lane::Channel(channel);
-        !self.fate(peer, lane, Direction::Outgoing).lost
-            && !self.fate(peer, lane, Direction::Incoming).lost
+        !self.effects(peer, lane, Direction::Outgoing).lost
+            && !self.effects(peer, lane, Direction::Incoming).lost
     }
 }
 
@@ -201,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_hits_its_peer_lane_and_direction_only() {
+    fn a_rule_affects_only_matching_traffic() {
         let faults = Faults::new(Rng::from_seed(1));
         assert!(!faults.is_active());
         let id = faults
@@ -212,7 +217,7 @@ mod tests {
                 effect: Effect::Drop { probability: 1.0 },
             })
             .unwrap();
-        let lost = |peer, lane, direction| faults.fate(&name(peer), lane, direction).lost;
+        let lost = |peer, lane, direction| faults.effects(&name(peer), lane, direction).lost;
         let rpc = Lane::Channel(ChannelId::RPC);
         assert!(lost("n2", rpc, Direction::Outgoing));
         assert!(!lost("n2", rpc, Direction::Incoming));
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_up_and_a_cut_stops_dials() {
+    fn delays_add_up_without_blocking_dials() {
         let faults = Faults::new(Rng::from_seed(1));
         let by = Duration::from_millis(5);
         for _ in 0..2 {
@@ -237,20 +242,20 @@ mod tests {
                 })
                 .unwrap();
         }
-        assert_eq!(faults.fate(&name("n2"), Lane::Datagrams, Direction::Incoming).delay, 2 * by);
-        assert!(faults.lets_dial(&name("n2"), ChannelId::CONTROL));
-        faults.add(FaultRule::one_way_cut(name("n2"), Direction::Incoming)).unwrap();
-        assert!(!faults.lets_dial(&name("n2"), ChannelId::CONTROL));
+        assert_eq!(faults.effects(&name("n2"), Lane::Datagrams, Direction::Incoming).delay, 2 * by);
+        assert!(faults.allows_dial(&name("n2"), ChannelId::CONTROL));
+        faults.add(FaultRule::one_way_partition(name("n2"), Direction::Incoming)).unwrap();
+        assert!(!faults.allows_dial(&name("n2"), ChannelId::CONTROL));
         faults.clear();
-        assert!(faults.lets_dial(&name("n2"), ChannelId::CONTROL));
+        assert!(faults.allows_dial(&name("n2"), ChannelId::CONTROL));
     }
 
     #[test]
     fn the_number_of_rules_is_bounded() {
         let faults = Faults::new(Rng::from_seed(1));
         for _ in 0..RULES_MAX {
-            assert!(faults.add(FaultRule::cut(name("n2"))).is_some());
+            assert!(faults.add(FaultRule::partition(name("n2"))).is_some());
         }
-        assert!(faults.add(FaultRule::cut(name("n2"))).is_none());
+        assert!(faults.add(FaultRule::partition(name("n2"))).is_none());
     }
 }

@@ -15,6 +15,10 @@
 
 use std::fmt;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Farewell;
+
 /// The size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 8;
 
@@ -53,7 +57,7 @@ pub enum Kind {
     Pong = 5,
     /// The receiver could not use a frame: see [`ErrorReport`].
     Error = 6,
-    /// The sender closes this connection on purpose: one byte, a [`Farewell`].
+    /// The sender closes this connection on purpose: one byte, a [`CloseReason`].
     Goodbye = 7,
 }
 
@@ -193,7 +197,7 @@ pub fn append(into: &mut Vec<u8>, kind: Kind, service: ServiceId, flags: u8, pay
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 #[non_exhaustive]
-pub enum Farewell {
+pub enum CloseReason {
     /// The node is stopping or has removed this peer.
     Closing = 1,
     /// The receiver found malformed frames.
@@ -204,8 +208,8 @@ pub enum Farewell {
     Violation = 4,
 }
 
-impl Farewell {
-    /// Decodes the reason byte. A missing or unknown value decodes as [`Farewell::Closing`].
+impl CloseReason {
+    /// Decodes the reason byte. A missing or unknown value decodes as [`CloseReason::Closing`].
     #[must_use]
     pub fn from_wire(byte: Option<u8>) -> Self {
         match byte {
@@ -286,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_at_the_limit_passes_and_one_byte_more_does_not() {
+    fn the_frame_limit_is_inclusive() {
         let mut wire = Vec::new();
         append(&mut wire, Kind::Data, ServiceId(1), 0, &vec![7; MAX as usize]);
         assert_eq!(Frame::decode(&wire, MAX).unwrap().unwrap().1, wire.len());
@@ -294,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_zero_and_kind_eight_mean_nothing() {
+    fn unknown_frame_kinds_are_rejected() {
         for kind in [0, 8, 255] {
             let header = [0, 0, 0, 0, kind, 0, 0, 0];
             assert_eq!(Frame::decode(&header, MAX), Err(FrameError::UnknownKind { kind }));
@@ -311,7 +315,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_appended_is_decoded(
+        fn a_frame_round_trips(
             kind in kinds(), service: u8, flags: u8, payload in prop::collection::vec(any::<u8>(), 0..200)
         ) {
             let mut wire = Vec::new();
@@ -325,7 +329,7 @@ mod tests {
         }
 
         #[test]
-        fn half_a_frame_is_no_frame(payload in prop::collection::vec(any::<u8>(), 0..64), cut in 0_usize..1000) {
+        fn a_partial_frame_is_not_decoded(payload in prop::collection::vec(any::<u8>(), 0..64), cut in 0_usize..1000) {
             let mut wire = Vec::new();
             append(&mut wire, Kind::Data, ServiceId(1), 0, &payload);
             let cut = cut % wire.len();

@@ -4,7 +4,7 @@
 //! TLS proves that the peer has a certificate from the cluster's authority. It does not identify
 //! the cluster, incarnation or channel. A node that connects to the wrong address also needs a
 //! reason that an operator can act on. So the dialler sends [`Hello`], and the acceptor replies
-//! with [`Answer::Welcome`] or with a [`Refusal`] that gives the reason. The dialler's [`Confirm`]
+//! with [`HelloReply::Welcome`] or with a [`Refusal`] that gives the reason. The dialler's [`Confirm`]
 //! then resolves simultaneous dials (the rule is in `link.rs`). Both sides report a refusal.
 //!
 //! ```text
@@ -19,6 +19,10 @@ use std::{fmt, net::SocketAddr};
 use purlin_core::{ClusterName, Incarnation, NodeId, NodeName};
 
 use crate::channel::ChannelName;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Answer;
 
 /// The newest protocol version this build supports.
 pub const VERSION: u16 = 1;
@@ -196,7 +200,7 @@ pub struct Hello {
 
 /// The acceptor's answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum HelloReply {
     /// The acceptor accepts the hello.
     Welcome(Welcome),
     /// The acceptor refuses the hello for the given reason.
@@ -243,7 +247,7 @@ pub enum HandshakeError {
         max: u32,
     },
     /// No version in common.
-    #[error("protocol versions {} to {}; this node speaks {} to {}", theirs.0, theirs.1, ours.0, ours.1)]
+    #[error("protocol versions {} to {}; this node supports {} to {}", theirs.0, theirs.1, ours.0, ours.1)]
     Version {
         /// The oldest and newest version that the peer supports.
         theirs: (u16, u16),
@@ -397,7 +401,7 @@ impl Hello {
     }
 }
 
-impl Answer {
+impl HelloReply {
     /// Encodes the message in its wire format. `versions` are those of the sender.
     #[must_use]
     pub fn encode(&self, versions: (u16, u16)) -> Vec<u8> {
@@ -599,7 +603,10 @@ impl<'a> Reader<'a> {
             credit_bytes: self.u32("credit_bytes")?,
         };
         if window.frame_bytes_max < FRAME_BYTES_LEAST || window.credit_bytes == 0 {
-            return Err(field("window", &format!("{window:?} is too small to talk through")));
+            return Err(field(
+                "window",
+                &format!("{window:?} is below the minimum frame size or has no credit"),
+            ));
         }
         Ok(window)
     }

@@ -16,7 +16,7 @@
 //! let config = TransportConfig::new(cluster, node, "127.0.0.1:7400".parse()?, tls, keys);
 //! let transport = Transport::bind(config, Arc::new(SystemClock::new()), Rng::from_os()).await?;
 //!
-//! // Who listens at a seed address? Then make it a peer: `control` is kept up from now on.
+//! // Identify the node at a seed address and add it as a peer, which keeps `control` connected.
 //! let deadline = Deadline::after(transport.clock().now(), std::time::Duration::from_secs(1));
 //! let seed = transport.contact(addr, deadline).await?;
 //! let peer = transport.add_peer(seed.node, seed.advertise)?;
@@ -31,7 +31,7 @@
 //! struct Greeter;
 //! impl Service for Greeter {
 //!     fn on_frame(&self, frame: Incoming<'_>) {
-//!         println!("{} says {:?}", frame.peer().node(), frame.payload());
+//!         println!("{} sent {:?}", frame.peer().node(), frame.payload());
 //!     }
 //! }
 //! transport.register(GREETER, Arc::new(Greeter));
@@ -58,6 +58,7 @@ mod config;
 mod connection;
 mod credentials;
 pub mod datagram;
+mod deprecated;
 mod dial;
 mod environment;
 pub mod error;
@@ -67,7 +68,9 @@ pub mod fault;
 mod fingerprint;
 pub mod frame;
 pub mod handshake;
+mod handshake_io;
 mod link;
+mod log_once;
 pub mod network;
 mod outbox;
 mod payload;
@@ -75,11 +78,9 @@ pub mod peer;
 mod peer_owner;
 mod reader;
 pub mod reassembly;
-mod reports;
 mod return_path;
 pub mod rpc;
 pub mod service;
-mod shaking;
 mod state;
 pub mod stats;
 pub mod tls;

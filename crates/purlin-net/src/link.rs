@@ -20,7 +20,7 @@ pub(crate) type ConnectionNumber = u64;
 
 /// An action that the state machine returns for the caller to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum LinkAction {
     /// Answer the hello on this connection with a welcome and wait for its confirmation.
     Welcome(ConnectionNumber),
     /// Answer the hello on this connection with [`crate::handshake::RefusalCode::Duplicate`].
@@ -72,56 +72,56 @@ impl Link {
         &mut self,
         number: ConnectionNumber,
         peer_last: ConnectionNumber,
-        out: &mut Vec<Order>,
+        out: &mut Vec<LinkAction>,
     ) {
         if let Some(used) = self.used {
             if peer_last != used {
                 // The peer dialled before it learnt of the connection in use. Either that
                 // connection's confirmation is in flight, or this side will detect that it is
                 // broken.
-                out.push(Order::RefuseDuplicate(number));
+                out.push(LinkAction::RefuseDuplicate(number));
                 return;
             }
             // The peer knew the connection in use and is dialling again, so it has lost it.
             self.used = None;
-            out.push(Order::Replace(used));
+            out.push(LinkAction::Replace(used));
         }
         if let Some(before) = self.welcomed.replace(number) {
-            out.push(Order::Drop(before));
+            out.push(LinkAction::Drop(before));
         }
-        out.push(Order::Welcome(number));
+        out.push(LinkAction::Welcome(number));
     }
 
     /// The peer welcomed our dial.
-    pub(crate) fn on_welcome(&mut self, number: ConnectionNumber, out: &mut Vec<Order>) {
+    pub(crate) fn on_welcome(&mut self, number: ConnectionNumber, out: &mut Vec<LinkAction>) {
         if self.used.is_some() {
-            out.push(Order::Drop(number));
+            out.push(LinkAction::Drop(number));
         } else if self.welcomed.is_some() && !self.preferred {
             if let Some(before) = self.held.replace(number) {
-                out.push(Order::Drop(before));
+                out.push(LinkAction::Drop(before));
             }
-            out.push(Order::Hold(number));
+            out.push(LinkAction::Hold(number));
         } else {
             self.confirm(number, out);
         }
     }
 
     /// The peer confirmed its dial.
-    pub(crate) fn on_confirm(&mut self, number: ConnectionNumber, out: &mut Vec<Order>) {
+    pub(crate) fn on_confirm(&mut self, number: ConnectionNumber, out: &mut Vec<LinkAction>) {
         if self.welcomed != Some(number) {
-            out.push(Order::Drop(number));
+            out.push(LinkAction::Drop(number));
             return;
         }
         self.welcomed = None;
-        self.take_up(number);
-        out.push(Order::Use(number));
+        self.start_using(number);
+        out.push(LinkAction::Use(number));
         if let Some(held) = self.held.take() {
-            out.push(Order::Drop(held));
+            out.push(LinkAction::Drop(held));
         }
     }
 
     /// Handles the end of a connection in any state: in use, held or welcomed.
-    pub(crate) fn on_gone(&mut self, number: ConnectionNumber, out: &mut Vec<Order>) {
+    pub(crate) fn on_ended(&mut self, number: ConnectionNumber, out: &mut Vec<LinkAction>) {
         if self.used == Some(number) {
             self.used = None;
         }
@@ -136,15 +136,15 @@ impl Link {
         }
     }
 
-    fn confirm(&mut self, number: ConnectionNumber, out: &mut Vec<Order>) {
-        self.take_up(number);
-        out.push(Order::Confirm(number));
+    fn confirm(&mut self, number: ConnectionNumber, out: &mut Vec<LinkAction>) {
+        self.start_using(number);
+        out.push(LinkAction::Confirm(number));
         if let Some(theirs) = self.welcomed.take() {
-            out.push(Order::Drop(theirs));
+            out.push(LinkAction::Drop(theirs));
         }
     }
 
-    fn take_up(&mut self, number: ConnectionNumber) {
+    fn start_using(&mut self, number: ConnectionNumber) {
         assert_eq!(self.used, None, "a link uses one connection at a time");
         self.used = Some(number);
         self.last = number;

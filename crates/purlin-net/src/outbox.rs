@@ -46,7 +46,7 @@ enum Writer {
 
 /// What the sender has to do after an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum WriteAction {
     /// Nothing: another task will write the message.
     Done,
     /// Wake the flusher.
@@ -57,7 +57,7 @@ pub(crate) enum Step {
 
 /// The outbox refused an append; nothing was added.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum AppendError {
     Full { bound: Bound, bytes: usize, max: usize },
     TooLarge { bytes: usize, max: usize },
     Encode(String),
@@ -74,7 +74,7 @@ pub(crate) struct Bounds {
 
 /// Counts since the connection was made.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Sent {
+pub(crate) struct SendCounts {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
     pub(crate) full: u64,
@@ -96,7 +96,7 @@ pub(crate) struct Outbox {
     /// urgent messages are batched.
     is_busy: bool,
     closed: Option<Cause>,
-    sent: Sent,
+    sent: SendCounts,
 }
 
 impl Outbox {
@@ -111,7 +111,7 @@ impl Outbox {
             corked: false,
             is_busy: false,
             closed: None,
-            sent: Sent::default(),
+            sent: SendCounts::default(),
         }
     }
 
@@ -122,8 +122,8 @@ impl Outbox {
         service: ServiceId,
         urgency: Urgency,
         write: impl FnOnce(&mut PayloadBuf<'_>),
-    ) -> Result<Step, Refused> {
-        self.check_room()?;
+    ) -> Result<WriteAction, AppendError> {
+        self.check_capacity()?;
         let start = self.pending.len();
         // If `write` panics, it must not leave a partial message in the buffer.
         let mut rollback = Rollback { buffer: &mut self.pending, start, armed: true };
@@ -135,11 +135,11 @@ impl Outbox {
         drop(rollback);
         if let Some(text) = failure {
             self.pending.truncate(start);
-            return Err(Refused::Encode(text));
+            return Err(AppendError::Encode(text));
         }
         if bytes > self.bounds.payload_bytes_max {
             self.pending.truncate(start);
-            return Err(Refused::TooLarge { bytes, max: self.bounds.payload_bytes_max });
+            return Err(AppendError::TooLarge { bytes, max: self.bounds.payload_bytes_max });
         }
         if self.backlog_bytes() > self.bounds.backlog_bytes_max {
             self.pending.truncate(start);
@@ -155,9 +155,9 @@ impl Outbox {
         Ok(self.after_append(urgency))
     }
 
-    fn check_room(&mut self) -> Result<(), Refused> {
+    fn check_capacity(&mut self) -> Result<(), AppendError> {
         if let Some(cause) = &self.closed {
-            return Err(Refused::Closed(cause.clone()));
+            return Err(AppendError::Closed(cause.clone()));
         }
         // One message may exceed the credit. Otherwise a message larger than the credit window
         // could never be sent.
@@ -172,7 +172,7 @@ impl Outbox {
         Err(self.full(bound))
     }
 
-    fn full(&self, bound: Bound) -> Refused {
+    fn full(&self, bound: Bound) -> AppendError {
         let (bytes, max) = match bound {
             Bound::Backlog => (self.backlog_bytes(), self.bounds.backlog_bytes_max),
             Bound::Credit => (
@@ -180,7 +180,7 @@ impl Outbox {
                 usize::try_from(self.bounds.credit_bytes).unwrap_or(usize::MAX),
             ),
         };
-        Refused::Full { bound, bytes, max }
+        AppendError::Full { bound, bytes, max }
     }
 
     /// Fills in the header, or cuts a large message into fragments.
@@ -215,40 +215,40 @@ impl Outbox {
     /// Appends a control frame, such as a ping or returned credit. Not bounded by backlog or
     /// credit: there is at most one such frame per half credit window, keepalive interval or
     /// refused frame.
-    pub(crate) fn append_own(
+    pub(crate) fn append_control(
         &mut self,
         kind: Kind,
         service: ServiceId,
         payload: &[u8],
         urgency: Urgency,
-    ) -> Step {
+    ) -> WriteAction {
         if self.closed.is_some() {
-            return Step::Done;
+            return WriteAction::Done;
         }
         frame::append(&mut self.pending, kind, service, 0, payload);
         self.after_append(urgency)
     }
 
     #[inline]
-    fn after_append(&mut self, urgency: Urgency) -> Step {
-        let worth_it = self.pending.len() >= WRITE_NOW_BYTES;
+    fn after_append(&mut self, urgency: Urgency) -> WriteAction {
+        let is_large = self.pending.len() >= WRITE_NOW_BYTES;
         match self.writer {
-            Writer::Detached | Writer::Active | Writer::Blocked => Step::Done,
+            Writer::Detached | Writer::Active | Writer::Blocked => WriteAction::Done,
             Writer::Idle
-                if worth_it || (urgency == Urgency::Now && !self.corked && !self.is_busy) =>
+                if is_large || (urgency == Urgency::Now && !self.corked && !self.is_busy) =>
             {
                 self.writer = Writer::Active;
-                Step::Write
+                WriteAction::Write
             }
-            Writer::Scheduled if worth_it => {
+            Writer::Scheduled if is_large => {
                 self.writer = Writer::Active;
-                Step::Write
+                WriteAction::Write
             }
             Writer::Idle if !self.corked => {
                 self.writer = Writer::Scheduled;
-                Step::Wake
+                WriteAction::Wake
             }
-            Writer::Idle | Writer::Scheduled => Step::Done,
+            Writer::Idle | Writer::Scheduled => WriteAction::Done,
         }
     }
 
@@ -257,20 +257,20 @@ impl Outbox {
         self.corked = true;
     }
 
-    /// Ends the reader's batch of `messages`. Returns `Step::Write` if the reader must write.
-    pub(crate) fn uncork(&mut self, messages: usize) -> Step {
+    /// Ends the reader's batch of `messages`. Returns `WriteAction::Write` if the reader must write.
+    pub(crate) fn uncork(&mut self, messages: usize) -> WriteAction {
         self.corked = false;
         self.is_busy = messages > 1;
         if self.writer == Writer::Idle && !self.pending.is_empty() {
             self.writer = Writer::Active;
-            return Step::Write;
+            return WriteAction::Write;
         }
-        Step::Done
+        WriteAction::Done
     }
 
     /// Records that the connection has a socket, and applies the peer's receive limits.
-    pub(crate) fn attach(&mut self, theirs: Window) -> Step {
-        assert_eq!(self.writer, Writer::Detached, "a connection gets one socket in its life");
+    pub(crate) fn attach(&mut self, theirs: Window) -> WriteAction {
+        assert_eq!(self.writer, Writer::Detached, "a connection is attached to a socket only once");
         let Window { frame_bytes_max, payload_bytes_max, credit_bytes } = theirs;
         self.bounds.credit_bytes = u64::from(credit_bytes);
         self.bounds.payload_bytes_max =
@@ -278,22 +278,22 @@ impl Outbox {
         self.bounds.frame_bytes_max = self.bounds.frame_bytes_max.min(frame_bytes_max as usize);
         if self.pending.is_empty() {
             self.writer = Writer::Idle;
-            return Step::Done;
+            return WriteAction::Done;
         }
         self.writer = Writer::Scheduled;
-        Step::Wake
+        WriteAction::Wake
     }
 
     /// Schedules a write for bytes that the TLS session produced, such as a key update.
-    pub(crate) fn wake_for_session(&mut self) -> Step {
+    pub(crate) fn wake_for_session(&mut self) -> WriteAction {
         if self.writer != Writer::Idle {
-            return Step::Done;
+            return WriteAction::Done;
         }
         self.writer = Writer::Scheduled;
-        Step::Wake
+        WriteAction::Wake
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.backlog_bytes() < self.refused_at_bytes.unwrap_or(self.bounds.backlog_bytes_max)
     }
 
@@ -313,7 +313,7 @@ impl Outbox {
     /// Swaps the pending bytes into the writer's empty `batch`. If nothing is pending, marks the
     /// writer idle and returns `false`.
     pub(crate) fn take(&mut self, batch: &mut Vec<u8>) -> bool {
-        assert_eq!(self.writer, Writer::Active, "only the writer takes");
+        assert_eq!(self.writer, Writer::Active, "only the active writer takes a batch");
         assert!(batch.is_empty(), "the last batch is written: {} bytes left", batch.len());
         if batch.capacity() > KEEP_BYTES && self.pending.len() < KEEP_BYTES / 4 {
             *batch = Vec::new();
@@ -329,8 +329,8 @@ impl Outbox {
     }
 
     /// Records that the writer yields with bytes left. The flusher writes them.
-    pub(crate) fn give_way(&mut self, left_bytes: usize) {
-        assert_eq!(self.writer, Writer::Active, "only the writer gives way");
+    pub(crate) fn yield_turn(&mut self, left_bytes: usize) {
+        assert_eq!(self.writer, Writer::Active, "only the active writer yields");
         self.writing_bytes = left_bytes;
         self.writer = Writer::Scheduled;
     }
@@ -348,7 +348,7 @@ impl Outbox {
 
     /// Applies `bytes` of credit returned by the peer. Returns `false` if that is more than was
     /// outstanding.
-    pub(crate) fn give_back(&mut self, bytes: u64) -> bool {
+    pub(crate) fn return_credit(&mut self, bytes: u64) -> bool {
         let Some(left) = self.unconsumed_bytes.checked_sub(bytes) else {
             return false;
         };
@@ -381,7 +381,7 @@ impl Outbox {
         self.bounds.credit_bytes.saturating_sub(self.unconsumed_bytes)
     }
 
-    pub(crate) fn sent(&self) -> Sent {
+    pub(crate) fn sent(&self) -> SendCounts {
         self.sent
     }
 }

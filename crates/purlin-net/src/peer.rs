@@ -20,16 +20,16 @@ use crate::{
     channel::{ChannelId, PartitionKey},
     config::TransportConfig,
     connection::{CloseObserver, Connection},
-    environment::Surroundings,
+    environment::Environment,
     error::{Bound, Cause, SendError},
-    frame::{Farewell, ServiceId},
+    frame::{CloseReason, ServiceId},
     handshake::Window,
-    link::{ConnectionNumber, Link, Order},
+    handshake_io::HandshakeIo,
+    link::{ConnectionNumber, Link, LinkAction},
     network::ReadHalf,
     outbox::{Bounds, Urgency},
     payload::PayloadBuf,
     return_path::ReturnPath,
-    shaking::Shaking,
 };
 
 /// A node that is a peer of this transport. Cheap to clone; it does not keep connections open.
@@ -39,7 +39,7 @@ pub struct Peer(pub(crate) Arc<PeerInner>);
 /// What a peer needs from the transport that owns it. Not used when sending on an open connection.
 pub(crate) trait PeerOwner: Send + Sync {
     fn config(&self) -> &TransportConfig;
-    fn around(&self) -> &Arc<Surroundings>;
+    fn env(&self) -> &Arc<Environment>;
     fn next_connection_id(&self) -> u64;
     fn next_delay(&self, backoff: &mut Backoff) -> Duration;
 
@@ -70,7 +70,7 @@ pub(crate) struct PeerInner {
     transport: Weak<dyn PeerOwner>,
     /// Indexed by channel, then by parallel connection.
     links: Vec<Box<[LinkSlot]>>,
-    reach: Mutex<Reach>,
+    reachability: Mutex<Reachability>,
     /// Whether the user added the peer. `false` if it is known only because it dialled this node.
     is_added: watch::Sender<bool>,
     /// Whether to stop dialling the peer once its connections have closed.
@@ -86,7 +86,7 @@ impl fmt::Debug for PeerInner {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reach {
+enum Reachability {
     Unknown,
     Up,
     Down,
@@ -106,7 +106,7 @@ pub(crate) struct LinkSlot {
 struct LinkState {
     link: Link,
     /// Handshakes in progress that wait for the tie-break.
-    verdicts: Vec<(ConnectionNumber, oneshot::Sender<Verdict>)>,
+    undecided: Vec<(ConnectionNumber, oneshot::Sender<TieBreak>)>,
     is_dialling: bool,
     /// Until when a failed lazy dial is not repeated, and why it failed.
     retry_at: Option<(Instant, Cause)>,
@@ -115,7 +115,7 @@ struct LinkState {
 
 /// The tie-break's decision for a handshake in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum TieBreak {
     Confirm,
     Drop,
 }
@@ -165,7 +165,7 @@ impl Peer {
     /// Whether the control channel to the peer is connected.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        *self.0.reach.lock() == Reach::Up
+        *self.0.reachability.lock() == Reachability::Up
     }
 
     /// The smoothed round trip of keepalives; `None` before the first.
@@ -203,7 +203,7 @@ impl Peer {
     /// Opens the channel's connection if there is none; the message waits in its backlog. With
     /// [`Urgency::Now`] an idle connection is written to from this task.
     ///
-    /// # Units and limits
+    /// # Limits
     /// The message may have up to [`ChannelSpec::payload_bytes_max`](crate::ChannelSpec) bytes.
     /// `write` runs under the connection's lock, so it must do nothing but encode.
     ///
@@ -251,7 +251,7 @@ impl Peer {
         loop {
             match self.send(channel, service, key, Urgency::Batch, &mut write) {
                 Err(SendError::Full { bound, .. }) => {
-                    self.wait_for_room(channel, key, bound, deadline).await?;
+                    self.wait_for_capacity(channel, key, bound, deadline).await?;
                 }
                 done => return done,
             }
@@ -262,7 +262,7 @@ impl Peer {
     ///
     /// # Errors
     /// [`SendError::Deadline`], or another send error if there is no connection.
-    pub async fn wait_for_room(
+    pub async fn wait_for_capacity(
         &self,
         channel: ChannelId,
         key: PartitionKey,
@@ -270,7 +270,7 @@ impl Peer {
         deadline: Deadline,
     ) -> Result<(), SendError> {
         let connection = self.connection(channel, key)?;
-        connection.wait_for_room(bound, deadline).await
+        connection.wait_for_capacity(bound, deadline).await
     }
 
     /// Returns the connection that `key` currently selects, opening it if needed. For services that
@@ -326,7 +326,7 @@ impl Peer {
                         current: ArcSwapOption::empty(),
                         state: Mutex::new(LinkState {
                             link: Link::new(preferred),
-                            verdicts: Vec::new(),
+                            undecided: Vec::new(),
                             is_dialling: false,
                             retry_at: None,
                             backoff: Backoff::new(transport.config().reconnect),
@@ -341,7 +341,7 @@ impl Peer {
             address: Mutex::new(address),
             transport: Arc::downgrade(transport),
             links,
-            reach: Mutex::new(Reach::Unknown),
+            reachability: Mutex::new(Reachability::Unknown),
             is_added: watch::Sender::new(is_added),
             is_released: AtomicBool::new(false),
             removed: watch::Sender::new(false),
@@ -363,7 +363,7 @@ impl Peer {
     /// handshake timed out. A peer known only from its own dial is not dialled back earlier,
     /// because its handshake is in progress. If it was just removed, dialling would also restore a
     /// connection that neither side wants.
-    pub(crate) async fn worth_dialling(&self) {
+    pub(crate) async fn wait_until_dialable(&self) {
         let Some(slot) = self.link(ChannelId::CONTROL, 0) else { return };
         let Some(within) = self.handshake_within() else { return };
         let mut established = slot.established.subscribe();
@@ -438,7 +438,7 @@ impl Peer {
             return Ok(connection);
         }
         if let Some((until, cause)) = &state.retry_at
-            && transport.around().clock.now() < *until
+            && transport.env().clock.now() < *until
         {
             return Err(not_connected(cause.clone()));
         }
@@ -462,7 +462,7 @@ impl Peer {
             slot.channel,
             slot.index,
             Arc::<PeerInner>::downgrade(&self.0),
-            Arc::clone(transport.around()),
+            Arc::clone(transport.env()),
             Bounds {
                 backlog_bytes_max: spec.backlog_bytes_max,
                 payload_bytes_max: spec.payload_bytes_max,
@@ -479,33 +479,33 @@ impl Peer {
         &self,
         slot: &LinkSlot,
         own: ConnectionNumber,
-        step: impl FnOnce(&mut Link, &mut Vec<Order>),
-    ) -> (Option<Order>, Option<oneshot::Receiver<Verdict>>) {
-        let mut orders = Vec::new();
-        let (mut mine, mut verdict, mut replaced) = (None, None, None);
+        step: impl FnOnce(&mut Link, &mut Vec<LinkAction>),
+    ) -> (Option<LinkAction>, Option<oneshot::Receiver<TieBreak>>) {
+        let mut actions = Vec::new();
+        let (mut mine, mut decision, mut replaced) = (None, None, None);
         {
             let mut state = slot.state.lock();
-            step(&mut state.link, &mut orders);
-            for order in orders {
-                match order {
-                    Order::Welcome(number) | Order::Hold(number) => {
-                        debug_assert_eq!(number, own, "only the dial at hand is welcomed or held");
-                        let (tell, told) = oneshot::channel();
-                        state.verdicts.retain(|(other, _)| *other != number);
-                        state.verdicts.push((number, tell));
-                        (mine, verdict) = (Some(order), Some(told));
+            step(&mut state.link, &mut actions);
+            for action in actions {
+                match action {
+                    LinkAction::Welcome(number) | LinkAction::Hold(number) => {
+                        debug_assert_eq!(number, own, "only the current dial is welcomed or held");
+                        let (sender, receiver) = oneshot::channel();
+                        state.undecided.retain(|(other, _)| *other != number);
+                        state.undecided.push((number, sender));
+                        (mine, decision) = (Some(action), Some(receiver));
                     }
-                    Order::RefuseDuplicate(number) | Order::Use(number) => {
-                        debug_assert_eq!(number, own, "only the dial at hand is answered");
-                        state.verdicts.retain(|(other, _)| *other != number);
-                        mine = Some(order);
+                    LinkAction::RefuseDuplicate(number) | LinkAction::Use(number) => {
+                        debug_assert_eq!(number, own, "only the current dial is answered");
+                        state.undecided.retain(|(other, _)| *other != number);
+                        mine = Some(action);
                     }
-                    Order::Confirm(number) | Order::Drop(number) if number == own => {
-                        mine = Some(order);
+                    LinkAction::Confirm(number) | LinkAction::Drop(number) if number == own => {
+                        mine = Some(action);
                     }
-                    Order::Confirm(number) => state.tell(number, Verdict::Confirm),
-                    Order::Drop(number) => state.tell(number, Verdict::Drop),
-                    Order::Replace(number) => replaced = Some(number),
+                    LinkAction::Confirm(number) => state.send_decision(number, TieBreak::Confirm),
+                    LinkAction::Drop(number) => state.send_decision(number, TieBreak::Drop),
+                    LinkAction::Replace(number) => replaced = Some(number),
                 }
             }
         }
@@ -513,9 +513,9 @@ impl Peer {
             && let Some(old) = slot.current.load_full()
             && old.number() == Some(number)
         {
-            old.close(Cause::Replaced, Some(Farewell::Replaced));
+            old.close(Cause::Replaced, Some(CloseReason::Replaced));
         }
-        (mine, verdict)
+        (mine, decision)
     }
 
     /// Turns a completed handshake into the slot's connection and starts its reader and flusher.
@@ -523,7 +523,7 @@ impl Peer {
         &self,
         slot: &LinkSlot,
         number: ConnectionNumber,
-        shaking: Shaking,
+        handshake: HandshakeIo,
         window: Window,
     ) {
         let Some(transport) = self.transport() else { return };
@@ -539,7 +539,7 @@ impl Peer {
                 .load_full()
                 .filter(|connection| connection.number().is_none() && !connection.is_closed());
             let connection = opening.unwrap_or_else(|| self.new_connection(&transport, slot));
-            let Shaking { stream, session, plain, .. } = shaking;
+            let HandshakeIo { stream, session, plain, .. } = handshake;
             let (half, socket) = stream.into_split();
             connection.attach(session, socket, number, window);
             slot.current.store(Some(Arc::clone(&connection)));
@@ -549,7 +549,7 @@ impl Peer {
             connection
         };
         if slot.channel == ChannelId::CONTROL && slot.index == 0 {
-            self.now_up(&*transport);
+            self.mark_up(&*transport);
         }
         transport.on_connection_up(&connection);
         slot.established.send_replace(true);
@@ -560,9 +560,9 @@ impl Peer {
         tracing::debug!(peer = %self.node(), ?connection, "connection established");
     }
 
-    fn now_up(&self, transport: &dyn PeerOwner) {
-        let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Up);
-        if before != Reach::Up {
+    fn mark_up(&self, transport: &dyn PeerOwner) {
+        let before = std::mem::replace(&mut *self.0.reachability.lock(), Reachability::Up);
+        if before != Reachability::Up {
             // The peer is reachable, so the other channels need not wait for their backoff.
             for slot in self.0.links.iter().flat_map(|slots| slots.iter()) {
                 slot.state.lock().retry_at = None;
@@ -576,17 +576,17 @@ impl Peer {
     pub(crate) fn on_control_failed(&self, cause: &Cause) {
         // A peer that just dialled us on another channel is running, even if its advertised address
         // is unreachable. Its own dial of the control channel may be in progress.
-        let is_new = *self.0.reach.lock() == Reach::Unknown;
+        let is_new = *self.0.reachability.lock() == Reachability::Unknown;
         if is_new && self.connections().iter().any(|connection| connection.is_open()) {
             return;
         }
-        self.now_down(cause);
+        self.mark_down(cause);
     }
 
     /// Marks the peer as unreachable, closes all its connections and emits `Down` once.
-    pub(crate) fn now_down(&self, cause: &Cause) {
-        let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Down);
-        if before == Reach::Down {
+    pub(crate) fn mark_down(&self, cause: &Cause) {
+        let before = std::mem::replace(&mut *self.0.reachability.lock(), Reachability::Down);
+        if before == Reachability::Down {
             return;
         }
         tracing::info!(peer = %self.node(), %cause, "peer down");
@@ -606,11 +606,11 @@ impl Peer {
     pub(crate) fn remove(&self, cause: &Cause) {
         self.0.removed.send_replace(true);
         // Set this first, so that closing the connections below does not emit `Down` as well.
-        let before = std::mem::replace(&mut *self.0.reach.lock(), Reach::Down);
+        let before = std::mem::replace(&mut *self.0.reachability.lock(), Reachability::Down);
         for connection in self.connections() {
-            connection.close(cause.clone(), Some(Farewell::Closing));
+            connection.close(cause.clone(), Some(CloseReason::Closing));
         }
-        if before != Reach::Down
+        if before != Reachability::Down
             && let Some(transport) = self.transport()
         {
             transport.on_peer_down(self, cause);
@@ -623,11 +623,11 @@ impl Peer {
         let was_current = {
             let mut state = slot.state.lock();
             if let Some(number) = connection.number() {
-                let mut orders = Vec::new();
-                state.link.on_gone(number, &mut orders);
-                for order in orders {
-                    if let Order::Confirm(number) = order {
-                        state.tell(number, Verdict::Confirm);
+                let mut actions = Vec::new();
+                state.link.on_ended(number, &mut actions);
+                for action in actions {
+                    if let LinkAction::Confirm(number) = action {
+                        state.send_decision(number, TieBreak::Confirm);
                     }
                 }
             }
@@ -646,7 +646,7 @@ impl Peer {
             // Decide whether the peer is down before waking the task that redials.
             if slot.channel == ChannelId::CONTROL && slot.index == 0 {
                 if *cause == Cause::Closed {
-                    slot.put_off(&*transport, cause);
+                    slot.postpone(&*transport, cause);
                 }
                 self.on_control_lost(cause);
             }
@@ -658,7 +658,7 @@ impl Peer {
     /// For other causes, the next dial decides.
     fn on_control_lost(&self, cause: &Cause) {
         match cause {
-            Cause::Silent | Cause::Closed | Cause::Superseded => self.now_down(cause),
+            Cause::Silent | Cause::Closed | Cause::Superseded => self.mark_down(cause),
             Cause::Reset
             | Cause::Refused
             | Cause::Unreachable
@@ -671,10 +671,10 @@ impl Peer {
 }
 
 impl LinkState {
-    fn tell(&mut self, number: ConnectionNumber, verdict: Verdict) {
-        if let Some(at) = self.verdicts.iter().position(|(other, _)| *other == number) {
+    fn send_decision(&mut self, number: ConnectionNumber, decision: TieBreak) {
+        if let Some(at) = self.undecided.iter().position(|(other, _)| *other == number) {
             // The handshake may have ended meanwhile. It then notifies the link itself.
-            let _gave_up = self.verdicts.swap_remove(at).1.send(verdict);
+            let _gave_up = self.undecided.swap_remove(at).1.send(decision);
         }
     }
 }
@@ -693,34 +693,34 @@ impl LinkSlot {
     }
 
     /// Handles a failed handshake and resumes any dial that was waiting for it.
-    pub(crate) fn on_gone(&self, number: ConnectionNumber) {
+    pub(crate) fn on_ended(&self, number: ConnectionNumber) {
         let mut state = self.state.lock();
-        let mut orders = Vec::new();
-        state.link.on_gone(number, &mut orders);
-        state.verdicts.retain(|(other, _)| *other != number);
-        for order in orders {
-            if let Order::Confirm(number) = order {
-                state.tell(number, Verdict::Confirm);
+        let mut actions = Vec::new();
+        state.link.on_ended(number, &mut actions);
+        state.undecided.retain(|(other, _)| *other != number);
+        for action in actions {
+            if let LinkAction::Confirm(number) = action {
+                state.send_decision(number, TieBreak::Confirm);
             }
         }
     }
 
     /// Postpones the next dial by the backoff delay.
-    fn put_off(&self, transport: &dyn PeerOwner, cause: &Cause) {
+    fn postpone(&self, transport: &dyn PeerOwner, cause: &Cause) {
         let mut state = self.state.lock();
         let delay = transport.next_delay(&mut state.backoff);
-        state.retry_at = Some((transport.around().clock.now() + delay, cause.clone()));
+        state.retry_at = Some((transport.env().clock.now() + delay, cause.clone()));
     }
 
     /// The time remaining until the next dial is allowed.
-    pub(crate) fn put_off_for(&self, now: Instant) -> Duration {
+    pub(crate) fn postponed_for(&self, now: Instant) -> Duration {
         let state = self.state.lock();
         state.retry_at.as_ref().map_or(Duration::ZERO, |(until, _)| *until - now)
     }
 
     /// Handles a failed dial: closes the connection that waits for it and postpones the next dial.
     pub(crate) fn on_dial_failed(&self, transport: &dyn PeerOwner, cause: &Cause) {
-        self.put_off(transport, cause);
+        self.postpone(transport, cause);
         let opening = self.current.load_full().filter(|connection| connection.number().is_none());
         if let Some(opening) = opening {
             opening.close(cause.clone(), None);

@@ -10,24 +10,24 @@ use crate::{
     channel::ChannelId,
     config::TransportConfig,
     connection::Connection,
-    environment::Surroundings,
     dial,
+    environment::Environment,
     error::Cause,
     event::PeerEvent,
     network::ReadHalf,
     peer::{Peer, PeerOwner},
     reader::Reader,
     return_path::ReturnPath,
-    state::Inner,
+    state::TransportState,
 };
 
-impl PeerOwner for Inner {
+impl PeerOwner for TransportState {
     fn config(&self) -> &TransportConfig {
         &self.config
     }
 
-    fn around(&self) -> &Arc<Surroundings> {
-        &self.around
+    fn env(&self) -> &Arc<Environment> {
+        &self.env
     }
 
     fn next_connection_id(&self) -> u64 {
@@ -70,15 +70,15 @@ impl PeerOwner for Inner {
     }
 
     fn on_peer_up(&self, peer: &Peer) {
-        self.tell(PeerEvent::Up { peer: peer.clone() });
+        self.emit(PeerEvent::Up { peer: peer.clone() });
     }
 
     fn on_peer_down(&self, peer: &Peer, cause: &Cause) {
-        self.tell(PeerEvent::Down { peer: peer.node().clone(), cause: cause.clone() });
+        self.emit(PeerEvent::Down { peer: peer.node().clone(), cause: cause.clone() });
     }
 
     fn on_connection_up(&self, connection: &Connection) {
-        self.tell(PeerEvent::ChannelUp {
+        self.emit(PeerEvent::ChannelUp {
             peer: connection.node.clone(),
             channel: connection.channel,
         });
@@ -91,7 +91,7 @@ impl PeerOwner for Inner {
         }
         self.retire(connection);
         if was_open {
-            self.tell(PeerEvent::ChannelDown {
+            self.emit(PeerEvent::ChannelDown {
                 peer: connection.node.clone(),
                 channel: connection.channel,
                 cause: cause.clone(),

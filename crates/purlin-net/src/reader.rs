@@ -15,7 +15,7 @@ use crate::{
     environment::nanos,
     error::Cause,
     fault::{Direction, Lane},
-    frame::{ErrorCode, ErrorReport, Farewell, Frame, Kind, ServiceId},
+    frame::{CloseReason, ErrorCode, ErrorReport, Frame, Kind, ServiceId},
     network::ReadHalf,
     peer::Peer,
     reassembly::Reassembly,
@@ -28,7 +28,7 @@ const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 
 /// With this much waiting to be written, pings and refused frames are not answered any more.
-const OWN_BACKLOG_BYTES: u64 = 64 << 10;
+const CONTROL_BACKLOG_BYTES_MAX: u64 = 64 << 10;
 
 pub(crate) struct Reader {
     pub(crate) connection: Arc<Connection>,
@@ -46,13 +46,13 @@ enum Batch {
     /// This many frames were processed.
     Delivered(usize),
     /// The connection must be closed.
-    Broken(Cause, Option<Farewell>),
+    Broken(Cause, Option<CloseReason>),
     /// This side has closed the connection.
     Closed,
 }
 
 /// State that lives as long as the connection.
-struct Desk {
+struct ReaderState {
     path: ReturnPath,
     reassembly: Reassembly,
     /// A bit set of the services that received a message in this batch.
@@ -61,7 +61,7 @@ struct Desk {
 
 impl Reader {
     pub(crate) async fn run(mut self) {
-        let mut desk = Desk {
+        let mut state = ReaderState {
             path: ReturnPath(Arc::clone(&self.connection)),
             reassembly: Reassembly::new(self.payload_bytes_max),
             touched: [0; 4],
@@ -69,14 +69,14 @@ impl Reader {
         let mut records = vec![0; READ_BYTES_MIN];
         let mut at_end = false;
         loop {
-            match self.deliver(&mut desk) {
-                Batch::Delivered(count) => self.finish_batch(&mut desk, count).await,
-                Batch::Broken(cause, farewell) => {
-                    self.end_batch(&mut desk);
-                    return self.connection.close(cause, farewell);
+            match self.deliver(&mut state) {
+                Batch::Delivered(count) => self.finish_batch(&mut state, count).await,
+                Batch::Broken(cause, reason) => {
+                    self.end_batch(&mut state);
+                    return self.connection.close(cause, reason);
                 }
                 Batch::Closed => {
-                    self.end_batch(&mut desk);
+                    self.end_batch(&mut state);
                     return self.discard(&mut records).await;
                 }
             }
@@ -88,8 +88,8 @@ impl Reader {
                 Ok(bytes) => bytes,
                 Err(error) => return self.connection.close(Cause::of_io(&error), None),
             };
-            if !self.connection.around().faults.is_active() {
-                self.connection.heard();
+            if !self.connection.env().faults.is_active() {
+                self.connection.record_received();
             }
             match self.connection.decrypt(&records[..bytes], &mut self.plain) {
                 Ok(end) => at_end = end,
@@ -98,8 +98,8 @@ impl Reader {
             if bytes == records.len() && bytes < READ_BYTES_MAX {
                 records.resize(bytes * 2, 0);
             }
-            if self.connection.around().faults.is_active() {
-                self.hold_back().await;
+            if self.connection.env().faults.is_active() {
+                self.apply_fault_delay().await;
             }
         }
     }
@@ -110,20 +110,20 @@ impl Reader {
         while matches!(self.half.read(records).await, Ok(bytes) if bytes > 0) {}
     }
 
-    async fn hold_back(&self) {
+    async fn apply_fault_delay(&self) {
         let lane = Lane::Channel(self.connection.channel);
-        let faults = &self.connection.around().faults;
-        let fate = faults.fate(self.peer.name(), lane, Direction::Incoming);
-        if !fate.delay.is_zero() {
-            tokio::time::sleep(fate.delay).await;
+        let faults = &self.connection.env().faults;
+        let effects = faults.effects(self.peer.name(), lane, Direction::Incoming);
+        if !effects.delay.is_zero() {
+            tokio::time::sleep(effects.delay).await;
         }
     }
 
-    async fn finish_batch(&self, desk: &mut Desk, count: usize) {
+    async fn finish_batch(&self, state: &mut ReaderState, count: usize) {
         if count == 0 {
             return;
         }
-        self.end_batch(desk);
+        self.end_batch(state);
         if count > 1 && !self.connection.has_pending() {
             // Tasks woken by this batch will probably send. Yield so that they share one write.
             tokio::task::yield_now().await;
@@ -132,14 +132,14 @@ impl Reader {
     }
 
     /// Calls `on_batch_end` on each service that received a message in this batch.
-    fn end_batch(&self, desk: &mut Desk) {
+    fn end_batch(&self, state: &mut ReaderState) {
         let services = self.services.load_full();
-        for word in 0..desk.touched.len() {
-            let mut bits = std::mem::take(&mut desk.touched[word]);
+        for word in 0..state.touched.len() {
+            let mut bits = std::mem::take(&mut state.touched[word]);
             while bits != 0 {
                 let bit = bits.trailing_zeros();
                 bits &= bits - 1;
-                let id = word * 64 + usize::try_from(bit).expect("a bit of 64");
+                let id = word * 64 + usize::try_from(bit).expect("a bit index is below 64");
                 if let Some(service) = &services[id] {
                     service.on_batch_end(&self.peer);
                 }
@@ -149,7 +149,7 @@ impl Reader {
 
     /// Delivers all complete frames. Stops once this side closes the connection, because services
     /// have been notified of the close and a newer connection may have delivered later messages.
-    fn deliver(&mut self, desk: &mut Desk) -> Batch {
+    fn deliver(&mut self, state: &mut ReaderState) -> Batch {
         let plain = std::mem::take(&mut self.plain);
         let (mut at, mut count, mut consumed) = (0, 0_usize, 0_u64);
         let mut received_bytes = 0_u64;
@@ -162,10 +162,10 @@ impl Reader {
                 Ok(Some(found)) => found,
                 Ok(None) => break Batch::Delivered(count),
                 Err(error) => {
-                    self.connection.around().counters.frames_malformed(1);
+                    self.connection.env().counters.frames_malformed(1);
                     tracing::warn!(peer = %self.peer.node(), %error, "malformed frame");
                     let cause = Cause::Malformed(error.to_string());
-                    break Batch::Broken(cause, Some(Farewell::Malformed));
+                    break Batch::Broken(cause, Some(CloseReason::Malformed));
                 }
             };
             if count == 0 {
@@ -173,20 +173,20 @@ impl Reader {
             }
             at += used;
             count += 1;
-            if self.connection.around().faults.is_active() {
+            if self.connection.env().faults.is_active() {
                 if self.is_lost(&frame, &mut consumed) {
                     continue;
                 }
                 // With fault rules active, only frames that are not dropped reset the keepalive
                 // timer.
-                self.connection.heard();
+                self.connection.record_received();
             }
-            match self.on_frame(desk, &services, frame) {
-                Ok((received, given_back)) => {
-                    consumed += given_back;
+            match self.on_frame(state, &services, frame) {
+                Ok((received, returned)) => {
+                    consumed += returned;
                     received_bytes += received;
                 }
-                Err((cause, farewell)) => break Batch::Broken(cause, farewell),
+                Err((cause, reason)) => break Batch::Broken(cause, reason),
             }
         };
         if count > 0 {
@@ -208,19 +208,19 @@ impl Reader {
     /// Handles one frame. Returns the payload bytes received and how many of them are consumed.
     fn on_frame(
         &self,
-        desk: &mut Desk,
+        state: &mut ReaderState,
         services: &Services,
         frame: Frame<'_>,
-    ) -> Result<(u64, u64), (Cause, Option<Farewell>)> {
+    ) -> Result<(u64, u64), (Cause, Option<CloseReason>)> {
         let malformed = |text: String| {
-            self.connection.around().counters.frames_malformed(1);
+            self.connection.env().counters.frames_malformed(1);
             tracing::warn!(peer = %self.peer.node(), error = text, "malformed frame");
-            (Cause::Malformed(text), Some(Farewell::Malformed))
+            (Cause::Malformed(text), Some(CloseReason::Malformed))
         };
         let violation = |text: String| {
-            self.connection.around().counters.violations(1);
+            self.connection.env().counters.violations(1);
             tracing::warn!(peer = %self.peer.node(), error = text, "protocol violation");
-            (Cause::Malformed(text), Some(Farewell::Violation))
+            (Cause::Malformed(text), Some(CloseReason::Violation))
         };
         let number = || frame.number().map_err(|error| malformed(error.to_string()));
         let mut traffic = (0, 0);
@@ -230,19 +230,25 @@ impl Reader {
                 if !self.connection.on_received(bytes, self.payload_bytes_max as u64) {
                     return Err(violation("credit exceeded".to_owned()));
                 }
-                let kept =
-                    self.hand_over(desk, services, frame.header.service, frame.payload, None);
+                let kept = self.deliver_to_service(
+                    state,
+                    services,
+                    frame.header.service,
+                    frame.payload,
+                    None,
+                );
                 traffic = (bytes, if kept { 0 } else { bytes });
             }
             Kind::Fragment => {
-                let whole = desk.reassembly.push(frame.header, frame.payload);
+                let whole = state.reassembly.push(frame.header, frame.payload);
                 if let Some(whole) = whole.map_err(|error| violation(error.to_string()))? {
                     let bytes = whole.len() as u64;
                     if !self.connection.on_received(bytes, self.payload_bytes_max as u64) {
                         return Err(violation("credit exceeded".to_owned()));
                     }
                     let service = frame.header.service;
-                    let kept = self.hand_over(desk, services, service, &whole, Some(&whole));
+                    let kept =
+                        self.deliver_to_service(state, services, service, &whole, Some(&whole));
                     traffic = (bytes, if kept { 0 } else { bytes });
                 }
             }
@@ -253,32 +259,32 @@ impl Reader {
             }
             // Skip the pong, so that a peer that pings but never reads cannot grow the backlog
             // without bound.
-            Kind::Ping if self.connection.backlog_and_credit().0 >= OWN_BACKLOG_BYTES => {}
-            Kind::Ping => self.connection.send_own(Kind::Pong, ServiceId(0), frame.payload),
+            Kind::Ping if self.connection.backlog_and_credit().0 >= CONTROL_BACKLOG_BYTES_MAX => {}
+            Kind::Ping => self.connection.send_control(Kind::Pong, ServiceId(0), frame.payload),
             Kind::Pong => {
-                let now = nanos(self.connection.around().clock.now());
+                let now = nanos(self.connection.env().clock.now());
                 if let Some(nanos) = now.checked_sub(number()?) {
                     self.peer.on_round_trip(std::time::Duration::from_nanos(nanos));
                 }
             }
             Kind::Error => {
-                self.connection.around().counters.errors_received(1);
+                self.connection.env().counters.errors_received(1);
                 let report = ErrorReport::decode(frame.payload)
                     .map_err(|error| malformed(error.to_string()))?;
                 if let Some(service) = &services[usize::from(frame.header.service.0)] {
-                    service.on_refused(&desk.path, report);
+                    service.on_refused(&state.path, report);
                 }
             }
             Kind::Goodbye => {
-                let cause = match Farewell::from_wire(frame.payload.first().copied()) {
-                    Farewell::Closing => Cause::Closed,
-                    Farewell::Replaced => Cause::Replaced,
-                    Farewell::Malformed => {
-                        Cause::Malformed("the peer calls our frames malformed".to_owned())
-                    }
-                    Farewell::Violation => {
-                        Cause::Malformed("the peer says we broke the protocol".to_owned())
-                    }
+                let cause = match CloseReason::from_wire(frame.payload.first().copied()) {
+                    CloseReason::Closing => Cause::Closed,
+                    CloseReason::Replaced => Cause::Replaced,
+                    CloseReason::Malformed => Cause::Malformed(
+                        "the peer reported a malformed frame from this node".to_owned(),
+                    ),
+                    CloseReason::Violation => Cause::Malformed(
+                        "the peer reported a protocol violation by this node".to_owned(),
+                    ),
                 };
                 return Err((cause, None));
             }
@@ -287,52 +293,52 @@ impl Reader {
     }
 
     /// Delivers a message to its service. Returns whether the service took the message's credit.
-    fn hand_over(
+    fn deliver_to_service(
         &self,
-        desk: &mut Desk,
+        state: &mut ReaderState,
         services: &Services,
         id: ServiceId,
         payload: &[u8],
         whole: Option<&bytes::Bytes>,
     ) -> bool {
         let Some(service) = &services[usize::from(id.0)] else {
-            self.connection.around().counters.unknown_service(1);
+            self.connection.env().counters.unknown_service(1);
             let report = ErrorReport::encode(ErrorCode::UnknownService, payload);
             // Bound the error frames queued for a peer that floods an unknown service.
-            if self.connection.backlog_and_credit().0 < OWN_BACKLOG_BYTES {
-                self.connection.send_own(Kind::Error, id, &report);
+            if self.connection.backlog_and_credit().0 < CONTROL_BACKLOG_BYTES_MAX {
+                self.connection.send_control(Kind::Error, id, &report);
             }
             return false;
         };
-        desk.touched[usize::from(id.0) / 64] |= 1 << (id.0 % 64);
+        state.touched[usize::from(id.0) / 64] |= 1 << (id.0 % 64);
         let mut credit_taken = false;
         let incoming = Incoming {
             peer: &self.peer,
-            path: &desk.path,
+            path: &state.path,
             payload,
             whole,
             credit_taken: &mut credit_taken,
         };
         let handled = catch_unwind(AssertUnwindSafe(|| service.on_frame(incoming)));
         if handled.is_err() {
-            self.connection.around().counters.service_panics(1);
+            self.connection.env().counters.service_panics(1);
             tracing::error!(service = id.0, "a service panicked on a frame");
         }
         credit_taken
     }
 
     fn is_lost(&self, frame: &Frame<'_>, consumed: &mut u64) -> bool {
-        let faults = &self.connection.around().faults;
+        let faults = &self.connection.env().faults;
         // Never drop credit frames: that would stall the connection instead of simulating loss.
         let can_be_lost = match frame.header.kind {
             Kind::Data | Kind::Ping | Kind::Pong => true,
             Kind::Fragment | Kind::Credit | Kind::Error | Kind::Goodbye => false,
         };
         let lane = Lane::Channel(self.connection.channel);
-        if !can_be_lost || !faults.fate(self.peer.name(), lane, Direction::Incoming).lost {
+        if !can_be_lost || !faults.effects(self.peer.name(), lane, Direction::Incoming).lost {
             return false;
         }
-        self.connection.around().counters.faults_lost(1);
+        self.connection.env().counters.faults_lost(1);
         if frame.header.kind == Kind::Data {
             let bytes = frame.payload.len() as u64;
             let _fits = self.connection.on_received(bytes, self.payload_bytes_max as u64);

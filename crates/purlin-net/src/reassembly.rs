@@ -21,13 +21,13 @@ pub enum ReassemblyError {
         max: u64,
     },
     /// A first fragment is too short to contain the total length.
-    #[error("first fragment of {bytes} bytes has no total length; it takes 4")]
+    #[error("first fragment of {bytes} bytes is too short for the 4-byte total length")]
     NoTotal {
         /// How long the fragment is.
         bytes: usize,
     },
     /// A first fragment while another message is incomplete.
-    #[error("a message began after {have} of {total} bytes of the one before")]
+    #[error("a message began after {have} of {total} bytes of the previous message")]
     Interleaved {
         /// Bytes received of the incomplete message.
         have: usize,
@@ -35,7 +35,7 @@ pub enum ReassemblyError {
         total: usize,
     },
     /// A later fragment without a first one, or for another service.
-    #[error("a fragment continues a message that never began")]
+    #[error("a continuation fragment has no first fragment")]
     Orphan,
     /// The pieces are longer or shorter than announced.
     #[error("message of {have} bytes was announced as {total}")]
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_above_the_limit_is_refused_and_reserves_nothing() {
+    fn an_announced_length_reserves_no_memory() {
         let mut reassembly = Reassembly::new(100);
         let refused = reassembly.push(header(1, FLAG_FIRST), &first(101, b"x")).unwrap_err();
         assert_eq!(refused, ReassemblyError::TooLong { bytes: 101, max: 100 });
@@ -182,7 +182,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_the_message(message in prop::collection::vec(any::<u8>(), 1..500), size in 1_usize..100) {
+        fn fragments_reassemble_to_the_original_message(message in prop::collection::vec(any::<u8>(), 1..500), size in 1_usize..100) {
             let mut reassembly = Reassembly::new(500);
             let count = message.len().div_ceil(size);
             let mut done = None;

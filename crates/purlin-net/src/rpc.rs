@@ -5,9 +5,10 @@
 //!
 //! # How to use it
 //! ```no_run
+//! # mod purlin { pub use purlin_net as net; }
 //! # use std::time::Duration;
 //! # use purlin_net::{Transport, Peer};
-//! use purlin_net::rpc::{Method, Rpc};
+//! use purlin::net::rpc::{Method, Rpc};
 //!
 //! // The name goes on the wire as a hash; request and reply are any serde types.
 //! const ADD: Method<(u64, u64), u64> = Method::new("calc.add");
@@ -186,7 +187,7 @@ impl Rpc {
 
     /// Calls `method` on `peer` and waits for its reply.
     ///
-    /// # Units and limits
+    /// # Limits
     /// The deadline runs on the local monotonic clock from this call, connecting included; the
     /// remaining time is sent with the request, and the peer stops the handler when it runs out.
     /// Request and reply are bounded by the channel's `payload_bytes_max`.
@@ -320,7 +321,7 @@ impl Rpc {
         loop {
             match self.cast(peer, method, message, options) {
                 Err(SendError::Full { bound, .. }) => {
-                    peer.wait_for_room(options.channel, options.key, bound, deadline).await?;
+                    peer.wait_for_capacity(options.channel, options.key, bound, deadline).await?;
                 }
                 done => return done,
             }
@@ -515,7 +516,7 @@ impl RpcInner {
         let number = call.map_or(CallId(0), |(call, _)| call);
         let Some(handler) = self.handlers.get(head.method) else {
             self.stats.unknown_method.fetch_add(1, Ordering::Relaxed);
-            let text = format!("no method {:?} here", head.method);
+            let text = format!("method {:?} has no handler on this node", head.method);
             return send_failure(path, number, FailureCode::NoMethod, &text);
         };
         let responder = match call {

@@ -19,13 +19,13 @@ use tokio::sync::{Semaphore, broadcast};
 use crate::{
     config::TransportConfig,
     connection::Connection,
-    environment::Surroundings,
+    environment::Environment,
     error::Cause,
     event::PeerEvent,
     handshake::{Refusal, RefusalCode},
+    log_once::LogOnce,
     network::BoxFuture,
     peer::{Peer, PeerOwner},
-    reports::Reports,
     service::{Services, no_services},
     stats::{ChannelStats, Counters, TransportStats},
 };
@@ -50,7 +50,7 @@ pub enum AddPeerError {
         latest: Incarnation,
     },
     /// [`crate::Limits::peers_max`] is reached.
-    #[error("{peers} peers reach limit {max}")]
+    #[error("too many peers: {peers}, limit {max}")]
     TooMany {
         /// The current number of peers.
         peers: usize,
@@ -65,11 +65,11 @@ pub enum AddPeerError {
 /// Decides whether a node may connect; see [`crate::Transport::set_admission`].
 pub type Admission = Arc<dyn Fn(&NodeId) -> Result<(), String> + Send + Sync>;
 
-pub(crate) struct Inner {
+pub(crate) struct TransportState {
     pub(crate) config: TransportConfig,
     pub(crate) advertise: SocketAddr,
     pub(crate) local: SocketAddr,
-    pub(crate) around: Arc<Surroundings>,
+    pub(crate) env: Arc<Environment>,
     rng: Mutex<Rng>,
     pub(crate) services: Arc<ArcSwap<Services>>,
     pub(crate) events: broadcast::Sender<PeerEvent>,
@@ -83,24 +83,24 @@ pub(crate) struct Inner {
     retired: Vec<Mutex<ChannelStats>>,
     closing: watch::Sender<bool>,
     /// The handshake refusals that were already logged, by address and reason.
-    refusals: Mutex<Reports<(IpAddr, RefusalCode)>>,
+    refusals: Mutex<LogOnce<(IpAddr, RefusalCode)>>,
     /// Its sender is dropped when the port for streams is free again.
     pub(crate) listening: watch::Receiver<()>,
     is_closed: AtomicBool,
     pub(crate) handshakes: Arc<Semaphore>,
 }
 
-impl fmt::Debug for Inner {
+impl fmt::Debug for TransportState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "transport of {} at {}", self.config.node, self.local)
     }
 }
 
-impl Inner {
+impl TransportState {
     pub(crate) fn new(
         config: TransportConfig,
         local: SocketAddr,
-        around: Arc<Surroundings>,
+        env: Arc<Environment>,
         rng: Rng,
         listening: watch::Receiver<()>,
     ) -> Arc<Self> {
@@ -112,7 +112,7 @@ impl Inner {
         Arc::new(Self {
             advertise: config.advertise.unwrap_or(local),
             local,
-            around,
+            env,
             rng: Mutex::new(rng),
             services: Arc::new(ArcSwap::new(no_services())),
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -131,11 +131,11 @@ impl Inner {
     }
 
     pub(crate) fn counters(&self) -> &Counters {
-        &self.around.counters
+        &self.env.counters
     }
 
     pub(crate) fn now(&self) -> Instant {
-        self.around.clock.now()
+        self.env.clock.now()
     }
 
     pub(crate) fn with_rng<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
@@ -159,7 +159,7 @@ impl Inner {
         });
     }
 
-    pub(crate) fn tell(&self, event: PeerEvent) {
+    pub(crate) fn emit(&self, event: PeerEvent) {
         // Ignore the error: there may be no subscribers.
         drop(self.events.send(event));
     }
@@ -178,12 +178,12 @@ impl Inner {
         } else {
             tracing::debug!(%addr, ?peer, by_us, reason = %refusal, "handshake refused again");
         }
-        self.tell(PeerEvent::HandshakeRefused { addr, peer, by_us, reason: refusal.clone() });
+        self.emit(PeerEvent::HandshakeRefused { addr, peer, by_us, reason: refusal.clone() });
     }
 
     /// Records a successful handshake with `addr`, so that its next refusal is logged as a warning.
     pub(crate) fn on_handshake(&self, addr: SocketAddr) {
-        self.refusals.lock().worked(|(refused, _)| *refused == addr.ip());
+        self.refusals.lock().clear_where(|(refused, _)| *refused == addr.ip());
     }
 
     pub(crate) fn peer(&self, node: &NodeId) -> Option<Peer> {
@@ -239,7 +239,7 @@ impl Inner {
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(AddPeerError::Closed);
         }
-        self.note_incarnation(&node)?;
+        self.record_incarnation(&node)?;
         let (peer, superseded) = {
             let mut peers = self.peers.write();
             let known = peers.get(&node.name).cloned();
@@ -265,7 +265,7 @@ impl Inner {
         Ok(peer)
     }
 
-    fn note_incarnation(&self, node: &NodeId) -> Result<(), AddPeerError> {
+    fn record_incarnation(&self, node: &NodeId) -> Result<(), AddPeerError> {
         let mut latest = self.latest.lock();
         if let Some(&latest) = latest.get(&node.name)
             && latest > node.incarnation

@@ -46,7 +46,7 @@ mod tests;
 /// the new certificate, existing ones keep theirs.
 #[derive(Debug, Clone)]
 pub struct TlsIdentity {
-    current: Arc<ArcSwap<Loaded>>,
+    current: Arc<ArcSwap<LoadedIdentity>>,
     files: Option<Arc<Files>>,
 }
 
@@ -58,7 +58,7 @@ struct Files {
 }
 
 #[derive(Debug)]
-struct Loaded {
+struct LoadedIdentity {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     summary: CertificateSummary,
@@ -126,7 +126,7 @@ impl TlsIdentity {
     /// # Errors
     /// [`CertError`]; also when the identity did not come from files.
     pub fn reload(&self) -> Result<(), CertError> {
-        let (_, loaded) = self.read_again()?;
+        let (_, loaded) = self.read_from_disk()?;
         self.current.store(Arc::new(loaded));
         Ok(())
     }
@@ -134,7 +134,7 @@ impl TlsIdentity {
     /// Like [`TlsIdentity::reload`], but also rejects a certificate that peers would not accept
     /// from `node` at `now`.
     pub(crate) fn reload_for(&self, node: &NodeName, now: WallTime) -> Result<(), CertError> {
-        let (files, loaded) = self.read_again()?;
+        let (files, loaded) = self.read_from_disk()?;
         let mut faults = loaded.faults(now);
         let names = &loaded.summary.names;
         if !names.iter().any(|name| name == node.as_str()) {
@@ -148,7 +148,7 @@ impl TlsIdentity {
         Ok(())
     }
 
-    fn read_again(&self) -> Result<(&Files, Loaded), CertError> {
+    fn read_from_disk(&self) -> Result<(&Files, LoadedIdentity), CertError> {
         let Some(files) = &self.files else {
             let why = "the identity was not read from files".to_owned();
             return Err(CertError::Malformed { path: PathBuf::from("memory"), why });
@@ -217,7 +217,7 @@ impl TlsIdentity {
     }
 }
 
-impl Loaded {
+impl LoadedIdentity {
     fn faults(&self, now: WallTime) -> Vec<String> {
         let mut faults = Vec::new();
         match &self.issuer {
@@ -233,7 +233,7 @@ impl Loaded {
             Err(error) => faults.push(format!("would be refused by every peer: {error}")),
         }
         if self.summary.not_before > now {
-            faults.push("is not valid yet: is the clock of this machine right?".to_owned());
+            faults.push("is not valid yet: check this machine's clock".to_owned());
         }
         if self.summary.valid_for_millis(now) == 0 {
             faults.push("has expired: issue another one with `purlin cert issue`".to_owned());
@@ -243,7 +243,7 @@ impl Loaded {
 }
 
 impl Files {
-    fn load(&self) -> Result<Loaded, CertError> {
+    fn load(&self) -> Result<LoadedIdentity, CertError> {
         load(
             ring(),
             (&self.authority, &certs::read(&self.authority)?),
@@ -267,7 +267,7 @@ fn load(
     authority: (&Path, &str),
     certificate: (&Path, &str),
     key: (&Path, &str),
-) -> Result<Loaded, CertError> {
+) -> Result<LoadedIdentity, CertError> {
     fn malformed<'a, E: std::fmt::Display>(path: &'a Path) -> impl Fn(E) -> CertError + 'a {
         |error| CertError::Malformed { path: path.to_owned(), why: error.to_string() }
     }
@@ -279,7 +279,7 @@ fn load(
     let roots = Arc::new(roots);
     let mut chain = certificates(certificate.1).map_err(malformed(certificate.0))?;
     let key_der = PrivateKeyDer::from_pem_slice(key.1.as_bytes())
-        .map_err(|error| malformed(key.0)(certs::private_key_fault(key.1, &error)))?;
+        .map_err(|error| malformed(key.0)(certs::describe_key_error(key.1, &error)))?;
     let signing =
         provider.key_provider.load_private_key(key_der.clone_key()).map_err(malformed(key.0))?;
     let is_own = |certificate: &CertificateDer<'static>| {
@@ -329,15 +329,21 @@ fn load(
     client.resumption = Resumption::disabled();
     client.enable_sni = false;
     let fingerprint = Fingerprint::of([authority.1, certificate.1, key.1]);
-    Ok(Loaded { client: Arc::new(client), server: Arc::new(server), summary, issuer, fingerprint })
+    Ok(LoadedIdentity {
+        client: Arc::new(client),
+        server: Arc::new(server),
+        summary,
+        issuer,
+        fingerprint,
+    })
 }
 
 /// All certificates of a PEM text, at least one.
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let found = found.map_err(|error| certs::pem_fault(&error).to_owned())?;
+    let found = found.map_err(|error| certs::describe_pem_error(&error).to_owned())?;
     match found.is_empty() {
-        true => Err(certs::pem_fault(&pem::Error::NoItemsFound).to_owned()),
+        true => Err(certs::describe_pem_error(&pem::Error::NoItemsFound).to_owned()),
         false => Ok(found),
     }
 }
@@ -408,7 +414,7 @@ impl ServerCertVerifier for AuthorityOnly {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is spoken".to_owned()))
+        Err(rustls::Error::General("only TLS 1.3 is supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -430,7 +436,7 @@ const ENCRYPT_BYTES: usize = 128 << 10;
 
 /// The result of a write attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum WriteStatus {
     /// All bytes were written to the socket.
     All,
     /// The socket's send buffer is full.
@@ -535,13 +541,13 @@ impl Session {
     }
 
     /// Encrypts what was pushed and writes it to `socket` until that is full.
-    pub(crate) fn write_to(&mut self, socket: &mut dyn Write) -> io::Result<Written> {
+    pub(crate) fn write_to(&mut self, socket: &mut dyn Write) -> io::Result<WriteStatus> {
         loop {
             while self.tls.wants_write() {
                 match self.tls.write_tls(socket) {
                     Ok(_) => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        return Ok(Written::Blocked);
+                        return Ok(WriteStatus::Blocked);
                     }
                     Err(error) => return Err(error),
                 }
@@ -549,7 +555,7 @@ impl Session {
             if self.at == self.batch.len() {
                 self.batch.clear();
                 self.at = 0;
-                return Ok(Written::All);
+                return Ok(WriteStatus::All);
             }
             let end = self.batch.len().min(self.at + ENCRYPT_BYTES);
             self.at += self.tls.writer().write(&self.batch[self.at..end])?;

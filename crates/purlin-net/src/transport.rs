@@ -16,17 +16,17 @@ use crate::{
     credentials::Reloader,
     datagram::Datagrams,
     dial::{self, Contact},
-    environment::Surroundings,
+    environment::Environment,
     error::Cause,
     event::PeerEvent,
-    expiry::Reminder,
+    expiry::ExpiryWarnings,
     fault::Faults,
     frame::ServiceId,
     handshake::RefusalCode,
     network::{Accept, Listening},
     peer::Peer,
     service::{Service, Services},
-    state::Inner,
+    state::TransportState,
     stats::{Counters, TransportStats},
     tls::TlsIdentity,
 };
@@ -53,7 +53,7 @@ pub struct ContactError {
 /// and reports their reachability. Nothing is kept across a restart.
 #[derive(Clone)]
 pub struct Transport {
-    inner: Arc<Inner>,
+    inner: Arc<TransportState>,
     datagrams: Datagrams,
     reloader: Arc<Reloader>,
     _close: Arc<CloseOnDrop>,
@@ -62,7 +62,7 @@ pub struct Transport {
 /// A weak reference to a [`Transport`], for the services it owns. It does not keep the transport
 /// open.
 #[derive(Debug, Clone)]
-pub struct WeakTransport(Weak<Inner>);
+pub struct WeakTransport(Weak<TransportState>);
 
 impl WeakTransport {
     /// As [`Transport::peers`]; empty once the transport is dropped.
@@ -73,7 +73,7 @@ impl WeakTransport {
     }
 }
 
-struct CloseOnDrop(Arc<Inner>, Datagrams);
+struct CloseOnDrop(Arc<TransportState>, Datagrams);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -115,7 +115,7 @@ impl Transport {
             _ => BindError::Io { addr, error },
         })?;
         let Listening { addr: local, streams, datagrams: socket } = listening;
-        let around = Arc::new(Surroundings {
+        let env = Arc::new(Environment {
             clock,
             faults: Faults::new(rng.fork()),
             counters: Counters::default(),
@@ -125,13 +125,12 @@ impl Transport {
             config.node.clone(),
             &config.gossip_keys,
             socket,
-            Arc::clone(&around),
+            Arc::clone(&env),
             &mut rng,
         );
         let (held, listening) = watch::channel(());
-        let reloader =
-            Arc::new(Reloader::new(&config, datagrams.clone(), Arc::clone(&around.clock)));
-        let inner = Inner::new(config, local, around, rng, listening);
+        let reloader = Arc::new(Reloader::new(&config, datagrams.clone(), Arc::clone(&env.clock)));
+        let inner = TransportState::new(config, local, env, rng, listening);
         let accepting = accept_loop(Arc::downgrade(&inner), streams);
         inner.spawn(async move {
             // Dropped after the listener, whatever ends the task.
@@ -139,7 +138,7 @@ impl Transport {
             accepting.await;
         });
         inner.spawn(tick_loop(Arc::downgrade(&inner), inner.config.keep_alive));
-        tracing::info!(node = %inner.config.node, %local, "transport listens");
+        tracing::info!(node = %inner.config.node, %local, "transport is listening");
         if reloader.has_files() {
             inner.spawn(Arc::clone(&reloader).watch());
         }
@@ -159,7 +158,7 @@ impl Transport {
         &self.inner.config.cluster
     }
 
-    /// The address that the transport listens on.
+    /// The address that the transport is listening on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local
@@ -174,7 +173,7 @@ impl Transport {
     /// The transport's clock.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.inner.around.clock
+        &self.inner.env.clock
     }
 
     /// The channel called `name`.
@@ -297,7 +296,7 @@ impl Transport {
     /// The fault injection rules.
     #[must_use]
     pub fn faults(&self) -> &Faults {
-        &self.inner.around.faults
+        &self.inner.env.faults
     }
 
     /// This node's certificate.
@@ -340,7 +339,7 @@ impl Transport {
     }
 }
 
-async fn accept_loop(inner: Weak<Inner>, mut streams: Box<dyn Accept>) {
+async fn accept_loop(inner: Weak<TransportState>, mut streams: Box<dyn Accept>) {
     let mut is_reported = false;
     loop {
         let accepted = streams.accept().await;
@@ -353,16 +352,16 @@ async fn accept_loop(inner: Weak<Inner>, mut streams: Box<dyn Accept>) {
                     inner.counters().refused(RefusalCode::Busy);
                     continue;
                 };
-                let shaking = dial::accept(Arc::clone(&inner), stream, addr);
+                let handshake = dial::accept(Arc::clone(&inner), stream, addr);
                 inner.spawn(async move {
-                    shaking.await;
+                    handshake.await;
                     drop(permit);
                 });
             }
             Err(error) => {
                 // For example, file descriptors ran out. The node keeps running and retries.
                 if !std::mem::replace(&mut is_reported, true) {
-                    tracing::warn!(%error, "cannot accept connections of other nodes");
+                    tracing::warn!(%error, "cannot accept connections from other nodes");
                 }
                 drop(inner);
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -373,12 +372,12 @@ async fn accept_loop(inner: Weak<Inner>, mut streams: Box<dyn Accept>) {
 
 /// Runs each connection's keepalive check several times per interval, and publishes metrics once a
 /// second.
-async fn tick_loop(inner: Weak<Inner>, keep_alive: KeepAlive) {
+async fn tick_loop(inner: Weak<TransportState>, keep_alive: KeepAlive) {
     let every = (keep_alive.interval / 2).clamp(Duration::from_millis(5), Duration::from_secs(1));
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut published_at = Instant::ZERO;
-    let mut reminder = Reminder::default();
+    let mut warnings = ExpiryWarnings::default();
     loop {
         ticks.tick().await;
         let Some(inner) = inner.upgrade() else { return };
@@ -392,9 +391,9 @@ async fn tick_loop(inner: Weak<Inner>, keep_alive: KeepAlive) {
             for channel in inner.stats().channels {
                 channel.publish();
             }
-            let (wall, validity) = (inner.around.clock.wall(), inner.config.tls.validity());
+            let (wall, validity) = (inner.env.clock.wall(), inner.config.tls.validity());
             validity.publish(wall);
-            if let Some(warning) = reminder.due(wall, validity) {
+            if let Some(warning) = warnings.due(wall, validity) {
                 tracing::warn!(node = %inner.config.node, "{warning}");
             }
         }

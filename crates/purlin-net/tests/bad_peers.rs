@@ -12,12 +12,12 @@ use purlin_core::ClusterName;
 use purlin_net::{
     Cause, PeerEvent, RefusalCode, SendError, ServiceId, Transport,
     frame::{self, FLAG_FIRST, Kind},
-    handshake::{Answer, Confirm},
+    handshake::{Confirm, HelloReply},
 };
 use world::*;
 
 /// Checks that the node still receives messages from a well-behaved peer.
-async fn still_up(transport: &Transport) {
+async fn assert_still_serving(transport: &Transport) {
     let collector = Collector::on(transport);
     let friend = crate::transport("friend").await;
     let peer = friend.add_peer(transport.node().clone(), transport.local_addr()).unwrap();
@@ -45,35 +45,35 @@ fn raw_tcp(addr: SocketAddr, bytes: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_bytes() {
+async fn plain_text_is_counted_as_a_tls_failure() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     blocking(move || raw_tcp(addr, b"GET / HTTP/1.1\r\nHost: purlin\r\n\r\n")).await;
     until("it is counted", || node.stats().tls_failed == 1).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_says_nothing_and_closes() {
+async fn a_connection_closed_before_the_handshake_is_counted() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     blocking(move || raw_tcp(addr, b"")).await;
     until("it is counted", || node.stats().handshakes_cut == 1).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_says_nothing_and_stays() {
+async fn an_idle_handshake_times_out() {
     let mut config = config("n2", 1);
     config.reconnect.connect_within = std::time::Duration::from_millis(200);
     let node = start(config).await;
     let _socket = TcpStream::connect(node.local_addr()).unwrap();
     until("it is counted", || node.stats().handshakes_slow == 1).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_after_tls() {
+async fn a_malformed_hello_is_refused() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     let answer = blocking(move || {
@@ -82,14 +82,16 @@ async fn garbage_after_tls() {
         raw.read_handshake()
     })
     .await;
-    let Ok(Answer::Refused(refusal)) = Answer::decode(&answer) else { panic!("{answer:?}") };
+    let Ok(HelloReply::Refused(refusal)) = HelloReply::decode(&answer) else {
+        panic!("{answer:?}")
+    };
     assert_eq!(refusal.code, RefusalCode::Malformed);
     assert_eq!(node.stats().refused(RefusalCode::Malformed), 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_protocol_version() {
+async fn an_unknown_protocol_version_is_refused() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     let answer = blocking(move || {
@@ -100,11 +102,13 @@ async fn an_unknown_protocol_version() {
         raw.read_handshake()
     })
     .await;
-    let Ok(Answer::Refused(refusal)) = Answer::decode(&answer) else { panic!("{answer:?}") };
+    let Ok(HelloReply::Refused(refusal)) = HelloReply::decode(&answer) else {
+        panic!("{answer:?}")
+    };
     assert_eq!(refusal.code, RefusalCode::Version);
-    assert_eq!(refusal.detail, "protocol versions 900 to 901; this node speaks 1 to 1");
+    assert_eq!(refusal.detail, "protocol versions 900 to 901; this node supports 1 to 1");
     assert_eq!(node.stats().refused(RefusalCode::Version), 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -118,12 +122,12 @@ async fn neighbouring_versions_interoperate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_is_refused_and_both_sides_report_it() {
-    let mut stranger = config("n1", 1);
-    stranger.cluster = ClusterName::parse("bank").unwrap();
-    let (stranger, node) = (start(stranger).await, transport("n2").await);
-    let (mut there, mut here) = (stranger.events(), node.events());
-    stranger.add_peer(node.node().clone(), node.local_addr()).unwrap();
+async fn both_sides_report_a_cluster_name_mismatch() {
+    let mut foreign = config("n1", 1);
+    foreign.cluster = ClusterName::parse("bank").unwrap();
+    let (foreign, node) = (start(foreign).await, transport("n2").await);
+    let (mut there, mut here) = (foreign.events(), node.events());
+    foreign.add_peer(node.node().clone(), node.local_addr()).unwrap();
     let refusal = |by_us| {
         move |event| match event {
             PeerEvent::HandshakeRefused { by_us: by, reason, .. } if by == by_us => Some(reason),
@@ -135,25 +139,25 @@ async fn another_cluster_is_refused_and_both_sides_report_it() {
     assert_eq!(reason.detail, "cluster is `bank` there and `shop` here");
     assert_eq!(event(&mut there, "the refusal there", refusal(false)).await, reason);
     assert!(node.stats().refused(RefusalCode::Cluster) >= 1);
-    assert!(stranger.stats().refused(RefusalCode::Cluster) >= 1);
-    still_up(&node).await;
+    assert!(foreign.stats().refused(RefusalCode::Cluster) >= 1);
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_of_another_authority() {
-    let mut stranger = config("n1", 1);
-    stranger.tls = identity_of(&authority("shop"), "n1");
-    let (stranger, node) = (start(stranger).await, transport("n2").await);
-    let mut there = stranger.events();
-    stranger.add_peer(node.node().clone(), node.local_addr()).unwrap();
+async fn a_certificate_of_another_authority_is_refused() {
+    let mut foreign = config("n1", 1);
+    foreign.tls = identity_of(&authority("shop"), "n1");
+    let (foreign, node) = (start(foreign).await, transport("n2").await);
+    let mut there = foreign.events();
+    foreign.add_peer(node.node().clone(), node.local_addr()).unwrap();
     let cause = event(&mut there, "the peer is down", |event| match event {
         PeerEvent::Down { cause, .. } => Some(cause),
         _ => None,
     })
     .await;
     assert!(matches!(cause, Cause::Tls(_)), "{cause}");
-    until("both count it", || node.stats().tls_failed > 0 && stranger.stats().tls_failed > 0).await;
-    still_up(&node).await;
+    until("both count it", || node.stats().tls_failed > 0 && foreign.stats().tls_failed > 0).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -166,19 +170,19 @@ async fn a_client_certificate_of_another_authority_is_refused_by_the_acceptor() 
         let issued = issued(&other, "n1");
         move || RawPeer::connect_as(addr, &issued, &authority_pem(), "n2")
     };
-    let heard = blocking(move || {
+    let received = blocking(move || {
         let mut raw = root();
         drop(raw.write(&hello(world::node("n1", 1)).encode()));
         raw.read_to_end()
     })
     .await;
-    assert!(heard.is_empty(), "{heard:?}");
+    assert!(received.is_empty(), "{received:?}");
     until("it is counted", || node.stats().tls_failed == 1).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_for_another_node() {
+async fn a_certificate_for_another_node_is_refused() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     let answer = blocking(move || {
@@ -187,11 +191,13 @@ async fn a_certificate_for_another_node() {
         raw.read_handshake()
     })
     .await;
-    let Ok(Answer::Refused(refusal)) = Answer::decode(&answer) else { panic!("{answer:?}") };
+    let Ok(HelloReply::Refused(refusal)) = HelloReply::decode(&answer) else {
+        panic!("{answer:?}")
+    };
     assert_eq!(refusal.code, RefusalCode::Certificate);
     assert_eq!(refusal.detail, "certificate is not for node `n1`");
     assert_eq!(node.stats().refused(RefusalCode::Certificate), 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -204,11 +210,11 @@ async fn names_that_differ_only_in_case_are_different_nodes() {
         raw.read_handshake()
     })
     .await;
-    assert!(matches!(Answer::decode(&answer), Ok(Answer::Refused(_))), "{answer:?}");
+    assert!(matches!(HelloReply::decode(&answer), Ok(HelloReply::Refused(_))), "{answer:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dialler_that_finds_somebody_else_says_so() {
+async fn both_sides_report_a_dial_to_the_wrong_node() {
     let (one, two) = (transport("n1").await, transport("n2").await);
     let (mut here, mut there) = (one.events(), two.events());
     one.add_peer(node("n3", 1), two.local_addr()).unwrap();
@@ -231,12 +237,14 @@ async fn an_earlier_incarnation_is_refused_once_a_later_is_known() {
         raw.read_handshake()
     })
     .await;
-    let Ok(Answer::Refused(refusal)) = Answer::decode(&answer) else { panic!("{answer:?}") };
+    let Ok(HelloReply::Refused(refusal)) = HelloReply::decode(&answer) else {
+        panic!("{answer:?}")
+    };
     assert_eq!(refusal.code, RefusalCode::Superseded);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_channel() {
+async fn an_unknown_channel_is_refused() {
     let node = transport("n2").await;
     let mut strange = config("n1", 1);
     let name = purlin_net::ChannelName::parse("nowhere").unwrap();
@@ -249,7 +257,7 @@ async fn an_unknown_channel() {
         peer.send(lane, SERVICE, purlin_net::PartitionKey::ZERO, purlin_net::Urgency::Now, |p| {
             p.put(b"x");
         });
-    let told = event(&mut events, "the channel is refused", |event| match event {
+    let reported = event(&mut events, "the channel is refused", |event| match event {
         PeerEvent::ChannelDown { channel, cause, .. } if channel == lane => Some(cause),
         _ => None,
     })
@@ -259,7 +267,7 @@ async fn an_unknown_channel() {
         SendError::NotConnected { cause, .. } => cause,
         other => panic!("{other}"),
     });
-    for cause in early.into_iter().chain([told]) {
+    for cause in early.into_iter().chain([reported]) {
         let Cause::Handshake(refusal) = cause else { panic!("{cause}") };
         assert_eq!(refusal.code, RefusalCode::Channel);
         assert_eq!(refusal.detail, "channel `nowhere` is not configured here");
@@ -267,7 +275,7 @@ async fn an_unknown_channel() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_membership_does_not_admit() {
+async fn a_node_that_fails_admission_is_refused() {
     let (one, two) = (transport("n1").await, transport("n2").await);
     two.set_admission(std::sync::Arc::new(|node| Err(format!("{node} has left"))));
     let mut events = one.events();
@@ -289,7 +297,7 @@ async fn after_handshake(node: &Transport, bytes: Vec<u8>) -> Vec<u8> {
         let mut raw = RawPeer::connect(addr, "n1", &name);
         raw.write(&hello(world::node("n1", 1)).encode()).unwrap();
         let answer = raw.read_handshake();
-        assert!(matches!(Answer::decode(&answer), Ok(Answer::Welcome(_))), "{answer:?}");
+        assert!(matches!(HelloReply::decode(&answer), Ok(HelloReply::Welcome(_))), "{answer:?}");
         raw.write(&Confirm::Go.encode((1, 1))).unwrap();
         drop(raw.write(&bytes));
         raw.read_to_end()
@@ -298,32 +306,32 @@ async fn after_handshake(node: &Transport, bytes: Vec<u8>) -> Vec<u8> {
 }
 
 /// Asserts that the last frame received is a goodbye with `reason`.
-fn assert_goodbye(heard: &[u8], reason: frame::Farewell) {
+fn assert_goodbye(received: &[u8], reason: frame::CloseReason) {
     let mut tail = Vec::new();
     frame::append(&mut tail, Kind::Goodbye, ServiceId(0), 0, &[reason as u8]);
-    assert!(heard.ends_with(&tail), "{heard:?}");
+    assert!(received.ends_with(&tail), "{received:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frame_that_claims_four_gibibytes() {
+async fn an_oversized_frame_closes_its_connection() {
     let node = transport("n2").await;
-    let heard = after_handshake(&node, vec![0xff, 0xff, 0xff, 0xff, 1, 20, 0, 0]).await;
-    assert_goodbye(&heard, frame::Farewell::Malformed);
+    let received = after_handshake(&node, vec![0xff, 0xff, 0xff, 0xff, 1, 20, 0, 0]).await;
+    assert_goodbye(&received, frame::CloseReason::Malformed);
     assert_eq!(node.stats().frames_malformed, 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frame_of_an_unknown_kind() {
+async fn an_unknown_frame_kind_closes_its_connection() {
     let node = transport("n2").await;
-    let heard = after_handshake(&node, vec![0, 0, 0, 0, 99, 0, 0, 0]).await;
-    assert_goodbye(&heard, frame::Farewell::Malformed);
+    let received = after_handshake(&node, vec![0, 0, 0, 0, 99, 0, 0, 0]).await;
+    assert_goodbye(&received, frame::CloseReason::Malformed);
     assert_eq!(node.stats().frames_malformed, 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_a_frame_and_then_nothing() {
+async fn a_disconnect_within_a_frame_is_a_reset() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     let mut events = node.events();
@@ -340,22 +348,22 @@ async fn half_a_frame_and_then_nothing() {
         _ => None,
     })
     .await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fragment_that_announces_four_gibibytes() {
+async fn an_oversized_fragmented_message_closes_its_connection() {
     let node = transport("n2").await;
     let mut bytes = Vec::new();
     frame::append(&mut bytes, Kind::Fragment, SERVICE, FLAG_FIRST, &u32::MAX.to_le_bytes());
-    let heard = after_handshake(&node, bytes).await;
-    assert_goodbye(&heard, frame::Farewell::Violation);
+    let received = after_handshake(&node, bytes).await;
+    assert_goodbye(&received, frame::CloseReason::Violation);
     assert_eq!(node.stats().violations, 1);
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sender_that_ignores_its_credit() {
+async fn exceeding_the_credit_closes_the_connection() {
     let mut config = config("n2", 1);
     config.channels[2].credit_bytes = 1024;
     config.channels[2].payload_bytes_max = 64 << 10;
@@ -366,24 +374,24 @@ async fn a_sender_that_ignores_its_credit() {
     for _ in 0..10 {
         frame::append(&mut bytes, Kind::Data, SERVICE, 0, &[7; 60 << 10]);
     }
-    let heard = after_handshake(&node, bytes).await;
-    assert_goodbye(&heard, frame::Farewell::Violation);
+    let received = after_handshake(&node, bytes).await;
+    assert_goodbye(&received, frame::CloseReason::Violation);
     assert_eq!(node.stats().violations, 1);
     assert!(collector.count() < 3, "{}", collector.count());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credit_that_was_never_used() {
+async fn returning_unused_credit_closes_the_connection() {
     let node = transport("n2").await;
     let mut bytes = Vec::new();
     frame::append(&mut bytes, Kind::Credit, ServiceId(0), 0, &u64::MAX.to_le_bytes());
-    let heard = after_handshake(&node, bytes).await;
-    assert_goodbye(&heard, frame::Farewell::Violation);
-    still_up(&node).await;
+    let received = after_handshake(&node, bytes).await;
+    assert_goodbye(&received, frame::CloseReason::Violation);
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_in_use() {
+async fn binding_a_used_port_fails_with_its_address() {
     let node = transport("n2").await;
     let mut second = config("n3", 1);
     second.bind = node.local_addr();
@@ -393,7 +401,7 @@ async fn a_port_in_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settings_that_make_no_sense_are_named() {
+async fn a_configuration_error_names_the_setting() {
     let bind = |config| async {
         let clock = std::sync::Arc::new(purlin_core::SystemClock::new());
         let bound = Transport::bind(config, clock, purlin_core::Rng::from_os()).await;
@@ -401,7 +409,7 @@ async fn settings_that_make_no_sense_are_named() {
     };
     let mut bad = config("n1", 1);
     bad.channels[1].parallelism = 0;
-    assert_eq!(bind(bad).await, "setting `channels.rpc.parallelism`: 0 is not 1 to 16");
+    assert_eq!(bind(bad).await, "setting `channels.rpc.parallelism`: 0 is outside 1 to 16");
     let mut bad = config("n1", 1);
     bad.keep_alive.silent_after = std::time::Duration::from_secs(1);
     assert!(bind(bad).await.starts_with("setting `keep_alive.silent_after`: 1s is less"));
@@ -411,7 +419,7 @@ async fn settings_that_make_no_sense_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_says_goodbye_to_tls_and_talks_on() {
+async fn a_node_survives_data_after_a_tls_close() {
     let node = transport("n2").await;
     let addr = node.local_addr();
     blocking(move || {
@@ -424,11 +432,11 @@ async fn a_peer_that_says_goodbye_to_tls_and_talks_on() {
     })
     .await;
     until("it is refused", || node.stats().refused(RefusalCode::Cluster) == 1).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_pings_without_reading() {
+async fn a_node_survives_a_peer_that_pings_without_reading() {
     let node = transport("n2").await;
     let mut bytes = Vec::new();
     for number in 0..100_000_u64 {
@@ -436,5 +444,5 @@ async fn a_peer_that_pings_without_reading() {
     }
     frame::append(&mut bytes, Kind::Goodbye, ServiceId(0), 0, &[1]);
     after_handshake(&node, bytes).await;
-    still_up(&node).await;
+    assert_still_serving(&node).await;
 }

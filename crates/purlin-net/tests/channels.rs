@@ -18,7 +18,7 @@ async fn a_message_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_message_waits_for_its_connection_and_answers_come_back() {
+async fn a_lazily_opened_connection_carries_both_directions() {
     let (one, two, peer) = pair().await;
     let (at_one, at_two) = (Collector::on(&one), Collector::on(&two));
     for number in 0..100_u32 {
@@ -91,7 +91,7 @@ async fn large_payloads_travel_in_fragments_in_order_with_small_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_payload_above_the_limit_is_refused_and_the_channel_stays_up() {
+async fn an_oversized_payload_leaves_the_channel_open() {
     let (_one, two, peer) = pair().await;
     let collector = Collector::on(&two);
     let refused = peer
@@ -105,7 +105,7 @@ async fn a_payload_above_the_limit_is_refused_and_the_channel_stays_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn held_credit_stops_the_sender_with_full_and_nothing_else() {
+async fn held_credit_blocks_only_its_own_channel() {
     let mut two = config("n2", 1);
     two.channels[2].credit_bytes = 10_000;
     let (one, two, peer) = pair_of(config("n1", 1), two).await;
@@ -149,12 +149,12 @@ async fn held_credit_stops_the_sender_with_full_and_nothing_else() {
     let patient = Deadline::after(one.clock().now(), PATIENCE);
     let waiting = tokio::spawn(wait(patient));
     collector.release();
-    within("room", waiting).await.unwrap().unwrap();
+    within("free capacity", waiting).await.unwrap().unwrap();
     until("it arrives", || collector.messages.lock().iter().any(|m| m == b"waited")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_backlog_is_explicit_and_the_channel_recovers() {
+async fn a_channel_recovers_from_a_full_backlog() {
     let mut one = config("n1", 1);
     one.channels[2].backlog_bytes_max = 1 << 20;
     one.channels[2].payload_bytes_max = 512 << 10;
@@ -202,29 +202,29 @@ async fn a_user_named_channel_works_like_the_built_in_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_service_is_counted_and_its_sender_told() {
+async fn an_unknown_service_is_reported_to_the_sender() {
     let (one, two, peer) = pair().await;
-    send(&peer, b"anybody?");
+    send(&peer, b"unknown service");
     until("the receiver counts it", || two.stats().unknown_service == 1).await;
-    until("the sender is told", || one.stats().errors_received == 1).await;
+    until("the sender is notified", || one.stats().errors_received == 1).await;
     let collector = Collector::on(&two);
     send(&peer, b"now");
-    until("the connection goes on", || collector.count() == 1).await;
+    until("the connection still works", || collector.count() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_that_panics_harms_nobody_else() {
-    struct Clumsy;
-    impl purlin_net::Service for Clumsy {
+async fn a_panicking_service_does_not_affect_other_services() {
+    struct PanickingService;
+    impl purlin_net::Service for PanickingService {
         fn on_frame(&self, _frame: purlin_net::Incoming<'_>) {
-            panic!("clumsy");
+            panic!("deliberate panic");
         }
     }
     let (_one, two, peer) = pair().await;
     let collector = Collector::on(&two);
-    let clumsy = purlin_net::ServiceId(21);
-    two.register(clumsy, Arc::new(Clumsy));
-    peer.send(ChannelId::STREAM, clumsy, PartitionKey::ZERO, Urgency::Now, |p| p.put(b"x"))
+    let panicking = purlin_net::ServiceId(21);
+    two.register(panicking, Arc::new(PanickingService));
+    peer.send(ChannelId::STREAM, panicking, PartitionKey::ZERO, Urgency::Now, |p| p.put(b"x"))
         .unwrap();
     send(&peer, b"after");
     until("it arrives", || collector.count() == 1).await;

@@ -20,7 +20,7 @@ fn put(path: &Path, text: &str) {
     fs::rename(&aside, path).unwrap();
 }
 
-fn equip(dir: &Path, authority: &Authority, valid_for: Duration) {
+fn write_credentials(dir: &Path, authority: &Authority, valid_for: Duration) {
     let issued = authority.issue(&name("n1"), now(), valid_for).unwrap();
     put(&dir.join("ca.pem"), authority.certificate_pem());
     put(&dir.join("node.pem"), &issued.certificate_pem);
@@ -37,12 +37,12 @@ fn from_files(dir: &Path) -> TransportConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changed_files_are_taken_up_and_faulty_ones_change_nothing() {
+async fn only_valid_credential_files_are_reloaded() {
     const HOUR: Duration = Duration::from_secs(3600);
     let (dir, authority) = (tempfile::tempdir().unwrap(), authority("shop"));
     let dir = dir.path();
     put(&dir.join("gossip.key"), &"11".repeat(32));
-    equip(dir, &authority, HOUR);
+    write_credentials(dir, &authority, HOUR);
     let one = start(from_files(dir)).await;
     let ends = || one.tls().validity().certificate;
     let first = ends();
@@ -67,16 +67,16 @@ async fn changed_files_are_taken_up_and_faulty_ones_change_nothing() {
     assert_eq!(ends(), first);
     assert!(one.reload_credentials().unwrap_err().to_string().contains("node.pem"));
 
-    equip(dir, &authority, 2 * HOUR);
+    write_credentials(dir, &authority, 2 * HOUR);
     until("the new certificate is in use", || ends() > first).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_of_another_node_is_not_taken_up() {
+async fn a_certificate_of_another_node_is_not_reloaded() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), authority("shop"));
     let dir = dir.path();
     put(&dir.join("gossip.key"), &"11".repeat(32));
-    equip(dir, &authority, Duration::from_secs(3600));
+    write_credentials(dir, &authority, Duration::from_secs(3600));
     let one = start(from_files(dir)).await;
     let other = authority.issue(&name("n2"), now(), Duration::from_secs(7200)).unwrap();
     put(&dir.join("node.pem"), &other.certificate_pem);

@@ -23,11 +23,11 @@ async fn recv(transport: &Transport) -> Vec<u8> {
 }
 
 /// Receives in the background so that invalid datagrams are counted. Panics if one is delivered.
-fn judge(transport: &Transport) -> tokio::task::JoinHandle<()> {
+fn expect_no_datagram(transport: &Transport) -> tokio::task::JoinHandle<()> {
     let datagrams = transport.datagrams().clone();
     tokio::spawn(async move {
         let (from, _, payload) = datagrams.recv().await;
-        panic!("{payload:?} of {from} came out");
+        panic!("{payload:?} from {from} was delivered");
     })
 }
 
@@ -67,23 +67,23 @@ async fn the_size_is_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replayed_datagram_is_dropped_and_counted() {
+async fn a_replayed_datagram_is_dropped() {
     let (_one, two) = two().await;
     let socket = raw().await;
     let packet = sealer(0x5a, "shop").seal(two.node(), 7, b"once");
     socket.send_to(&packet, two.local_addr()).await.unwrap();
     assert_eq!(recv(&two).await, b"once");
-    let judging = judge(&two);
+    let receiver = expect_no_datagram(&two);
     socket.send_to(&packet, two.local_addr()).await.unwrap();
     until("it is counted", || two.stats().datagrams_replayed == 1).await;
-    assert!(!judging.is_finished());
+    assert!(!receiver.is_finished());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_bad_datagram_is_counted_for_what_it_is() {
+async fn invalid_datagrams_are_counted_by_cause() {
     let (_one, two) = two().await;
     let (socket, addr) = (raw().await, two.local_addr());
-    let judging = judge(&two);
+    let receiver = expect_no_datagram(&two);
     let good = sealer(0x5a, "shop").seal(two.node(), 1, b"x");
     let mut damaged = good.clone();
     *damaged.last_mut().unwrap() ^= 1;
@@ -106,7 +106,7 @@ async fn every_bad_datagram_is_counted_for_what_it_is() {
             == (3, 1, 4)
     })
     .await;
-    assert!(!judging.is_finished());
+    assert!(!receiver.is_finished());
     assert_eq!(two.stats().datagrams_received, 0);
 }
 
@@ -138,27 +138,27 @@ async fn faults_apply_to_datagrams() {
     let outgoing = one.faults().add(rule(Direction::Outgoing, lost)).unwrap();
     send(b"lost here");
     assert!(one.faults().remove(outgoing));
-    let doubled = Effect::Duplicate { probability: 1.0 };
-    let doubling = one.faults().add(rule(Direction::Outgoing, doubled)).unwrap();
+    let duplicated = Effect::Duplicate { probability: 1.0 };
+    let doubling = one.faults().add(rule(Direction::Outgoing, duplicated)).unwrap();
     send(b"twice");
     assert!(one.faults().remove(doubling));
     assert_eq!(recv(&two).await, b"twice");
 
     let incoming = two.faults().add(rule(Direction::Incoming, lost)).unwrap();
     send(b"lost there");
-    let judging = judge(&two);
+    let receiver = expect_no_datagram(&two);
     // The receiver drops the duplicate as a replay, so the datagram is delivered only once.
-    until("both are judged", || {
+    until("both are counted", || {
         two.stats().datagrams_replayed == 1 && two.stats().faults_lost == 1
     })
     .await;
-    judging.abort();
+    receiver.abort();
     assert!(two.faults().remove(incoming));
     assert_eq!(one.stats().faults_lost, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_on_all_addresses_of_both_families_talks_to_one_on_ipv4() {
+async fn a_dual_stack_node_reaches_an_ipv4_node() {
     let mut both = config("n1", 1);
     both.bind = "[::]:0".parse().unwrap();
     if UdpSocket::bind(both.bind).await.is_err() {

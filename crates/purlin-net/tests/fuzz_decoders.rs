@@ -17,7 +17,7 @@ use purlin_net::{
         seal::{GossipKey, Opener, Sealer},
     },
     frame::{self, ErrorReport, FLAG_FIRST, FLAG_LAST, Frame, Kind},
-    handshake::{Answer, Confirm, Hello, Prologue, Refusal},
+    handshake::{Confirm, Hello, HelloReply, Prologue, Refusal},
     reassembly::Reassembly,
     rpc::wire::Message,
 };
@@ -90,7 +90,7 @@ impl Decoders {
             0 => message = hello(node("n1", 1)).encode(),
             1 => {
                 let refusal = Refusal { code: RefusalCode::Cluster, detail: "x".repeat(40) };
-                message = Answer::Refused(refusal).encode((1, 1));
+                message = HelloReply::Refused(refusal).encode((1, 1));
             }
             2 => message = Confirm::Go.encode((1, 1)),
             3 => message = self.sealer.seal(&node("n2", 1), rng.next_u64(), &bytes(rng, 100)),
@@ -132,7 +132,7 @@ impl Decoders {
             drop(prologue.agree((1, 2)));
             let body = input.get(12..).unwrap_or_default();
             drop(Hello::decode(prologue, body));
-            drop(Answer::decode(body));
+            drop(HelloReply::decode(body));
             drop(Confirm::decode(body));
         }
         let mut packet = input.to_vec();

@@ -41,9 +41,9 @@ async fn child_node() {
     std::future::pending::<()>().await;
 }
 
-struct Victim(Child);
+struct ChildGuard(Child);
 
-impl Drop for Victim {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -51,7 +51,7 @@ impl Drop for Victim {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
+async fn a_killed_process_is_detected_by_its_refused_port() {
     let dir = tempfile::tempdir().unwrap();
     let authority = authority("shop");
     authority.store(dir.path()).unwrap();
@@ -66,7 +66,7 @@ async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
         .spawn()
         .unwrap();
     let stdout = BufReader::new(child.stdout.take().unwrap());
-    let mut victim = Victim(child);
+    let mut guard = ChildGuard(child);
     // The test harness may print on the same line, in front.
     let addr = stdout
         .lines()
@@ -89,7 +89,7 @@ async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
     })
     .await;
 
-    victim.0.kill().unwrap();
+    guard.0.kill().unwrap();
     let cause = event(&mut events, "it is down", |event| match event {
         PeerEvent::Down { cause, .. } => Some(cause),
         _ => None,

@@ -11,7 +11,7 @@ use purlin_net::{
 };
 use world::*;
 
-fn eager(text: &str, incarnation: u64) -> TransportConfig {
+fn fast_config(text: &str, incarnation: u64) -> TransportConfig {
     let mut config = config(text, incarnation);
     config.keep_alive.interval = Duration::from_millis(50);
     // Long enough that a node starved of CPU does not hit the keepalive timeout.
@@ -22,7 +22,7 @@ fn eager(text: &str, incarnation: u64) -> TransportConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_contact_tells_who_listens_and_makes_nobody_a_peer() {
+async fn a_contact_identifies_a_node_without_adding_a_peer() {
     let (one, two) = (transport("n1").await, transport("n2").await);
     let deadline = Deadline::after(one.clock().now(), PATIENCE);
     let contact = one.contact(two.local_addr(), deadline).await.unwrap();
@@ -45,7 +45,7 @@ async fn a_contact_tells_who_listens_and_makes_nobody_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn simultaneous_dials_become_one_connection_and_lose_nothing() {
+async fn simultaneous_dials_lose_no_message() {
     for round in 0..10 {
         let (one, two) = (transport("n1").await, transport("n2").await);
         let (at_one, at_two) = (Collector::on(&one), Collector::on(&two));
@@ -82,8 +82,8 @@ async fn a_black_holed_dial_does_not_keep_the_other_from_connecting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_node_is_down_at_once_and_up_again_under_its_next_life() {
-    let (one, two, peer) = pair_of(eager("n1", 1), eager("n2", 1)).await;
+async fn a_restarted_node_replaces_its_earlier_incarnation_as_a_peer() {
+    let (one, two, peer) = pair_of(fast_config("n1", 1), fast_config("n2", 1)).await;
     let mut events = one.events();
     let addr = two.local_addr();
     two.close();
@@ -97,17 +97,17 @@ async fn a_closed_node_is_down_at_once_and_up_again_under_its_next_life() {
     assert!(matches!(cause, Cause::Closed | Cause::Refused), "{cause}");
     assert!(!peer.is_up());
 
-    let mut next = eager("n2", 2);
+    let mut next = fast_config("n2", 2);
     next.bind = addr;
     let two = start(next).await;
     one.add_peer(two.node().clone(), addr).unwrap();
-    let up = event(&mut events, "the next life is up", |event| match event {
+    let up = event(&mut events, "the next incarnation is up", |event| match event {
         PeerEvent::Up { peer } => Some(peer.node().clone()),
         _ => None,
     })
     .await;
     assert_eq!(up, node("n2", 2));
-    assert!(one.peer(peer.node()).is_none(), "the earlier life is no peer any more");
+    assert!(one.peer(peer.node()).is_none(), "the earlier incarnation is no longer a peer");
     assert!(matches!(
         peer.send(ChannelId::RPC, SERVICE, PartitionKey::ZERO, Urgency::Now, |p| p.put(b"x")),
         Err(SendError::NotAPeer(_))
@@ -116,13 +116,13 @@ async fn a_closed_node_is_down_at_once_and_up_again_under_its_next_life() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_added_peer_is_found_again_when_it_comes_back() {
-    let (one, two, peer) = pair_of(eager("n1", 1), eager("n2", 1)).await;
+    let (one, two, peer) = pair_of(fast_config("n1", 1), fast_config("n2", 1)).await;
     let addr = two.local_addr();
     two.close();
     drop(two);
     until("it is down", || !peer.is_up()).await;
     // The same incarnation returns, as after a partition. `one` must reconnect automatically.
-    let mut again = eager("n2", 1);
+    let mut again = fast_config("n2", 1);
     again.bind = addr;
     let two = start(again).await;
     until("it is up again", || peer.is_up()).await;
@@ -138,7 +138,7 @@ async fn an_added_peer_is_found_again_when_it_comes_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_peer_is_not_dialled_again() {
-    let (one, two, peer) = pair_of(eager("n1", 1), eager("n2", 1)).await;
+    let (one, two, peer) = pair_of(fast_config("n1", 1), fast_config("n2", 1)).await;
     let mut events = two.events();
     one.remove_peer(peer.node());
     let cause = event(&mut events, "the goodbye", |event| match event {
@@ -149,22 +149,22 @@ async fn a_removed_peer_is_not_dialled_again() {
     assert_eq!(cause, Cause::Closed);
     assert!(one.peers().is_empty());
     // `two` never added `one`, so it also removes the peer.
-    until("both forgot", || two.peers().is_empty()).await;
+    until("both removed the peer", || two.peers().is_empty()).await;
     let dials = one.stats().dials;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(one.stats().dials, dials);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_peer_is_noticed_and_a_healed_cut_reconnects() {
+async fn a_timed_out_peer_reconnects_after_the_partition_heals() {
     let suspicious = |text| {
-        let mut config = eager(text, 1);
+        let mut config = fast_config(text, 1);
         config.keep_alive.silent_after = Duration::from_millis(500);
         config
     };
     let (one, two, peer) = pair_of(suspicious("n1"), suspicious("n2")).await;
     let mut events = one.events();
-    let cut = one.faults().add(FaultRule::cut(name("n2"))).unwrap();
+    let cut = one.faults().add(FaultRule::partition(name("n2"))).unwrap();
     let cause = event(&mut events, "the peer is down", |event| match event {
         PeerEvent::Down { cause, .. } => Some(cause),
         _ => None,
@@ -187,7 +187,7 @@ async fn a_slow_service_keeps_its_connection() {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
-    let (one, two, peer) = pair_of(eager("n1", 1), eager("n2", 1)).await;
+    let (one, two, peer) = pair_of(fast_config("n1", 1), fast_config("n2", 1)).await;
     two.register(SERVICE, Arc::new(Slow));
     for _ in 0..10 {
         send(&peer, b"x");
@@ -198,7 +198,7 @@ async fn a_slow_service_keeps_its_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn faults_drop_delay_and_double_messages_and_cost_nothing_afterwards() {
+async fn fault_rules_apply_until_they_are_removed() {
     let (one, two, peer) = pair().await;
     let collector = Collector::on(&two);
     let rule = |effect, direction| FaultRule {
@@ -236,7 +236,7 @@ async fn faults_drop_delay_and_double_messages_and_cost_nothing_afterwards() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewed_certificate_is_taken_up_without_a_restart() {
+async fn a_renewed_certificate_is_used_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let authority = authority("shop");
     let path = |file: &str| dir.path().join(file);

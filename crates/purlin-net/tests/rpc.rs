@@ -22,7 +22,7 @@ use world::*;
 
 const ADD: Method<(u64, u64), u64> = Method::new("calc.add");
 const SLOW: Method<u64, ()> = Method::new("test.slow");
-const LOUD: Method<String, String> = Method::new("test.loud");
+const UPPERCASE: Method<String, String> = Method::new("test.loud");
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -65,7 +65,7 @@ fn serve_slow(rpc: &Rpc) -> Arc<AtomicUsize> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_comes_back_with_its_reply() {
+async fn a_call_returns_its_reply() {
     let (_one, _two, peer, rpc, served) = calling().await;
     assert_eq!(rpc.call(&peer, ADD, &(1, 2), LONG).await, Ok(3));
     assert_eq!(served.stats().requests, 1);
@@ -94,7 +94,7 @@ async fn a_thousand_concurrent_calls_get_their_own_replies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_reply_is_dropped_and_counted() {
+async fn a_late_reply_is_counted() {
     let (_one, _two, peer, rpc, served) = calling().await;
     let responders: Arc<Mutex<Vec<Responder>>> = Arc::default();
     struct Keep(Arc<Mutex<Vec<Responder>>>);
@@ -114,7 +114,7 @@ async fn a_late_reply_is_dropped_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_deadline_travels_and_stops_the_handler() {
+async fn the_callers_deadline_stops_the_handler() {
     let (_one, _two, peer, rpc, served) = calling().await;
     let alive = serve_slow(&served);
     let ended = rpc.call(&peer, SLOW, &60_000, Duration::from_millis(80)).await.unwrap_err();
@@ -141,19 +141,19 @@ async fn a_dropped_call_stops_its_handler() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_deadline_and_trace_reach_the_handler() {
+async fn the_handler_receives_the_callers_context() {
     let (one, _two, peer, rpc, served) = calling().await;
     let seen = Arc::new(Mutex::new(None));
     let note = Arc::clone(&seen);
     served
-        .serve(LOUD, move |context, text: String| {
+        .serve(UPPERCASE, move |context, text: String| {
             *note.lock() = Some(context);
             async move { Ok(text.to_uppercase()) }
         })
         .unwrap();
     let trace = TraceContext { trace_id: [7; 16], parent_id: [8; 8], flags: 1 };
     let options = CallOptions { trace: Some(trace), ..LONG.into() };
-    assert_eq!(rpc.call(&peer, LOUD, &"hey".to_owned(), options).await, Ok("HEY".to_owned()));
+    assert_eq!(rpc.call(&peer, UPPERCASE, &"hey".to_owned(), options).await, Ok("HEY".to_owned()));
     let context = seen.lock().take().unwrap();
     assert_eq!(context.trace, Some(trace));
     assert_eq!(&context.from, one.node());
@@ -161,7 +161,7 @@ async fn the_deadline_and_trace_reach_the_handler() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_failure_has_its_type_and_is_counted() {
+async fn each_failure_has_its_own_error() {
     let (_one, _two, peer, rpc, served) = calling().await;
     const MISSING: Method<(), ()> = Method::new("test.missing");
     let ended = rpc.call(&peer, MISSING, &(), LONG).await.unwrap_err();
@@ -214,7 +214,7 @@ async fn a_reply_too_large_for_the_channel_ends_the_call_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_too_large_never_leaves() {
+async fn an_oversized_request_is_not_sent() {
     let (_one, _two, peer, rpc, _served) = calling().await;
     const BIG: Method<Vec<u8>, ()> = Method::new("test.big");
     let ended = rpc.call(&peer, BIG, &vec![0; 5 << 20], LONG).await.unwrap_err();
@@ -224,7 +224,7 @@ async fn a_request_too_large_never_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_serves_no_calls_says_so() {
+async fn a_call_to_a_peer_without_rpc_is_refused() {
     let (one, _two, peer) = pair().await;
     let rpc = Rpc::new(&one);
     let ended = rpc.call(&peer, ADD, &(1, 2), LONG).await.unwrap_err();
@@ -232,7 +232,7 @@ async fn a_peer_that_serves_no_calls_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_many_handlers_and_too_many_calls_are_refused() {
+async fn calls_beyond_either_limit_are_refused() {
     let (one, two, peer) = pair().await;
     let rpc = Rpc::with_limits(&one, RpcLimits { calls_max: 3, ..RpcLimits::default() });
     let served = Rpc::with_limits(&two, RpcLimits { handlers_max: 1, ..RpcLimits::default() });
@@ -258,13 +258,13 @@ async fn too_many_handlers_and_too_many_calls_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_responder_dropped_without_an_answer_is_told() {
+async fn a_dropped_responder_fails_its_call() {
     let (_one, _two, peer, rpc, served) = calling().await;
-    struct Forgetful;
-    impl RawHandler for Forgetful {
+    struct DroppingHandler;
+    impl RawHandler for DroppingHandler {
         fn on_request(&self, _request: RawRequest<'_, '_>) {}
     }
-    served.serve_raw(SLOW.name(), Arc::new(Forgetful)).unwrap();
+    served.serve_raw(SLOW.name(), Arc::new(DroppingHandler)).unwrap();
     let ended = rpc.call(&peer, SLOW, &0, LONG).await.unwrap_err();
     assert!(matches!(ended, CallError::Abandoned(_)), "{ended}");
     assert_eq!(served.stats().abandoned, 1);
@@ -291,10 +291,10 @@ async fn a_lost_peer_ends_all_its_calls_at_once_as_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_to_nobody_is_not_done() {
+async fn a_call_to_a_closed_port_is_not_done() {
     let one = transport("n1").await;
     let rpc = Rpc::new(&one);
-    let peer = one.add_peer(node("n2", 1), nobody()).unwrap();
+    let peer = one.add_peer(node("n2", 1), refusing_addr()).unwrap();
     let ended = within("the end", rpc.call(&peer, ADD, &(1, 2), LONG)).await.unwrap_err();
     assert_eq!(ended.outcome(), Outcome::NotDone, "{ended}");
     let CallError::NotSent(purlin_net::SendError::NotConnected { cause, .. }) = ended else {
@@ -304,7 +304,7 @@ async fn a_call_to_nobody_is_not_done() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn casts_arrive_in_order_and_refused_ones_are_counted() {
+async fn casts_arrive_in_order() {
     let (_one, _two, peer, rpc, served) = calling().await;
     const NOTE: Method<u64, ()> = Method::new("test.note");
     let seen: Arc<Mutex<Vec<u64>>> = Arc::default();
@@ -340,7 +340,7 @@ async fn a_multi_call_has_an_outcome_per_member() {
         peers.push(one.add_peer(other.node().clone(), other.local_addr()).unwrap());
         others.push((other, served));
     }
-    peers.push(one.add_peer(node("n4", 1), nobody()).unwrap());
+    peers.push(one.add_peer(node("n4", 1), refusing_addr()).unwrap());
     let outcomes = within("all outcomes", rpc.multi_call(&peers, ADD, &(1, 2), LONG)).await;
     let names: Vec<_> = outcomes.iter().map(|(node, _)| node.name.to_string()).collect();
     assert_eq!(names, ["n2", "n3", "n4"]);

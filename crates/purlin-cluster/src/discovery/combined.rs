@@ -10,7 +10,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{Discovery, DiscoveryError};
 
-type News = (usize, Result<BTreeSet<SocketAddr>, DiscoveryError>);
+type DiscoveryResult = (usize, Result<BTreeSet<SocketAddr>, DiscoveryError>);
 
 /// The union of what several sources report.
 ///
@@ -23,10 +23,10 @@ pub struct Combined {
     waiting: Vec<Box<dyn Discovery>>,
     tasks: JoinSet<()>,
     lists: BTreeMap<usize, BTreeSet<SocketAddr>>,
-    told: Option<BTreeSet<SocketAddr>>,
-    news: mpsc::Receiver<News>,
+    reported: Option<BTreeSet<SocketAddr>>,
+    results: mpsc::Receiver<DiscoveryResult>,
     /// Kept here so that the channel stays open even without sources.
-    teller: mpsc::Sender<News>,
+    sender: mpsc::Sender<DiscoveryResult>,
 }
 
 impl Combined {
@@ -36,29 +36,29 @@ impl Combined {
         let described =
             sources.iter().map(|source| source.describe()).collect::<Vec<_>>().join("; ");
         // Capacity 1: a source waits until earlier results have been received.
-        let (teller, news) = mpsc::channel(1);
+        let (sender, results) = mpsc::channel(1);
         Self {
             described,
             waiting: sources,
             tasks: JoinSet::new(),
             lists: BTreeMap::new(),
-            told: None,
-            news,
-            teller,
+            reported: None,
+            results,
+            sender,
         }
     }
 
     async fn next_list(&mut self) -> Result<BTreeSet<SocketAddr>, DiscoveryError> {
         for (number, source) in std::mem::take(&mut self.waiting).into_iter().enumerate() {
-            self.tasks.spawn(run(number, source, self.teller.clone()));
+            self.tasks.spawn(run(number, source, self.sender.clone()));
         }
         loop {
-            let (number, news) =
-                self.news.recv().await.expect("the channel is open: this value holds a sender");
-            self.lists.insert(number, news?);
+            let (number, result) =
+                self.results.recv().await.expect("the channel is open: this value holds a sender");
+            self.lists.insert(number, result?);
             let union: BTreeSet<_> = self.lists.values().flatten().copied().collect();
-            if self.told.as_ref() != Some(&union) {
-                self.told = Some(union.clone());
+            if self.reported.as_ref() != Some(&union) {
+                self.reported = Some(union.clone());
                 return Ok(union);
             }
         }
@@ -75,10 +75,10 @@ impl Discovery for Combined {
     }
 }
 
-async fn run(number: usize, mut source: Box<dyn Discovery>, teller: mpsc::Sender<News>) {
+async fn run(number: usize, mut source: Box<dyn Discovery>, sender: mpsc::Sender<DiscoveryResult>) {
     loop {
-        let news = source.next().await;
-        if teller.send((number, news)).await.is_err() {
+        let result = source.next().await;
+        if sender.send((number, result)).await.is_err() {
             return;
         }
     }

@@ -15,6 +15,10 @@ use futures_util::future::BoxFuture;
 
 use super::{Discovery, DiscoveryError};
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Breach;
+
 /// Controls the source under test for the conformance check.
 ///
 /// Methods that a source cannot support return `false`; the checks that need them are then skipped.
@@ -32,37 +36,37 @@ pub trait Harness: Send {
     fn fail(&mut self) -> BoxFuture<'_, bool>;
 }
 
-type News = Result<BTreeSet<SocketAddr>, DiscoveryError>;
+type DiscoveryResult = Result<BTreeSet<SocketAddr>, DiscoveryError>;
 
 /// A violation of the trait's contract.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Breach {
+pub struct Violation {
     /// The violated guarantee, as a sentence.
     pub promise: &'static str,
     /// What happened instead.
     pub evidence: String,
 }
 
-impl fmt::Display for Breach {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "broken promise: {}: {}", self.promise, self.evidence)
+        write!(f, "discovery contract violated: {}: {}", self.promise, self.evidence)
     }
 }
 
-impl std::error::Error for Breach {}
+impl std::error::Error for Violation {}
 
-/// The maximum number of reports that a source may make in [`QUIET_FOR`] while nothing changes.
-const QUIET_NEWS_MAX: usize = 2;
+/// The maximum number of reports that a source may make in [`IDLE_PERIOD`] while nothing changes.
+const IDLE_REPORTS_MAX: usize = 2;
 
 /// How long the source is watched while nothing happens.
-const QUIET_FOR: Duration = Duration::from_millis(500);
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
 /// Checks a source through startup, list changes, failure and recovery. Each wait times out after
 /// `within`; pass three times the time that your source needs to detect a change.
 ///
 /// # Errors
-/// The first [`Breach`].
-pub async fn check(harness: &mut impl Harness, within: Duration) -> Result<(), Breach> {
+/// The first [`Violation`].
+pub async fn check(harness: &mut impl Harness, within: Duration) -> Result<(), Violation> {
     let first = addrs(&[1, 2, 3]);
     let mut source = harness.start(&first).await;
     describes_itself(&*source)?;
@@ -71,7 +75,7 @@ pub async fn check(harness: &mut impl Harness, within: Duration) -> Result<(), B
     if early != Some(Ok(first.clone())) {
         expect_list(&mut *source, &first, within, promise).await?;
     }
-    is_quiet(&mut *source).await?;
+    expect_idle(&mut *source).await?;
 
     for (next, promise) in [
         (addrs(&[2, 3, 4]), "a changed list is reported, complete"),
@@ -83,23 +87,23 @@ pub async fn check(harness: &mut impl Harness, within: Duration) -> Result<(), B
         expect_list(&mut *source, &next, within, promise).await?;
     }
     if harness.fail().await {
-        expect_trouble(&mut *source, within).await?;
+        expect_error(&mut *source, within).await?;
         let healed = addrs(&[5, 6]);
         harness.publish(&healed).await;
-        expect_list(&mut *source, &healed, within, "a source that failed goes on by itself")
+        expect_list(&mut *source, &healed, within, "a failed source recovers automatically")
             .await?;
     }
-    is_quiet(&mut *source).await
+    expect_idle(&mut *source).await
 }
 
 fn addrs(ports: &[u16]) -> BTreeSet<SocketAddr> {
     ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], 7400 + port))).collect()
 }
 
-fn describes_itself(source: &dyn Discovery) -> Result<(), Breach> {
+fn describes_itself(source: &dyn Discovery) -> Result<(), Violation> {
     let text = source.describe();
     if text.is_empty() || text.contains('\n') || text != source.describe() {
-        return Err(Breach {
+        return Err(Violation {
             promise: "a source describes itself in one stable line",
             evidence: format!("{text:?}"),
         });
@@ -108,10 +112,10 @@ fn describes_itself(source: &dyn Discovery) -> Result<(), Breach> {
 }
 
 /// Polls a few futures once each and drops them unless they are ready, as a `select!` does.
-fn drop_futures(source: &mut dyn Discovery) -> Option<News> {
-    let mut nobody = Context::from_waker(Waker::noop());
-    (0..5).find_map(|_| match source.next().as_mut().poll(&mut nobody) {
-        Poll::Ready(news) => Some(news),
+fn drop_futures(source: &mut dyn Discovery) -> Option<DiscoveryResult> {
+    let mut context = Context::from_waker(Waker::noop());
+    (0..5).find_map(|_| match source.next().as_mut().poll(&mut context) {
+        Poll::Ready(update) => Some(update),
         Poll::Pending => None,
     })
 }
@@ -121,7 +125,7 @@ async fn expect_list(
     expected: &BTreeSet<SocketAddr>,
     within: Duration,
     promise: &'static str,
-) -> Result<(), Breach> {
+) -> Result<(), Violation> {
     let mut seen = Vec::new();
     let reached = async {
         loop {
@@ -134,36 +138,36 @@ async fn expect_list(
     };
     match tokio::time::timeout(within, reached).await {
         Ok(()) => Ok(()),
-        Err(_) => Err(Breach {
+        Err(_) => Err(Violation {
             promise,
             evidence: format!("expected {expected:?} within {within:?}, got {seen:?}"),
         }),
     }
 }
 
-async fn expect_trouble(source: &mut dyn Discovery, within: Duration) -> Result<(), Breach> {
+async fn expect_error(source: &mut dyn Discovery, within: Duration) -> Result<(), Violation> {
     let promise = "a failure is reported, and is not an empty list";
     match tokio::time::timeout(within, source.next()).await {
         Ok(Err(_)) => Ok(()),
-        Ok(Ok(list)) => Err(Breach { promise, evidence: format!("got the list {list:?}") }),
+        Ok(Ok(list)) => Err(Violation { promise, evidence: format!("got the list {list:?}") }),
         Err(_) => {
-            Err(Breach { promise, evidence: format!("nothing was reported within {within:?}") })
+            Err(Violation { promise, evidence: format!("nothing was reported within {within:?}") })
         }
     }
 }
 
-async fn is_quiet(source: &mut dyn Discovery) -> Result<(), Breach> {
-    let mut news = Vec::new();
+async fn expect_idle(source: &mut dyn Discovery) -> Result<(), Violation> {
+    let mut update = Vec::new();
     let watching = async {
-        while news.len() <= QUIET_NEWS_MAX {
-            news.push(format!("{:?}", source.next().await));
+        while update.len() <= IDLE_REPORTS_MAX {
+            update.push(format!("{:?}", source.next().await));
         }
     };
-    match tokio::time::timeout(QUIET_FOR, watching).await {
+    match tokio::time::timeout(IDLE_PERIOD, watching).await {
         Err(_) => Ok(()),
-        Ok(()) => Err(Breach {
+        Ok(()) => Err(Violation {
             promise: "while nothing changes, nothing is reported",
-            evidence: format!("{} reports within {QUIET_FOR:?}: {news:?}", news.len()),
+            evidence: format!("{} reports within {IDLE_PERIOD:?}: {update:?}", update.len()),
         }),
     }
 }

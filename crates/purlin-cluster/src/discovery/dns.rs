@@ -27,7 +27,7 @@ use purlin_core::{Clock, Rng};
 
 use super::{
     Discovery, DiscoveryError, DnsName, DnsRecord,
-    refresh::{Answer, Refresh, Report, Schedule},
+    refresh::{LookupResult, Refresh, Report, Schedule},
 };
 
 /// Which name servers to query, and how often.
@@ -75,7 +75,7 @@ pub struct DnsSeeds {
     known: Mutex<BTreeMap<(Name, DnsRecord), BTreeSet<SocketAddr>>>,
     refresh: Refresh,
     /// An error from part of an otherwise successful lookup, to be reported next.
-    trouble: Option<DiscoveryError>,
+    failure: Option<DiscoveryError>,
 }
 
 impl DnsSeeds {
@@ -111,14 +111,14 @@ impl DnsSeeds {
             found_as: None,
             known: Mutex::default(),
             refresh: Refresh::new(config.schedule.clone(), rng),
-            trouble: None,
+            failure: None,
         })
     }
 
     async fn next_list(&mut self) -> Result<BTreeSet<SocketAddr>, DiscoveryError> {
         loop {
-            if let Some(trouble) = self.trouble.take() {
-                return Err(trouble);
+            if let Some(failure) = self.failure.take() {
+                return Err(failure);
             }
             tokio::time::sleep(self.refresh.due().saturating_since(self.clock.now())).await;
             self.names.reload_if_changed();
@@ -132,15 +132,18 @@ impl DnsSeeds {
     }
 
     /// Applies a lookup result to the schedule and returns the list or error to report.
-    fn on_found(&mut self, found: Found) -> Result<Option<BTreeSet<SocketAddr>>, DiscoveryError> {
+    fn on_found(
+        &mut self,
+        found: CombinedLookup,
+    ) -> Result<Option<BTreeSet<SocketAddr>>, DiscoveryError> {
         let problem = found.problem;
-        match self.refresh.on_answer(self.clock.now(), found.answer) {
+        match self.refresh.on_lookup(self.clock.now(), found.answer) {
             Some(Report::List(list)) => {
-                self.trouble = problem.map(|problem| problem.error(self.refresh_in()));
+                self.failure = problem.map(|problem| problem.error(self.refresh_in()));
                 Ok(Some(list))
             }
             Some(Report::Failed { retry_in }) => {
-                Err(problem.expect("a failed lookup says why").error(retry_in))
+                Err(problem.expect("a failed lookup has an error").error(retry_in))
             }
             Some(Report::Absent { kept_for }) => {
                 let (host, record) = found.absent;
@@ -158,7 +161,7 @@ impl DnsSeeds {
     ///
     /// The resolver could do that, but it tries the next name after a failure and then reports what the last
     /// name gave: "no such name", although nothing is known about the name that matters.
-    async fn find(&mut self) -> Found {
+    async fn find(&mut self) -> CombinedLookup {
         let (host, record) = match &self.name {
             DnsName::Host(seed) => (seed.host(), DnsRecord::A),
             DnsName::Service(name) => (name.as_str(), DnsRecord::Srv),
@@ -166,8 +169,11 @@ impl DnsSeeds {
         let names = match self.names.candidates(host) {
             Ok(names) => names,
             Err(reason) => {
-                let problem = Problem { host: host.to_owned(), record, reason };
-                return Found::sum([Err(Miss::failed(problem))], (host.to_owned(), record));
+                let problem = LookupFailure { host: host.to_owned(), record, reason };
+                return CombinedLookup::sum(
+                    [Err(LookupMiss::failed(problem))],
+                    (host.to_owned(), record),
+                );
             }
         };
         let (mut failed, mut absent) = (None, None);
@@ -177,11 +183,11 @@ impl DnsSeeds {
                 DnsName::Service(_) => self.targets(&name).await,
             };
             match found.answer {
-                Answer::Found { .. } => {
+                LookupResult::Found { .. } => {
                     self.found_as = Some(name);
                     return found;
                 }
-                Answer::Failed => {
+                LookupResult::Failed => {
                     failed.get_or_insert(found);
                     // This name had records before. Until it is known to be absent, skip the later
                     // candidates, which may belong to unrelated hosts.
@@ -189,17 +195,17 @@ impl DnsSeeds {
                         break;
                     }
                 }
-                Answer::Absent { .. } => {
+                LookupResult::Absent { .. } => {
                     absent.get_or_insert(found);
                 }
             }
         }
-        let found = failed.or(absent).expect("a host stands for one name at least");
-        Found { absent: (host.to_owned(), record), ..found }
+        let found = failed.or(absent).expect("a host has at least one candidate name");
+        CombinedLookup { absent: (host.to_owned(), record), ..found }
     }
 
     /// The A and AAAA records of `host`, asked for at the same time.
-    async fn addresses(&self, host: &Name, port: u16) -> Found {
+    async fn addresses(&self, host: &Name, port: u16) -> CombinedLookup {
         let (v4, v6) = futures_util::join!(
             self.lookup(host, DnsRecord::A),
             self.lookup(host, DnsRecord::Aaaa)
@@ -215,7 +221,7 @@ impl DnsSeeds {
             });
             self.remember(host, record, part)
         });
-        Found::sum(parts, (shown(host), DnsRecord::A))
+        CombinedLookup::sum(parts, (display_name(host), DnsRecord::A))
     }
 
     /// Caches the addresses of a successful part, or attaches the cached addresses to a failed
@@ -228,11 +234,11 @@ impl DnsSeeds {
                 known.insert(key, addrs.clone());
                 Ok((addrs, ttl))
             }
-            Err(Miss::Failed { problem, .. }) => {
+            Err(LookupMiss::Failed { problem, .. }) => {
                 let known = known.get(&key).cloned().unwrap_or_default();
-                Err(Miss::Failed { problem, known })
+                Err(LookupMiss::Failed { problem, known })
             }
-            Err(absent @ Miss::Absent { .. }) => {
+            Err(absent @ LookupMiss::Absent { .. }) => {
                 known.remove(&key);
                 Err(absent)
             }
@@ -240,10 +246,12 @@ impl DnsSeeds {
     }
 
     /// The addresses of all targets of a service.
-    async fn targets(&self, name: &Name) -> Found {
+    async fn targets(&self, name: &Name) -> CombinedLookup {
         let records = match self.lookup(name, DnsRecord::Srv).await {
             Ok(records) => records,
-            Err(miss) => return Found::sum([Err(miss)], (shown(name), DnsRecord::Srv)),
+            Err(miss) => {
+                return CombinedLookup::sum([Err(miss)], (display_name(name), DnsRecord::Srv));
+            }
         };
         let targets = records.iter().filter_map(|record| match &record.data {
             // A target of "." means that the service is not available (RFC 2782).
@@ -255,10 +263,10 @@ impl DnsSeeds {
         self.known.lock().retain(|(host, _), _| targets.iter().any(|(target, _)| target == host));
         let parts = join_all(targets.iter().map(|(host, port)| self.addresses(host, *port))).await;
         let ttl = ttl_of(&records);
-        Found::of_targets(parts, ttl, &shown(name))
+        CombinedLookup::of_targets(parts, ttl, &display_name(name))
     }
 
-    async fn lookup(&self, host: &Name, record: DnsRecord) -> Result<Vec<Record>, Miss> {
+    async fn lookup(&self, host: &Name, record: DnsRecord) -> Result<Vec<Record>, LookupMiss> {
         match self.names.resolver.lookup(host.clone(), record.record_type()).await {
             Ok(lookup) => {
                 let wanted = lookup
@@ -268,13 +276,15 @@ impl DnsSeeds {
                 Ok(wanted.cloned().collect())
             }
             Err(NetError::Dns(DnsError::NoRecordsFound(none))) if is_answer(none.response_code) => {
-                Err(Miss::Absent {
+                Err(LookupMiss::Absent {
                     ttl: none.negative_ttl.map(|ttl| Duration::from_secs(ttl.into())),
                 })
             }
-            Err(error) => {
-                Err(Miss::failed(Problem { host: shown(host), record, reason: error.to_string() }))
-            }
+            Err(error) => Err(LookupMiss::failed(LookupFailure {
+                host: display_name(host),
+                record,
+                reason: error.to_string(),
+            })),
         }
     }
 }
@@ -312,7 +322,7 @@ impl DnsRecord {
 }
 
 /// Formats a name without the final dot.
-fn shown(name: &Name) -> String {
+fn display_name(name: &Name) -> String {
     name.to_string().trim_end_matches('.').to_owned()
 }
 
@@ -380,11 +390,11 @@ impl NameServers {
         }
         match Self::new(&self.config, self.files.clone()) {
             Ok(names) => {
-                tracing::info!("read the name servers again: the system's configuration changed");
+                tracing::info!("reloaded the name servers: the system's configuration changed");
                 *self = names;
             }
             Err(error) => {
-                tracing::warn!(%error, "kept the name servers: the system's configuration cannot be used");
+                tracing::warn!(%error, "kept the previous name servers: the system's configuration is invalid");
                 self.read = self.files.read();
             }
         }
@@ -464,36 +474,36 @@ fn ttl_of(records: &[Record]) -> Duration {
 }
 
 /// The result of one part of a lookup: addresses and their TTL.
-type Part = Result<(BTreeSet<SocketAddr>, Duration), Miss>;
+type Part = Result<(BTreeSet<SocketAddr>, Duration), LookupMiss>;
 
 /// Why a lookup brought no records.
 #[derive(Debug)]
-enum Miss {
+enum LookupMiss {
     Absent {
         ttl: Option<Duration>,
     },
     Failed {
-        problem: Problem,
+        problem: LookupFailure,
         /// The addresses that the same lookup returned earlier.
         known: BTreeSet<SocketAddr>,
     },
 }
 
-impl Miss {
-    fn failed(problem: Problem) -> Self {
+impl LookupMiss {
+    fn failed(problem: LookupFailure) -> Self {
         Self::Failed { problem, known: BTreeSet::new() }
     }
 }
 
 /// A lookup that failed.
 #[derive(Debug)]
-struct Problem {
+struct LookupFailure {
     host: String,
     record: DnsRecord,
     reason: String,
 }
 
-impl Problem {
+impl LookupFailure {
     fn error(self, retry_in: Duration) -> DiscoveryError {
         DiscoveryError::Dns { host: self.host, record: self.record, reason: self.reason, retry_in }
     }
@@ -501,17 +511,17 @@ impl Problem {
 
 /// The combined result of all lookups needed for one list.
 #[derive(Debug)]
-struct Found {
-    answer: Answer,
+struct CombinedLookup {
+    answer: LookupResult,
     /// The error of a failed part, if any.
-    problem: Option<Problem>,
+    problem: Option<LookupFailure>,
     /// The host and record type to report if no records exist.
     absent: (String, DnsRecord),
     /// The cached addresses of failed parts, unless `answer` includes them.
     known: BTreeSet<SocketAddr>,
 }
 
-impl Found {
+impl CombinedLookup {
     /// Combines the parts of a lookup. If any part has addresses, the lookup succeeds and failed
     /// parts keep their cached addresses; the network may just lack that address family. Otherwise
     /// a failed part takes precedence over an absent one, because it might have had addresses.
@@ -525,10 +535,10 @@ impl Found {
                     addrs.extend(some);
                     ttl = ttl.min(some_ttl);
                 }
-                Err(Miss::Absent { ttl }) => {
+                Err(LookupMiss::Absent { ttl }) => {
                     absent_ttl = absent_ttl.min(ttl).or(absent_ttl).or(ttl)
                 }
-                Err(Miss::Failed { problem: failed, known: before }) => {
+                Err(LookupMiss::Failed { problem: failed, known: before }) => {
                     problem = problem.or(Some(failed));
                     known.extend(before);
                 }
@@ -538,10 +548,10 @@ impl Found {
             addrs.append(&mut known);
         }
         let answer = match (addrs.is_empty(), &problem) {
-            (false, _) => Answer::Found { addrs, ttl },
-            (true, Some(_)) => Answer::Failed,
+            (false, _) => LookupResult::Found { addrs, ttl },
+            (true, Some(_)) => LookupResult::Failed,
             // Without a negative TTL, use the longest interval: absent names rarely return soon.
-            (true, None) => Answer::Absent { ttl: absent_ttl.unwrap_or(Duration::MAX) },
+            (true, None) => LookupResult::Absent { ttl: absent_ttl.unwrap_or(Duration::MAX) },
         };
         Self { answer, problem, absent, known }
     }
@@ -549,12 +559,12 @@ impl Found {
     fn of_targets(targets: Vec<Self>, ttl: Duration, service: &str) -> Self {
         let parts = targets.into_iter().flat_map(|target| {
             let answer = match target.answer {
-                Answer::Found { addrs, ttl } => Some(Ok((addrs, ttl))),
-                Answer::Absent { ttl } => Some(Err(Miss::Absent { ttl: Some(ttl) })),
-                Answer::Failed => None,
+                LookupResult::Found { addrs, ttl } => Some(Ok((addrs, ttl))),
+                LookupResult::Absent { ttl } => Some(Err(LookupMiss::Absent { ttl: Some(ttl) })),
+                LookupResult::Failed => None,
             };
             let known = target.known;
-            let failed = target.problem.map(|problem| Err(Miss::Failed { problem, known }));
+            let failed = target.problem.map(|problem| Err(LookupMiss::Failed { problem, known }));
             answer.into_iter().chain(failed)
         });
         let records = Ok((BTreeSet::new(), ttl));

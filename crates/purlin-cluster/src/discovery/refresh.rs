@@ -41,7 +41,7 @@ impl Schedule {
 
 /// The result of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum LookupResult {
     /// Addresses, valid for `ttl`.
     Found { addrs: BTreeSet<SocketAddr>, ttl: Duration },
     /// No records exist. This answer is valid for `ttl`.
@@ -87,15 +87,15 @@ impl Refresh {
     }
 
     /// Applies the result of a lookup that ended at `now`.
-    pub(crate) fn on_answer(&mut self, now: Instant, answer: Answer) -> Option<Report> {
+    pub(crate) fn on_lookup(&mut self, now: Instant, answer: LookupResult) -> Option<Report> {
         match answer {
-            Answer::Found { addrs, ttl } => {
+            LookupResult::Found { addrs, ttl } => {
                 (self.failures, self.absent_since) = (0, None);
                 self.due = now + self.schedule.clamp(ttl);
                 self.replace(addrs)
             }
-            Answer::Absent { ttl } => self.on_absent(now, ttl),
-            Answer::Failed => {
+            LookupResult::Absent { ttl } => self.on_absent(now, ttl),
+            LookupResult::Failed => {
                 self.failures = self.failures.saturating_add(1);
                 let retry_in = self.backoff();
                 self.due = now + retry_in;
@@ -109,8 +109,8 @@ impl Refresh {
         let first = self.absent_since.is_none();
         let since = *self.absent_since.get_or_insert(now);
         let has_list = self.list.as_ref().is_some_and(|list| !list.is_empty());
-        let patience = self.schedule.keep_absent.saturating_sub(now.saturating_since(since));
-        let kept_for = if has_list { patience } else { Duration::ZERO };
+        let remaining = self.schedule.keep_absent.saturating_sub(now.saturating_since(since));
+        let kept_for = if has_list { remaining } else { Duration::ZERO };
         let again_in = self.schedule.clamp(ttl);
         self.due = now + if kept_for.is_zero() { again_in } else { again_in.min(kept_for) };
         if has_list && kept_for.is_zero() {
@@ -159,18 +159,18 @@ mod tests {
         ports.iter().map(|port| SocketAddr::from(([10, 0, 0, 1], *port))).collect()
     }
 
-    fn found(ports: &[u16], ttl: u64) -> Answer {
-        Answer::Found { addrs: addrs(ports), ttl: secs(ttl) }
+    fn found(ports: &[u16], ttl: u64) -> LookupResult {
+        LookupResult::Found { addrs: addrs(ports), ttl: secs(ttl) }
     }
 
     #[test]
-    fn a_list_is_told_when_it_changes_and_looked_up_when_its_time_is_over() {
+    fn a_list_is_reported_only_when_it_changes() {
         let mut refresh = refresh();
-        assert_eq!(refresh.on_answer(at(10), found(&[1], 20)), Some(Report::List(addrs(&[1]))));
+        assert_eq!(refresh.on_lookup(at(10), found(&[1], 20)), Some(Report::List(addrs(&[1]))));
         assert_eq!(refresh.due(), at(30));
-        assert_eq!(refresh.on_answer(at(30), found(&[1], 20)), None);
+        assert_eq!(refresh.on_lookup(at(30), found(&[1], 20)), None);
         assert_eq!(
-            refresh.on_answer(at(50), found(&[1, 2], 20)),
+            refresh.on_lookup(at(50), found(&[1, 2], 20)),
             Some(Report::List(addrs(&[1, 2])))
         );
     }
@@ -178,73 +178,70 @@ mod tests {
     #[test]
     fn a_time_to_live_is_kept_within_the_bounds() {
         let mut refresh = refresh();
-        refresh.on_answer(at(0), found(&[1], 0));
+        refresh.on_lookup(at(0), found(&[1], 0));
         assert_eq!(refresh.due(), at(2));
-        refresh.on_answer(at(2), found(&[1], 86_400));
+        refresh.on_lookup(at(2), found(&[1], 86_400));
         assert_eq!(refresh.due(), at(62));
     }
 
     #[test]
-    fn failures_back_off_to_the_longest_pause_and_keep_the_list() {
+    fn failed_lookups_back_off_up_to_the_maximum() {
         let mut refresh = refresh();
-        refresh.on_answer(at(0), found(&[1], 5));
+        refresh.on_lookup(at(0), found(&[1], 5));
         let mut now = at(5);
         for full in [2, 4, 8, 16, 32, 60, 60, 60] {
-            let Some(Report::Failed { retry_in }) = refresh.on_answer(now, Answer::Failed) else {
-                panic!("a failure is told")
+            let Some(Report::Failed { retry_in }) = refresh.on_lookup(now, LookupResult::Failed)
+            else {
+                panic!("a failure is reported")
             };
             assert!((secs(full) / 2..=secs(full)).contains(&retry_in), "{retry_in:?} of {full}");
             now = refresh.due();
         }
-        assert_eq!(
-            refresh.on_answer(now, found(&[1], 5)),
-            None,
-            "the list was in force all the time"
-        );
-        let Some(Report::Failed { retry_in }) = refresh.on_answer(now, Answer::Failed) else {
+        assert_eq!(refresh.on_lookup(now, found(&[1], 5)), None, "the list stayed in use");
+        let Some(Report::Failed { retry_in }) = refresh.on_lookup(now, LookupResult::Failed) else {
             panic!()
         };
-        assert!(retry_in <= secs(2), "an answer ends the backing off");
+        assert!(retry_in <= secs(2), "a successful lookup resets the backoff");
     }
 
     #[test]
     fn a_name_that_vanishes_keeps_its_addresses_for_the_stated_time() {
         let mut refresh = refresh();
-        refresh.on_answer(at(0), found(&[1], 5));
+        refresh.on_lookup(at(0), found(&[1], 5));
         assert_eq!(
-            refresh.on_answer(at(5), Answer::Absent { ttl: secs(60) }),
+            refresh.on_lookup(at(5), LookupResult::Absent { ttl: secs(60) }),
             Some(Report::Absent { kept_for: secs(100) })
         );
-        assert_eq!(refresh.on_answer(at(65), Answer::Absent { ttl: secs(60) }), None);
-        assert_eq!(refresh.due(), at(105), "looked up again just when the patience ends");
+        assert_eq!(refresh.on_lookup(at(65), LookupResult::Absent { ttl: secs(60) }), None);
+        assert_eq!(refresh.due(), at(105), "looked up again when `keep_absent` expires");
         assert_eq!(
-            refresh.on_answer(at(105), Answer::Absent { ttl: secs(60) }),
+            refresh.on_lookup(at(105), LookupResult::Absent { ttl: secs(60) }),
             Some(Report::List(addrs(&[])))
         );
-        assert_eq!(refresh.on_answer(at(165), Answer::Absent { ttl: secs(60) }), None);
+        assert_eq!(refresh.on_lookup(at(165), LookupResult::Absent { ttl: secs(60) }), None);
     }
 
     #[test]
-    fn a_name_that_comes_back_in_time_was_never_gone() {
+    fn a_name_that_returns_in_time_causes_no_list_change() {
         let mut refresh = refresh();
-        refresh.on_answer(at(0), found(&[1], 5));
-        refresh.on_answer(at(5), Answer::Absent { ttl: secs(60) });
-        assert_eq!(refresh.on_answer(at(65), found(&[1], 5)), None);
+        refresh.on_lookup(at(0), found(&[1], 5));
+        refresh.on_lookup(at(5), LookupResult::Absent { ttl: secs(60) });
+        assert_eq!(refresh.on_lookup(at(65), found(&[1], 5)), None);
         assert_eq!(
-            refresh.on_answer(at(70), Answer::Absent { ttl: secs(60) }),
+            refresh.on_lookup(at(70), LookupResult::Absent { ttl: secs(60) }),
             Some(Report::Absent { kept_for: secs(100) })
         );
     }
 
     #[test]
-    fn a_name_that_never_existed_is_told_once() {
+    fn an_absent_name_is_reported_once() {
         let mut refresh = refresh();
         assert_eq!(
-            refresh.on_answer(at(0), Answer::Absent { ttl: secs(9) }),
+            refresh.on_lookup(at(0), LookupResult::Absent { ttl: secs(9) }),
             Some(Report::Absent { kept_for: secs(0) })
         );
         assert_eq!(refresh.due(), at(9));
-        assert_eq!(refresh.on_answer(at(9), Answer::Absent { ttl: secs(9) }), None);
-        assert_eq!(refresh.on_answer(at(18), found(&[1], 5)), Some(Report::List(addrs(&[1]))));
+        assert_eq!(refresh.on_lookup(at(9), LookupResult::Absent { ttl: secs(9) }), None);
+        assert_eq!(refresh.on_lookup(at(18), found(&[1], 5)), Some(Report::List(addrs(&[1]))));
     }
 }

@@ -15,7 +15,8 @@ const HOST_BYTES_MAX: usize = 253;
 /// A host and a port; the host is an IP address or a name to resolve.
 ///
 /// ```
-/// use purlin_cluster::discovery::SeedAddr;
+/// # mod purlin { pub use purlin_cluster as cluster; }
+/// use purlin::cluster::discovery::SeedAddr;
 /// let seed: SeedAddr = "n2.example.org:7400".parse()?;
 /// assert_eq!((seed.host(), seed.port()), ("n2.example.org", 7400));
 /// assert!("n2.example.org".parse::<SeedAddr>().is_err(), "the port is part of it");
@@ -63,14 +64,15 @@ impl SeedAddr {
 
     /// Parses `host:port`. The error does not quote `text`; callers add the text and its location.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (host, port) = text.rsplit_once(':').ok_or("there is no port")?;
-        let port = port.parse().map_err(|_not_a_port| "the port is no number from 1 to 65535")?;
+        let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
+        let port =
+            port.parse().map_err(|_not_a_port| "the port must be a number from 1 to 65535")?;
         if port == 0 {
-            return Err("the port is no number from 1 to 65535");
+            return Err("the port must be a number from 1 to 65535");
         }
         let host = match host.strip_prefix('[').map(|inner| inner.strip_suffix(']')) {
             Some(Some(inner)) if inner.parse::<std::net::Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err("what stands in brackets is no IPv6 address"),
+            Some(_) => return Err("the text in brackets is not an IPv6 address"),
             None if host.contains(':') => return Err("an IPv6 address needs brackets"),
             None => host,
         };
@@ -82,14 +84,14 @@ impl SeedAddr {
 /// Checks that `host` has the length and characters of an IP address or a host name.
 pub(crate) fn check_host(host: &str) -> Result<(), &'static str> {
     if host.is_empty() {
-        return Err("there is no host");
+        return Err("the host is missing");
     }
     if host.len() > HOST_BYTES_MAX {
         return Err("the host is longer than 253 bytes");
     }
     let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':');
     if !host.chars().all(known) {
-        return Err("the host holds a character that no host name has");
+        return Err("the host contains an invalid character");
     }
     Ok(())
 }
@@ -133,21 +135,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_seed_is_named_with_the_reason() {
+    fn an_invalid_seed_is_rejected_with_the_reason() {
         let cases = [
-            ("n2", "there is no port"),
-            ("n2:", "the port is no number from 1 to 65535"),
-            ("n2:0", "the port is no number from 1 to 65535"),
-            ("n2:65536", "the port is no number from 1 to 65535"),
-            (":7400", "there is no host"),
+            ("n2", "the port is missing"),
+            ("n2:", "the port must be a number from 1 to 65535"),
+            ("n2:0", "the port must be a number from 1 to 65535"),
+            ("n2:65536", "the port must be a number from 1 to 65535"),
+            (":7400", "the host is missing"),
             ("fd00::2:7400", "an IPv6 address needs brackets"),
-            ("[n2]:7400", "what stands in brackets is no IPv6 address"),
-            ("n 2:7400", "the host holds a character that no host name has"),
+            ("[n2]:7400", "the text in brackets is not an IPv6 address"),
+            ("n 2:7400", "the host contains an invalid character"),
         ];
         for (text, reason) in cases {
             assert_eq!(
                 text.parse::<SeedAddr>().unwrap_err().to_string(),
-                format!("seed {text:?} is no `host:port`: {reason}")
+                format!("seed {text:?} is not a valid `host:port`: {reason}")
             );
         }
     }

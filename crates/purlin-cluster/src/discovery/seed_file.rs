@@ -16,7 +16,7 @@ use purlin_core::{
 };
 use tokio::io::AsyncReadExt;
 
-use super::{Discovery, DiscoveryError, SeedAddr, refresh::Schedule, static_seeds::Resolving};
+use super::{Discovery, DiscoveryError, SeedAddr, refresh::Schedule, static_seeds::SeedResolver};
 
 /// The largest seed file that is read: about 40,000 addresses.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// A watched file with one `host:port` per line.
 ///
 /// `#` begins a comment, and blank lines are ignored. A change is noticed within
-/// [`SeedFile::LOOK_EVERY`], however it is made: written in place, renamed over, or through a
+/// [`SeedFile::POLL_INTERVAL`], however it is made: written in place, renamed over, or through a
 /// switched symbolic link, as Kubernetes does. The content is compared, not the time stamp. A file
 /// that is missing, unreadable or has a bad line leaves the last valid list in use. The error for a
 /// bad line includes its number.
@@ -32,48 +32,48 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct SeedFile {
     path: PathBuf,
     clock: Arc<dyn Clock>,
-    look_at: Instant,
+    poll_at: Instant,
     seen: Option<Vec<u8>>,
-    told: Option<DiscoveryError>,
+    reported: Option<DiscoveryError>,
     /// Whether a valid list has been read yet.
     has_list: bool,
-    resolving: Resolving,
+    resolver: SeedResolver,
 }
 
 impl SeedFile {
     /// How often the file is polled. It is small, and reading it takes about 20 µs.
-    pub const LOOK_EVERY: Duration = Duration::from_secs(1);
+    pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Watches `path`, which need not exist yet. `schedule` is for host names in it.
     #[must_use]
     pub fn watch(path: PathBuf, schedule: Schedule, clock: Arc<dyn Clock>, rng: Rng) -> Self {
-        let resolving = Resolving::new(Vec::new(), schedule, Arc::clone(&clock), rng);
+        let resolver = SeedResolver::new(Vec::new(), schedule, Arc::clone(&clock), rng);
         Self {
             path,
             clock,
-            look_at: Instant::ZERO,
+            poll_at: Instant::ZERO,
             seen: None,
-            told: None,
+            reported: None,
             has_list: false,
-            resolving,
+            resolver,
         }
     }
 
     async fn next_list(&mut self) -> Result<BTreeSet<SocketAddr>, DiscoveryError> {
         loop {
-            if self.look_at <= self.clock.now() {
+            if self.poll_at <= self.clock.now() {
                 let content = read(&self.path).await;
-                self.look_at = self.clock.now() + Self::LOOK_EVERY;
+                self.poll_at = self.clock.now() + Self::POLL_INTERVAL;
                 self.on_content(content)?;
             }
-            let wait = tokio::time::sleep(self.look_at.saturating_since(self.clock.now()));
+            let wait = tokio::time::sleep(self.poll_at.saturating_since(self.clock.now()));
             if !self.has_list {
                 wait.await;
                 continue;
             }
             tokio::select! {
                 biased;
-                news = self.resolving.next() => return news,
+                update = self.resolver.next() => return update,
                 () = wait => {}
             }
         }
@@ -81,18 +81,18 @@ impl SeedFile {
 
     /// Applies the file's content if it has changed. A repeated error is reported only once.
     fn on_content(&mut self, content: io::Result<Vec<u8>>) -> Result<(), DiscoveryError> {
-        let trouble = match content {
+        let failure = match content {
             Ok(content) if self.seen.as_ref() == Some(&content) => return Ok(()),
             Ok(content) => {
                 let parsed = parse(&self.path, &content);
                 self.seen = Some(content);
                 match parsed {
                     Ok(seeds) => {
-                        self.resolving.replace(seeds);
-                        (self.has_list, self.told) = (true, None);
+                        self.resolver.replace(seeds);
+                        (self.has_list, self.reported) = (true, None);
                         return Ok(());
                     }
-                    Err(trouble) => trouble,
+                    Err(failure) => failure,
                 }
             }
             Err(error) => {
@@ -101,11 +101,11 @@ impl SeedFile {
                 DiscoveryError::File { path: self.path.clone(), reason: error.to_string() }
             }
         };
-        if self.told.as_ref() == Some(&trouble) {
+        if self.reported.as_ref() == Some(&failure) {
             return Ok(());
         }
-        self.told = Some(trouble.clone());
-        Err(trouble)
+        self.reported = Some(failure.clone());
+        Err(failure)
     }
 }
 
@@ -124,7 +124,7 @@ async fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = tokio::fs::File::open(path).await?.take(FILE_BYTES_MAX + 1);
     file.read_to_end(&mut content).await?;
     if content.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it exceeds limit {FILE_BYTES_MAX} bytes")));
+        return Err(io::Error::other(format!("the file exceeds limit {FILE_BYTES_MAX} bytes")));
     }
     Ok(content)
 }
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_blank_lines_do_not_count_and_bad_lines_are_named() {
+    fn only_addresses_are_read_from_a_seed_file() {
         let path = Path::new("seeds");
         let seeds = parse(path, b"# ours\n\n10.0.0.1:1 # first\r\n  [fd00::1]:2\n").unwrap();
         assert_eq!(
@@ -176,12 +176,12 @@ mod tests {
         let error = parse(path, b"10.0.0.1:1\n\nn2:http\nn3\n").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "seed file seeds, line 3: \"n2:http\" is no `host:port`: the port is no number from 1 to 65535"
+            "seed file seeds, line 3: \"n2:http\" is not a valid `host:port`: the port must be a number from 1 to 65535"
         );
     }
 
     #[test]
-    fn a_byte_order_mark_does_not_count_and_utf_16_is_named() {
+    fn a_byte_order_mark_is_ignored() {
         let path = Path::new("seeds");
         assert_eq!(parse(path, b"\xef\xbb\xbf10.0.0.1:1\r\n").unwrap().len(), 1);
         let error = parse(path, b"\xff\xfe1\0").unwrap_err().to_string();

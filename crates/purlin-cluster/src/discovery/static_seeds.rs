@@ -12,7 +12,7 @@ use purlin_core::{Clock, Rng};
 
 use super::{
     Discovery, DiscoveryError, SeedAddr,
-    refresh::{Answer, Refresh, Report, Schedule},
+    refresh::{LookupResult, Refresh, Report, Schedule},
 };
 
 /// How long the operating system may take to resolve one name. Its own timeouts are often 30 s,
@@ -27,7 +27,7 @@ const RESOLVE_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct StaticSeeds {
     written: String,
-    resolving: Resolving,
+    resolver: SeedResolver,
 }
 
 impl StaticSeeds {
@@ -50,7 +50,7 @@ impl StaticSeeds {
     #[must_use]
     pub fn new(seeds: Vec<SeedAddr>, schedule: Schedule, clock: Arc<dyn Clock>, rng: Rng) -> Self {
         let written = seeds.iter().map(SeedAddr::to_string).collect::<Vec<_>>().join(", ");
-        Self { written, resolving: Resolving::new(seeds, schedule, clock, rng) }
+        Self { written, resolver: SeedResolver::new(seeds, schedule, clock, rng) }
     }
 }
 
@@ -60,20 +60,20 @@ impl Discovery for StaticSeeds {
     }
 
     fn next(&mut self) -> BoxFuture<'_, Result<BTreeSet<SocketAddr>, DiscoveryError>> {
-        Box::pin(self.resolving.next())
+        Box::pin(self.resolver.next())
     }
 }
 
 /// A list of seeds whose names are kept resolved.
 #[derive(Debug)]
-pub(crate) struct Resolving {
+pub(crate) struct SeedResolver {
     schedule: Schedule,
     clock: Arc<dyn Clock>,
     rng: Rng,
     literals: BTreeSet<SocketAddr>,
     names: BTreeMap<SeedAddr, Name>,
-    told: Option<BTreeSet<SocketAddr>>,
-    troubles: VecDeque<DiscoveryError>,
+    reported: Option<BTreeSet<SocketAddr>>,
+    failures: VecDeque<DiscoveryError>,
 }
 
 #[derive(Debug)]
@@ -83,24 +83,24 @@ struct Name {
     tried: bool,
 }
 
-impl Resolving {
+impl SeedResolver {
     pub(crate) fn new(
         seeds: Vec<SeedAddr>,
         schedule: Schedule,
         clock: Arc<dyn Clock>,
         rng: Rng,
     ) -> Self {
-        let mut resolving = Self {
+        let mut resolver = Self {
             schedule,
             clock,
             rng,
             literals: BTreeSet::new(),
             names: BTreeMap::new(),
-            told: None,
-            troubles: VecDeque::new(),
+            reported: None,
+            failures: VecDeque::new(),
         };
-        resolving.replace(seeds);
-        resolving
+        resolver.replace(seeds);
+        resolver
     }
 
     /// Replaces the seed list. Names in both lists keep their addresses and schedule.
@@ -121,11 +121,11 @@ impl Resolving {
     /// See [`Discovery::next`].
     pub(crate) async fn next(&mut self) -> Result<BTreeSet<SocketAddr>, DiscoveryError> {
         loop {
-            if let Some(list) = self.news() {
+            if let Some(list) = self.take_changed_list() {
                 return Ok(list);
             }
-            if let Some(trouble) = self.troubles.pop_front() {
-                return Err(trouble);
+            if let Some(failure) = self.failures.pop_front() {
+                return Err(failure);
             }
             let Some(due) = self.names.values().map(|name| name.refresh.due()).min() else {
                 return std::future::pending().await;
@@ -137,14 +137,14 @@ impl Resolving {
 
     /// Returns the whole list if it has changed. An empty list is withheld until every name has
     /// been tried, because the remaining names may still resolve.
-    fn news(&mut self) -> Option<BTreeSet<SocketAddr>> {
+    fn take_changed_list(&mut self) -> Option<BTreeSet<SocketAddr>> {
         let resolved = self.names.values().flat_map(|name| name.addrs.iter().copied());
         let list: BTreeSet<_> = self.literals.iter().copied().chain(resolved).collect();
         let too_early = list.is_empty() && self.names.values().any(|name| !name.tried);
-        if too_early || self.told.as_ref() == Some(&list) {
+        if too_early || self.reported.as_ref() == Some(&list) {
             return None;
         }
-        self.told = Some(list.clone());
+        self.reported = Some(list.clone());
         Some(list)
     }
 
@@ -173,13 +173,15 @@ impl Resolving {
         let Some(name) = self.names.get_mut(&seed) else { return };
         name.tried = true;
         let (answer, reason) = match answer {
-            Ok(addrs) => (Answer::Found { addrs, ttl: self.schedule.refresh_max }, String::new()),
-            Err(reason) => (Answer::Failed, reason),
+            Ok(addrs) => {
+                (LookupResult::Found { addrs, ttl: self.schedule.refresh_max }, String::new())
+            }
+            Err(reason) => (LookupResult::Failed, reason),
         };
-        match name.refresh.on_answer(now, answer) {
+        match name.refresh.on_lookup(now, answer) {
             Some(Report::List(addrs)) => name.addrs = addrs,
             Some(Report::Failed { retry_in }) => {
-                self.troubles.push_back(DiscoveryError::Resolve {
+                self.failures.push_back(DiscoveryError::Resolve {
                     seed: seed.to_string(),
                     reason,
                     retry_in,

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use purlin_core::{Rng, SystemClock};
 
 use super::{
-    conformance::{Breach, Harness, check},
+    conformance::{Harness, Violation, check},
     *,
 };
 
@@ -31,11 +31,13 @@ fn watched(path: &Path) -> SeedFile {
 }
 
 async fn next(source: &mut dyn Discovery) -> Result<Addrs, DiscoveryError> {
-    tokio::time::timeout(Duration::from_secs(30), source.next()).await.expect("news in time")
+    tokio::time::timeout(Duration::from_secs(30), source.next())
+        .await
+        .expect("a result arrives in time")
 }
 
 #[tokio::test]
-async fn addresses_are_told_at_once_and_names_when_they_are_resolved() {
+async fn literal_addresses_are_reported_before_names_resolve() {
     let mut seeds = fixed(&["10.0.0.1:1", "localhost:2"]);
     assert_eq!(next(&mut seeds).await.unwrap(), addrs(&["10.0.0.1:1"]));
     let resolved = next(&mut seeds).await.unwrap();
@@ -50,7 +52,7 @@ async fn addresses_are_told_at_once_and_names_when_they_are_resolved() {
 }
 
 #[tokio::test]
-async fn a_name_that_cannot_be_resolved_is_told_and_tried_again() {
+async fn an_unresolvable_name_is_retried() {
     let mut seeds = fixed(&["no-such-host.invalid:7400"]);
     for _ in 0..3 {
         let error = next(&mut seeds).await;
@@ -82,13 +84,13 @@ impl Harness for Fixed {
 }
 
 #[tokio::test]
-async fn static_seeds_keep_the_promises_of_a_discovery() {
+async fn static_seeds_pass_the_conformance_check() {
     check(&mut Fixed, Duration::from_secs(60)).await.unwrap();
 }
 
 /// How a test writes the file, because people and programs do it differently.
 #[derive(Debug, Clone, Copy)]
-enum Writing {
+enum WriteMode {
     InPlace,
     Rename,
     /// A symbolic link to a directory is switched, as Kubernetes does with mounted config maps.
@@ -97,32 +99,32 @@ enum Writing {
 
 struct FileHarness {
     dir: tempfile::TempDir,
-    writing: Writing,
+    writing: WriteMode,
     combined: bool,
 }
 
 impl FileHarness {
-    fn new(writing: Writing, combined: bool) -> Self {
+    fn new(writing: WriteMode, combined: bool) -> Self {
         Self { dir: tempfile::tempdir().unwrap(), writing, combined }
     }
 
     fn path(&self) -> PathBuf {
         match self.writing {
-            Writing::Link(_) => self.dir.path().join("current/seeds"),
-            Writing::InPlace | Writing::Rename => self.dir.path().join("seeds"),
+            WriteMode::Link(_) => self.dir.path().join("current/seeds"),
+            WriteMode::InPlace | WriteMode::Rename => self.dir.path().join("seeds"),
         }
     }
 
     fn write(&mut self, content: &str) {
         let path = self.path();
         match &mut self.writing {
-            Writing::InPlace => std::fs::write(path, content).unwrap(),
-            Writing::Rename => {
+            WriteMode::InPlace => std::fs::write(path, content).unwrap(),
+            WriteMode::Rename => {
                 let fresh = self.dir.path().join("seeds.new");
                 std::fs::write(&fresh, content).unwrap();
                 std::fs::rename(fresh, path).unwrap();
             }
-            Writing::Link(number) => {
+            WriteMode::Link(number) => {
                 *number += 1;
                 let target = self.dir.path().join(number.to_string());
                 std::fs::create_dir(&target).unwrap();
@@ -163,22 +165,22 @@ impl Harness for FileHarness {
 }
 
 #[tokio::test]
-async fn a_watched_file_keeps_the_promises_however_it_is_written() {
-    for writing in [Writing::InPlace, Writing::Rename, Writing::Link(0)] {
+async fn a_seed_file_passes_the_conformance_check_in_every_write_mode() {
+    for writing in [WriteMode::InPlace, WriteMode::Rename, WriteMode::Link(0)] {
         let mut harness = FileHarness::new(writing, false);
         check(&mut harness, Duration::from_secs(60))
             .await
-            .unwrap_or_else(|breach| panic!("{writing:?}: {breach}"));
+            .unwrap_or_else(|violation| panic!("{writing:?}: {violation}"));
     }
 }
 
 #[tokio::test]
-async fn a_combination_keeps_the_promises_of_a_discovery() {
-    check(&mut FileHarness::new(Writing::Rename, true), Duration::from_secs(60)).await.unwrap();
+async fn combined_sources_pass_the_conformance_check() {
+    check(&mut FileHarness::new(WriteMode::Rename, true), Duration::from_secs(60)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_missing_file_is_told_once_and_noticed_when_it_comes() {
+async fn a_seed_file_is_reported_only_when_its_result_changes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
     let mut file = watched(&path);
@@ -196,7 +198,7 @@ async fn a_missing_file_is_told_once_and_noticed_when_it_comes() {
     std::fs::write(dir.path().join("other"), "").unwrap();
     assert!(
         tokio::time::timeout(Duration::from_millis(2_500), file.next()).await.is_err(),
-        "the same list is no news"
+        "an unchanged list is not reported"
     );
 }
 
@@ -206,11 +208,11 @@ async fn a_file_above_the_limit_is_refused() {
     let path = dir.path().join("seeds");
     std::fs::write(&path, vec![b'#'; (1 << 20) + 1]).unwrap();
     let error = watched(&path).next().await.unwrap_err();
-    assert!(error.to_string().ends_with("it exceeds limit 1048576 bytes"), "{error}");
+    assert!(error.to_string().ends_with("the file exceeds limit 1048576 bytes"), "{error}");
 }
 
 #[tokio::test]
-async fn a_combination_is_the_union_and_one_failing_source_harms_no_other() {
+async fn combined_sources_report_the_union_despite_a_failing_source() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
     let sources: Vec<Box<dyn Discovery>> = vec![
@@ -220,25 +222,25 @@ async fn a_combination_is_the_union_and_one_failing_source_harms_no_other() {
     ];
     let mut all = Combined::new(sources);
     assert!(all.describe().contains("static seeds 10.0.0.1:1; seed file "));
-    let (mut list, mut troubles) = (Addrs::new(), Vec::new());
-    while list.len() < 2 || troubles.is_empty() {
+    let (mut list, mut failures) = (Addrs::new(), Vec::new());
+    while list.len() < 2 || failures.is_empty() {
         match next(&mut all).await {
-            Ok(news) => list = news,
-            Err(trouble) => troubles.push(trouble),
+            Ok(update) => list = update,
+            Err(failure) => failures.push(failure),
         }
     }
-    assert!(matches!(troubles[..], [DiscoveryError::File { .. }]), "{troubles:?}");
+    assert!(matches!(failures[..], [DiscoveryError::File { .. }]), "{failures:?}");
     std::fs::write(&path, "10.0.0.3:3").unwrap();
     assert_eq!(next(&mut all).await.unwrap(), addrs(&["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3"]));
 }
 
 /// Implementations that violate the contract, to test that the check detects them.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Broken {
+enum Defect {
     /// Is not cancel safe: hangs after a future is dropped.
-    Forgets,
+    NotCancelSafe,
     /// Reports the same list over and over.
-    Chatters,
+    Repeats,
     /// Reports an empty list instead of a failure.
     Empties,
     /// Reports only what was added.
@@ -247,9 +249,9 @@ enum Broken {
 
 #[derive(Debug)]
 struct BrokenSource {
-    broken: Broken,
+    broken: Defect,
     wanted: tokio::sync::watch::Receiver<Option<Addrs>>,
-    told: Addrs,
+    reported: Addrs,
     begun: bool,
 }
 
@@ -260,7 +262,7 @@ impl Discovery for BrokenSource {
 
     fn next(&mut self) -> BoxFuture<'_, Result<Addrs, DiscoveryError>> {
         async move {
-            if self.broken == Broken::Forgets {
+            if self.broken == Defect::NotCancelSafe {
                 if std::mem::replace(&mut self.begun, true) {
                     std::future::pending::<()>().await;
                 }
@@ -269,13 +271,13 @@ impl Discovery for BrokenSource {
             loop {
                 let wanted = self.wanted.borrow_and_update().clone();
                 match wanted {
-                    Some(list) if list != self.told || self.broken == Broken::Chatters => {
+                    Some(list) if list != self.reported || self.broken == Defect::Repeats => {
                         tokio::task::yield_now().await;
-                        let fresh = list.difference(&self.told).copied().collect();
-                        self.told = list.clone();
-                        return Ok(if self.broken == Broken::Deltas { fresh } else { list });
+                        let fresh = list.difference(&self.reported).copied().collect();
+                        self.reported = list.clone();
+                        return Ok(if self.broken == Defect::Deltas { fresh } else { list });
                     }
-                    None if self.broken == Broken::Empties && !self.told.is_empty() => {
+                    None if self.broken == Defect::Empties && !self.reported.is_empty() => {
                         return Ok(Addrs::new());
                     }
                     Some(_) | None => self.wanted.changed().await.unwrap(),
@@ -287,7 +289,7 @@ impl Discovery for BrokenSource {
 }
 
 struct BrokenHarness {
-    broken: Broken,
+    broken: Defect,
     wanted: tokio::sync::watch::Sender<Option<Addrs>>,
 }
 
@@ -295,7 +297,8 @@ impl Harness for BrokenHarness {
     fn start<'a>(&'a mut self, addrs: &'a Addrs) -> BoxFuture<'a, Box<dyn Discovery>> {
         self.wanted.send_replace(Some(addrs.clone()));
         let wanted = self.wanted.subscribe();
-        let source = BrokenSource { broken: self.broken, wanted, told: Addrs::new(), begun: false };
+        let source =
+            BrokenSource { broken: self.broken, wanted, reported: Addrs::new(), begun: false };
         async move { Box::new(source) as Box<dyn Discovery> }.boxed()
     }
 
@@ -311,15 +314,15 @@ impl Harness for BrokenHarness {
 }
 
 #[tokio::test]
-async fn the_check_names_the_promise_a_source_breaks() {
+async fn the_conformance_check_names_the_violated_rule() {
     for (broken, expected) in [
-        (Broken::Forgets, "the first list is complete, even after dropped futures"),
-        (Broken::Chatters, "while nothing changes, nothing is reported"),
-        (Broken::Empties, "a failure is reported, and is not an empty list"),
-        (Broken::Deltas, "a changed list is reported, complete"),
+        (Defect::NotCancelSafe, "the first list is complete, even after dropped futures"),
+        (Defect::Repeats, "while nothing changes, nothing is reported"),
+        (Defect::Empties, "a failure is reported, and is not an empty list"),
+        (Defect::Deltas, "a changed list is reported, complete"),
     ] {
         let mut harness = BrokenHarness { broken, wanted: tokio::sync::watch::Sender::new(None) };
-        let Breach { promise, evidence } =
+        let Violation { promise, evidence } =
             check(&mut harness, Duration::from_secs(3)).await.unwrap_err();
         assert_eq!(promise, expected, "{broken:?}: {evidence}");
     }

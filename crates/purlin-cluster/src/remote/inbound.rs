@@ -35,7 +35,7 @@ use super::{
 pub(crate) struct Route {
     path: ReturnPath,
     remote: std::sync::Weak<Inner>,
-    inlets: Mutex<Inlets>,
+    recipients: Mutex<RecipientCache>,
     unanswered: Arc<AtomicUsize>,
     /// The spans of unanswered calls. Created with the first span, so untraced calls take no lock.
     spans: OnceLock<Mutex<BTreeMap<u64, CallSpan>>>,
@@ -43,13 +43,13 @@ pub(crate) struct Route {
 
 /// A cache of the processes that a connection recently sent to, which saves a lookup per message.
 #[derive(Default)]
-struct Inlets {
-    by_process: BTreeMap<ProcessId, Inlet>,
+struct RecipientCache {
+    by_process: BTreeMap<ProcessId, Recipient>,
     /// The cache size at which exited processes are evicted.
-    tidy_at: usize,
+    evict_at: usize,
 }
 
-struct Inlet {
+struct Recipient {
     process: AnyProcess,
     window: Arc<WindowReturn>,
 }
@@ -58,26 +58,27 @@ struct Inlet {
 struct WindowReturn {
     path: ReturnPath,
     process: ProcessId,
-    untold: AtomicU32,
+    unreported: AtomicU32,
 }
 
 impl ConsumeRoute for WindowReturn {
     fn consumed(&self, amount: u64) {
         let amount = u32::try_from(amount).unwrap_or(u32::MAX);
-        let untold = self.untold.fetch_add(amount, Ordering::AcqRel).saturating_add(amount);
-        if untold < RETURN_EVERY {
+        let unreported = self.unreported.fetch_add(amount, Ordering::AcqRel).saturating_add(amount);
+        if unreported < RETURN_EVERY {
             return;
         }
-        let count = self.untold.swap(0, Ordering::AcqRel);
+        let count = self.unreported.swap(0, Ordering::AcqRel);
         if count == 0 {
             return;
         }
-        let told = Message::Consumed { process: self.process, count };
-        let sent =
-            self.path.send(SERVICE, Urgency::Batch, |payload| told.write(|part| payload.put(part)));
+        let report = Message::Consumed { process: self.process, count };
+        let sent = self
+            .path
+            .send(SERVICE, Urgency::Batch, |payload| report.write(|part| payload.put(part)));
         if matches!(sent, Err(SendError::Full { .. })) {
             // The backlog is full; include this count in the next report.
-            self.untold.fetch_add(count, Ordering::AcqRel);
+            self.unreported.fetch_add(count, Ordering::AcqRel);
         }
         // After any other error the connection has closed, which resets the sender's window.
     }
@@ -118,7 +119,7 @@ impl Route {
         })
     }
 
-    fn tell_gone(&self, process: ProcessId) {
+    fn send_no_process(&self, process: ProcessId) {
         let gone = Message::Gone { process };
         // If the send fails, the next cast triggers another attempt.
         drop(
@@ -128,24 +129,25 @@ impl Route {
 
     /// Calls `deliver` with the cache entry for `process`; returns `None` if there is no such
     /// process. Holds this connection's cache lock, which only its own reader task takes.
-    fn with_inlet<T>(
+    fn with_recipient<T>(
         &self,
         remote: &Inner,
         process: ProcessId,
-        deliver: impl FnOnce(&Inlet) -> T,
+        deliver: impl FnOnce(&Recipient) -> T,
     ) -> Option<T> {
-        let mut inlets = self.inlets.lock();
-        if let Some(inlet) = inlets.by_process.get(&process) {
-            return Some(deliver(inlet));
+        let mut recipients = self.recipients.lock();
+        if let Some(recipient) = recipients.by_process.get(&process) {
+            return Some(deliver(recipient));
         }
         let found = remote.processes.get(process)?;
-        if inlets.by_process.len() >= inlets.tidy_at {
-            inlets.by_process.retain(|_, inlet| inlet.process.is_alive());
-            inlets.tidy_at = 2 * inlets.by_process.len() + 64;
+        if recipients.by_process.len() >= recipients.evict_at {
+            recipients.by_process.retain(|_, recipient| recipient.process.is_alive());
+            recipients.evict_at = 2 * recipients.by_process.len() + 64;
         }
-        let window = WindowReturn { path: self.path.clone(), process, untold: AtomicU32::new(0) };
-        let inlet = Inlet { process: found, window: Arc::new(window) };
-        Some(deliver(inlets.by_process.entry(process).or_insert(inlet)))
+        let window =
+            WindowReturn { path: self.path.clone(), process, unreported: AtomicU32::new(0) };
+        let recipient = Recipient { process: found, window: Arc::new(window) };
+        Some(deliver(recipients.by_process.entry(process).or_insert(recipient)))
     }
 }
 
@@ -154,7 +156,7 @@ impl Inner {
     pub(crate) fn receive(&self, frame: Incoming<'_>) {
         let Some(message) = Message::read(frame.payload()) else {
             count(&self.counts.malformed);
-            tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "a message about processes makes no sense");
+            tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "malformed process message");
             return;
         };
         match message {
@@ -181,7 +183,7 @@ impl Inner {
                 if let Err(error) = delivered {
                     count(&self.counts.casts_refused);
                     if matches!(error, CallError::NoProcess(_)) {
-                        route.tell_gone(process);
+                        route.send_no_process(process);
                     }
                     tracing::debug!(peer = %frame.peer().node(), %process, %error, "a cast was refused");
                 }
@@ -208,12 +210,12 @@ impl Inner {
             }
             Message::Whereis { request, name } => self.answer_whereis(frame.path(), request, name),
             Message::Monitor { monitor, process } => {
-                self.watched_by(frame.peer(), monitor, process);
+                self.on_monitor(frame.peer(), monitor, process);
             }
-            Message::Demonitor { monitor } => self.unwatched_by(frame.peer(), monitor),
+            Message::Demonitor { monitor } => self.on_demonitor(frame.peer(), monitor),
             Message::Down { monitor, process, reason } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
-                self.ended(monitor, &pid, reason);
+                self.on_down(monitor, &pid, reason);
             }
         }
     }
@@ -227,14 +229,14 @@ impl Inner {
         inbound: Inbound,
     ) -> Result<(), CallError> {
         let mut inbound = Some(inbound);
-        let mut take = || inbound.take().expect("it is delivered once");
-        let delivered = route.with_inlet(self, process, |inlet| {
+        let mut take = || inbound.take().expect("a message is delivered once");
+        let delivered = route.with_recipient(self, process, |recipient| {
             let mut inbound = take();
             if inbound.reply.is_none() {
-                let window = Arc::clone(&inlet.window) as Arc<dyn ConsumeRoute>;
+                let window = Arc::clone(&recipient.window) as Arc<dyn ConsumeRoute>;
                 inbound.consumed = Some(Consumed::new(window, 1));
             }
-            self.processes.deliver_to(&inlet.process, kind, body, inbound)
+            self.processes.deliver_to(&recipient.process, kind, body, inbound)
         });
         delivered.unwrap_or_else(|| {
             // No such process: let `Processes::deliver` refuse and count the message.
@@ -259,7 +261,7 @@ impl Inner {
         let route = Arc::new(Route {
             path: path.clone(),
             remote: std::sync::Weak::clone(&self.me),
-            inlets: Mutex::new(Inlets { tidy_at: 64, ..Inlets::default() }),
+            recipients: Mutex::new(RecipientCache { evict_at: 64, ..RecipientCache::default() }),
             unanswered: Arc::clone(&self.unanswered),
             spans: OnceLock::new(),
         });
@@ -283,24 +285,24 @@ impl Inner {
     }
 
     /// Looks up a process name on another node.
-    pub(crate) async fn ask_whereis(
+    pub(crate) async fn remote_whereis(
         &self,
         peer: &Peer,
         name: &str,
         within: Duration,
     ) -> Result<Option<(ProcessId, String)>, CallError> {
-        type Asker = oneshot::Sender<Result<Vec<u8>, CallError>>;
-        struct Asked(Mutex<Option<Asker>>);
-        impl ReplySlot for Asked {
+        type ReplySender = oneshot::Sender<Result<Vec<u8>, CallError>>;
+        struct LookupSlot(Mutex<Option<ReplySender>>);
+        impl ReplySlot for LookupSlot {
             fn complete(&self, answer: Result<&[u8], CallError>) {
-                if let Some(asker) = self.0.lock().take() {
+                if let Some(sender) = self.0.lock().take() {
                     // The caller may have stopped waiting.
-                    drop(asker.send(answer.map(<[u8]>::to_vec)));
+                    drop(sender.send(answer.map(<[u8]>::to_vec)));
                 }
             }
         }
-        struct Forget<'a>(&'a Inner, CallId);
-        impl Drop for Forget<'_> {
+        struct CancelOnDrop<'a>(&'a Inner, CallId);
+        impl Drop for CancelOnDrop<'_> {
             fn drop(&mut self) {
                 self.0.calls.cancel(self.1);
             }
@@ -308,8 +310,8 @@ impl Inner {
         let node = Pid { node: peer.node().clone(), process: ProcessId(0) };
         let path = peer.path(ChannelId::RPC, PartitionKey::ZERO);
         let path = path.map_err(|error| self.unsent(error, &node))?;
-        let (tell, told) = oneshot::channel();
-        let slot = Arc::new(Asked(Mutex::new(Some(tell))));
+        let (sender, reply) = oneshot::channel();
+        let slot = Arc::new(LookupSlot(Mutex::new(Some(sender))));
         let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
         let waiter = Waiter::Callback(Caller { slot, within });
         let sent = self.calls.send(&path, within, waiter, span, |call, payload| {
@@ -319,9 +321,10 @@ impl Inner {
             rpc::CallError::NotSent(error) => self.unsent(error, &node),
             _table_full => CallError::Full(node.node.clone()),
         })?;
-        let forget = Forget(self, call);
-        let answer = told.await.unwrap_or_else(|_| Err(CallError::Disconnected(node.node.clone())));
-        drop(forget);
+        let guard = CancelOnDrop(self, call);
+        let answer =
+            reply.await.unwrap_or_else(|_| Err(CallError::Disconnected(node.node.clone())));
+        drop(guard);
         postcard::from_bytes(&answer?)
             .map_err(|error| CallError::ReplyUndecodable(error.to_string()))
     }

@@ -34,7 +34,7 @@ pub(crate) struct Target {
     remote: Weak<Inner>,
     pid: Pid,
     window: Mutex<Window>,
-    room: Notify,
+    capacity: Notify,
     /// Set once the process is known not to exist. This is permanent: process IDs are not reused.
     gone: AtomicBool,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Target {
 /// Tracks the casts that were sent and not yet reported as taken from the mailbox.
 struct Window {
     /// The connection that the casts were sent on. Casts on earlier connections no longer count.
-    way: Option<(Peer, ReturnPath)>,
+    connection: Option<(Peer, ReturnPath)>,
     outstanding: u32,
     /// Which bound was full at the last refusal; `None` for the window itself.
     full: Option<Bound>,
@@ -64,12 +64,12 @@ impl Drop for Target {
 
 impl Target {
     pub(crate) fn new(remote: Weak<Inner>, pid: Pid) -> Self {
-        let window = Window { way: None, outstanding: 0, full: None };
+        let window = Window { connection: None, outstanding: 0, full: None };
         Self {
             remote,
             pid,
             window: Mutex::new(window),
-            room: Notify::new(),
+            capacity: Notify::new(),
             gone: AtomicBool::new(false),
         }
     }
@@ -82,23 +82,23 @@ impl Target {
         }
         window.outstanding = window.outstanding.saturating_sub(count);
         drop(window);
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
     }
 
     pub(crate) fn disconnected(&self, connection: u64) {
         let mut window = self.window.lock();
         if window.is_on(connection) {
-            window.way = None;
+            window.connection = None;
             window.outstanding = 0;
         }
         drop(window);
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
     }
 
     /// Records the remote node's report that the process does not exist.
     pub(crate) fn gone(&self) {
         self.gone.store(true, Ordering::Relaxed);
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
     }
 
     fn remote(&self) -> Result<Arc<Inner>, CallError> {
@@ -113,7 +113,7 @@ impl Target {
     }
 
     fn peer(&self, remote: &Inner) -> Result<Peer, CallError> {
-        remote.transport.peer(&self.pid.node).ok_or_else(|| remote.absent(&self.pid))
+        remote.transport.peer(&self.pid.node).ok_or_else(|| remote.not_connected_error(&self.pid))
     }
 
     /// Returns the connection to send on. It is cached, because a lookup costs more than the send.
@@ -123,14 +123,14 @@ impl Target {
     }
 
     fn path_of(&self, window: &mut Window, remote: &Inner) -> Result<ReturnPath, CallError> {
-        let (peer, path) = match &window.way {
+        let (peer, path) = match &window.connection {
             Some((peer, path)) => (peer, path.clone()),
             None => {
                 let peer = self.peer(remote)?;
                 let path = peer.path(ChannelId::RPC, self.key());
                 let path = path.map_err(|error| remote.unsent(error, &self.pid))?;
                 window.outstanding = 0;
-                let (peer, path) = window.way.insert((peer, path));
+                let (peer, path) = window.connection.insert((peer, path));
                 (&*peer, path.clone())
             }
         };
@@ -173,7 +173,7 @@ impl Target {
         message: &Outbound<'_>,
         within: Duration,
         slot: Arc<dyn ReplySlot>,
-    ) -> Result<u64, Unsent> {
+    ) -> Result<u64, SendFailure> {
         let path = self.path(remote)?;
         let span = CallSpan::caller(&self.pid.node, message.trace, &|| message.kind.to_string());
         let waiter = Waiter::Callback(Caller { slot, within });
@@ -197,7 +197,7 @@ impl Target {
         Ok(call.0)
     }
 
-    fn cast_once(&self, remote: &Inner, message: &Outbound<'_>) -> Result<(), Unsent> {
+    fn cast_once(&self, remote: &Inner, message: &Outbound<'_>) -> Result<(), SendFailure> {
         let path = self.admit(remote)?;
         let head = Message::Cast {
             process: self.pid.process,
@@ -219,42 +219,42 @@ impl Target {
         Ok(())
     }
 
-    fn unsent(&self, remote: &Inner, path: &ReturnPath, error: SendError) -> Unsent {
+    fn unsent(&self, remote: &Inner, path: &ReturnPath, error: SendError) -> SendFailure {
         if matches!(error, SendError::NotConnected { .. }) {
             self.disconnected(path.connection());
-            return Unsent::Ended(remote.unsent(error, &self.pid));
+            return SendFailure::Closed(remote.unsent(error, &self.pid));
         }
-        Unsent::Refused(remote.unsent(error, &self.pid))
+        SendFailure::Refused(remote.unsent(error, &self.pid))
     }
 }
 
 /// Why nothing was sent.
-enum Unsent {
+enum SendFailure {
     /// The cached connection has closed; a new connection may work.
-    Ended(CallError),
+    Closed(CallError),
     Refused(CallError),
 }
 
-impl From<CallError> for Unsent {
+impl From<CallError> for SendFailure {
     fn from(error: CallError) -> Self {
         Self::Refused(error)
     }
 }
 
 /// Runs `once`, and retries one time if it failed because the cached connection had closed.
-fn twice<T>(mut once: impl FnMut() -> Result<T, Unsent>) -> Result<T, CallError> {
+fn retry_if_closed<T>(mut once: impl FnMut() -> Result<T, SendFailure>) -> Result<T, CallError> {
     let first = match once() {
-        Err(Unsent::Ended(_)) => once(),
+        Err(SendFailure::Closed(_)) => once(),
         settled => settled,
     };
     first.map_err(|unsent| match unsent {
-        Unsent::Ended(error) | Unsent::Refused(error) => error,
+        SendFailure::Closed(error) | SendFailure::Refused(error) => error,
     })
 }
 
 impl Window {
     fn is_on(&self, connection: u64) -> bool {
-        self.way.as_ref().is_some_and(|(_, path)| path.connection() == connection)
+        self.connection.as_ref().is_some_and(|(_, path)| path.connection() == connection)
     }
 }
 
@@ -270,7 +270,7 @@ impl RemoteTarget for Target {
         slot: Arc<dyn ReplySlot>,
     ) -> Result<u64, CallError> {
         let remote = self.remote()?;
-        twice(|| self.call_once(&remote, &message, within, Arc::clone(&slot)))
+        retry_if_closed(|| self.call_once(&remote, &message, within, Arc::clone(&slot)))
     }
 
     fn cancel(&self, request: u64) {
@@ -281,14 +281,14 @@ impl RemoteTarget for Target {
 
     fn cast(&self, message: Outbound<'_>) -> Result<(), CastError> {
         let remote = self.remote().map_err(as_cast)?;
-        twice(|| self.cast_once(&remote, &message)).map_err(as_cast)
+        retry_if_closed(|| self.cast_once(&remote, &message)).map_err(as_cast)
     }
 
     fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         /// The maximum wait before the caller retries without a notification.
-        const LOOK_AGAIN: Duration = Duration::from_millis(100);
+        const RETRY_AFTER: Duration = Duration::from_millis(100);
         Box::pin(async move {
-            let notified = self.room.notified();
+            let notified = self.capacity.notified();
             let mut notified = std::pin::pin!(notified);
             notified.as_mut().enable();
             let Ok(remote) = self.remote() else { return };
@@ -296,16 +296,19 @@ impl RemoteTarget for Target {
                 let window = self.window.lock();
                 (window.full, window.outstanding)
             };
-            let deadline = Deadline::after(remote.transport.clock().now(), LOOK_AGAIN);
+            let deadline = Deadline::after(remote.transport.clock().now(), RETRY_AFTER);
             match full {
                 Some(bound) => {
                     if let Ok(peer) = self.peer(&remote) {
                         // Ignore the result; the next send reports any error.
-                        drop(peer.wait_for_room(ChannelId::RPC, self.key(), bound, deadline).await);
+                        drop(
+                            peer.wait_for_capacity(ChannelId::RPC, self.key(), bound, deadline)
+                                .await,
+                        );
                     }
                 }
                 None if outstanding < remote.limits.window => {}
-                None => drop(tokio::time::timeout(LOOK_AGAIN, notified).await),
+                None => drop(tokio::time::timeout(RETRY_AFTER, notified).await),
             }
         })
     }

@@ -406,7 +406,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(
+        fn every_message_round_trips(
             a: u64,
             b: u64,
             c: u64,
@@ -435,14 +435,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_nothing_and_never_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             if let Some(message) = Message::read(&bytes) {
                 drop(written(&message));
             }
         }
 
         #[test]
-        fn a_message_cut_short_is_never_read_as_another_kind(process: u64, cut in 0_usize..17) {
+        fn a_truncated_message_is_rejected(process: u64, cut in 0_usize..17) {
             let message = Message::Monitor { monitor: MonitorId(1), process: ProcessId(process) };
             let bytes = written(&message);
             prop_assert_eq!(Message::read(&bytes[..cut]), None);
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_reaches_the_caller_as_what_it_was() {
+    fn every_failure_round_trips() {
         let within = Duration::from_secs(5);
         for error in [
             CallError::NoProcess(Callee::Id(ProcessId(7))),

@@ -65,7 +65,8 @@ pub const LOCAL_HEALTH_MAX: u32 = 4;
 /// Checked settings of the failure detector.
 ///
 /// ```
-/// use purlin_cluster::swim::Config;
+/// # mod purlin { pub use purlin_cluster as cluster; }
+/// use purlin::cluster::swim::Config;
 /// let config = Config::lan().build()?;
 /// let mut slow = Config::wan();
 /// slow.helpers = 5;
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_out_of_bounds_is_named_with_value_and_bound() {
+    fn an_out_of_range_setting_is_reported_with_its_range() {
         let mut config = Config::lan();
         config.helpers = 9;
         assert_eq!(

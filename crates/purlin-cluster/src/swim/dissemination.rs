@@ -9,51 +9,51 @@ use purlin_core::NodeName;
 
 /// The capacity of the queue. At the limit, the most often sent entry is dropped. Full sync
 /// delivers dropped updates.
-pub(crate) const RUMOURS_MAX: usize = 2_048;
+pub(crate) const QUEUED_MAX: usize = 2_048;
 
 /// The kind of an update. Updates with equal send counts are sent in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum UpdateKind {
     /// A state change. Sent first, because it is small and a suspicion timer may depend on it.
-    Standing,
+    Status,
     /// A member is new or changed its metadata.
-    Whole,
+    Full,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Spread {
+struct QueueEntry {
     sent: u32,
     /// Whether the update triggers dedicated gossip packets, in addition to being piggybacked.
     is_urgent: bool,
 }
 
 /// Identifies a queued update by member and kind.
-pub(crate) type Key = (NodeName, Kind);
+pub(crate) type Key = (NodeName, UpdateKind);
 
 /// The queue of updates to gossip. Each is sent a bounded number of times.
 #[derive(Debug, Default)]
-pub(crate) struct Rumours {
-    waiting: BTreeMap<Key, Spread>,
+pub(crate) struct GossipQueue {
+    waiting: BTreeMap<Key, QueueEntry>,
     /// The entries of `waiting`, least often sent first.
-    order: BTreeSet<(u32, Kind, NodeName)>,
+    order: BTreeSet<(u32, UpdateKind, NodeName)>,
     urgent: usize,
 }
 
-impl Rumours {
+impl GossipQueue {
     /// Queues the current state of `name` for gossip and resets its send count.
-    pub(crate) fn spread(&mut self, name: NodeName, kind: Kind, is_urgent: bool) {
-        if kind == Kind::Whole {
-            // A `Whole` update includes the member's standing.
-            self.remove(&(name.clone(), Kind::Standing));
+    pub(crate) fn enqueue(&mut self, name: NodeName, kind: UpdateKind, is_urgent: bool) {
+        if kind == UpdateKind::Full {
+            // A `Full` update includes the member's status.
+            self.remove(&(name.clone(), UpdateKind::Status));
             self.insert((name, kind), is_urgent);
         } else {
-            let whole = (name, Kind::Whole);
-            match self.remove(&whole) {
-                Some(spread) => self.insert(whole, spread.is_urgent || is_urgent),
-                None => self.insert((whole.0, kind), is_urgent),
+            let full = (name, UpdateKind::Full);
+            match self.remove(&full) {
+                Some(entry) => self.insert(full, entry.is_urgent || is_urgent),
+                None => self.insert((full.0, kind), is_urgent),
             }
         }
-        if self.waiting.len() > RUMOURS_MAX
+        if self.waiting.len() > QUEUED_MAX
             && let Some((_, kind, name)) = self.order.last().cloned()
         {
             self.remove(&(name, kind));
@@ -61,8 +61,8 @@ impl Rumours {
     }
 
     pub(crate) fn forget(&mut self, name: &NodeName) {
-        self.remove(&(name.clone(), Kind::Standing));
-        self.remove(&(name.clone(), Kind::Whole));
+        self.remove(&(name.clone(), UpdateKind::Status));
+        self.remove(&(name.clone(), UpdateKind::Full));
     }
 
     /// Up to `count` queued updates, least often sent first.
@@ -72,10 +72,10 @@ impl Rumours {
 
     /// Counts one transmission of an update, and removes the update after `limit` transmissions.
     pub(crate) fn sent(&mut self, key: &Key, limit: u32) {
-        let Some(spread) = self.remove(key) else { return };
-        let sent = spread.sent + 1;
+        let Some(entry) = self.remove(key) else { return };
+        let sent = entry.sent + 1;
         if sent < limit {
-            self.put(key.clone(), Spread { sent, ..spread });
+            self.put(key.clone(), QueueEntry { sent, ..entry });
         }
     }
 
@@ -89,20 +89,20 @@ impl Rumours {
 
     fn insert(&mut self, key: Key, is_urgent: bool) {
         self.remove(&key);
-        self.put(key, Spread { sent: 0, is_urgent });
+        self.put(key, QueueEntry { sent: 0, is_urgent });
     }
 
-    fn put(&mut self, key: Key, spread: Spread) {
-        self.urgent += usize::from(spread.is_urgent);
-        self.order.insert((spread.sent, key.1, key.0.clone()));
-        self.waiting.insert(key, spread);
+    fn put(&mut self, key: Key, entry: QueueEntry) {
+        self.urgent += usize::from(entry.is_urgent);
+        self.order.insert((entry.sent, key.1, key.0.clone()));
+        self.waiting.insert(key, entry);
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Spread> {
-        let spread = self.waiting.remove(key)?;
-        self.urgent -= usize::from(spread.is_urgent);
-        self.order.remove(&(spread.sent, key.1, key.0.clone()));
-        Some(spread)
+    fn remove(&mut self, key: &Key) -> Option<QueueEntry> {
+        let entry = self.waiting.remove(key)?;
+        self.urgent -= usize::from(entry.is_urgent);
+        self.order.remove(&(entry.sent, key.1, key.0.clone()));
+        Some(entry)
     }
 
     #[cfg(test)]
@@ -127,44 +127,44 @@ mod tests {
     }
 
     #[test]
-    fn news_is_passed_on_a_bounded_number_of_times() {
-        let mut rumours = Rumours::default();
-        rumours.spread(name(1), Kind::Standing, true);
-        let key = (name(1), Kind::Standing);
+    fn an_update_is_gossiped_a_bounded_number_of_times() {
+        let mut gossip_queue = GossipQueue::default();
+        gossip_queue.enqueue(name(1), UpdateKind::Status, true);
+        let key = (name(1), UpdateKind::Status);
         for _ in 0..transmissions(3) {
-            assert_eq!(rumours.first(9), std::slice::from_ref(&key));
-            rumours.sent(&key, transmissions(3));
+            assert_eq!(gossip_queue.first(9), std::slice::from_ref(&key));
+            gossip_queue.sent(&key, transmissions(3));
         }
-        assert!(rumours.is_empty() && !rumours.has_urgent());
+        assert!(gossip_queue.is_empty() && !gossip_queue.has_urgent());
     }
 
     #[test]
-    fn the_least_often_sent_goes_first_and_states_before_metadata() {
-        let mut rumours = Rumours::default();
-        rumours.spread(name(1), Kind::Whole, false);
-        rumours.spread(name(2), Kind::Standing, true);
-        rumours.spread(name(3), Kind::Standing, true);
-        rumours.sent(&(name(2), Kind::Standing), 9);
-        let order: Vec<_> = rumours.first(9).into_iter().map(|(name, _)| name).collect();
+    fn updates_are_ordered_by_send_count_then_kind() {
+        let mut gossip_queue = GossipQueue::default();
+        gossip_queue.enqueue(name(1), UpdateKind::Full, false);
+        gossip_queue.enqueue(name(2), UpdateKind::Status, true);
+        gossip_queue.enqueue(name(3), UpdateKind::Status, true);
+        gossip_queue.sent(&(name(2), UpdateKind::Status), 9);
+        let order: Vec<_> = gossip_queue.first(9).into_iter().map(|(name, _)| name).collect();
         assert_eq!(order, [name(3), name(1), name(2)]);
     }
 
     #[test]
-    fn everything_about_a_member_includes_its_state() {
-        let mut rumours = Rumours::default();
-        rumours.spread(name(1), Kind::Standing, true);
-        rumours.spread(name(1), Kind::Whole, false);
-        rumours.spread(name(1), Kind::Standing, true);
-        assert_eq!(rumours.first(9), [(name(1), Kind::Whole)]);
-        assert!(rumours.has_urgent());
+    fn a_full_update_replaces_a_queued_status_update() {
+        let mut gossip_queue = GossipQueue::default();
+        gossip_queue.enqueue(name(1), UpdateKind::Status, true);
+        gossip_queue.enqueue(name(1), UpdateKind::Full, false);
+        gossip_queue.enqueue(name(1), UpdateKind::Status, true);
+        assert_eq!(gossip_queue.first(9), [(name(1), UpdateKind::Full)]);
+        assert!(gossip_queue.has_urgent());
     }
 
     #[test]
     fn the_queue_is_bounded() {
-        let mut rumours = Rumours::default();
-        for n in 0..RUMOURS_MAX + 5 {
-            rumours.spread(name(n), Kind::Standing, false);
+        let mut gossip_queue = GossipQueue::default();
+        for n in 0..QUEUED_MAX + 5 {
+            gossip_queue.enqueue(name(n), UpdateKind::Status, false);
         }
-        assert_eq!(rumours.len(), RUMOURS_MAX);
+        assert_eq!(gossip_queue.len(), QUEUED_MAX);
     }
 }

@@ -5,19 +5,19 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use purlin_core::{Instant, NodeId, NodeName};
 
 use super::{
-    MeState, Output, Path, Swim,
-    beliefs::Hearing,
-    dissemination::{Kind, transmissions},
-    member::{Standing, State},
+    LocalState, Output, Path, Swim,
+    dissemination::{UpdateKind, transmissions},
+    member::{State, Status},
+    updates::FollowUp,
     wire::{
-        self, CONTROL_BYTES_MAX, Header, Message, Packet, Rumour, WIRE_VERSION, Writer, stable_hash,
+        self, CONTROL_BYTES_MAX, Header, Message, Packet, Update, WIRE_VERSION, Writer, stable_hash,
     },
 };
 
 /// A packet counts as full after this many updates did not fit.
-const MISFITS_MAX: usize = 3;
+const SKIPPED_MAX: usize = 3;
 /// The maximum number of updates considered for one packet; about as many as a datagram holds.
-const NEWS_PER_PACKET_MAX: usize = 64;
+const UPDATES_PER_PACKET_MAX: usize = 64;
 /// The minimum interval between two unscheduled full syncs.
 const PULL_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -32,7 +32,7 @@ pub(crate) struct Announcement {
 
 /// The sender, source address and path of a received packet.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Road<'a> {
+pub(crate) struct PacketSource<'a> {
     pub(crate) from: &'a NodeId,
     pub(crate) addr: Option<SocketAddr>,
     pub(crate) path: Path,
@@ -63,7 +63,7 @@ impl Swim {
         let Some(member) = self.members.get(to) else { return };
         let (node, addr) = (member.id.clone(), member.meta.cluster_addr);
         let mut leading: Vec<&NodeName> = Vec::new();
-        if self.me.state != MeState::Here {
+        if self.me.state != LocalState::Active {
             leading.push(&self.me.id.name);
         }
         if member.state != State::Alive {
@@ -72,7 +72,7 @@ impl Swim {
         leading.extend(first);
         let leading: Vec<_> = leading
             .into_iter()
-            .filter_map(|name| self.rumour_about(name, Kind::Standing))
+            .filter_map(|name| self.update_about(name, UpdateKind::Status))
             .collect();
         let bytes = self.compose(path, message, &leading);
         self.dispatch(node, Some(addr), path, bytes, out);
@@ -90,30 +90,30 @@ impl Swim {
         out.push(Output::Send { to, addr, path, bytes });
     }
 
-    fn compose(&mut self, path: Path, message: &Message, leading: &[Rumour]) -> Vec<u8> {
+    fn compose(&mut self, path: Path, message: &Message, leading: &[Update]) -> Vec<u8> {
         let bytes_max = match path {
             Path::Datagram => self.config.settings().datagram_bytes_max,
             Path::Control => CONTROL_BYTES_MAX,
         };
         let mut writer = Writer::new(bytes_max, self.header(), message);
-        for rumour in leading {
-            writer.push(rumour);
+        for update in leading {
+            writer.push(update);
         }
-        if self.rumours.is_empty() || self.me.state == MeState::Superseded {
+        if self.gossip_queue.is_empty() || self.me.state == LocalState::Superseded {
             return writer.finish();
         }
         let limit = transmissions(self.members.len() + 1);
-        let mut misfits = 0;
-        for key in self.rumours.first(NEWS_PER_PACKET_MAX) {
-            let Some(rumour) = self.rumour_about(&key.0, key.1) else {
-                self.rumours.forget(&key.0);
+        let mut skipped = 0;
+        for key in self.gossip_queue.first(UPDATES_PER_PACKET_MAX) {
+            let Some(update) = self.update_about(&key.0, key.1) else {
+                self.gossip_queue.forget(&key.0);
                 continue;
             };
-            if leading.contains(&rumour) || writer.push(&rumour) {
-                self.rumours.sent(&key, limit);
+            if leading.contains(&update) || writer.push(&update) {
+                self.gossip_queue.sent(&key, limit);
             } else {
-                misfits += 1;
-                if misfits == MISFITS_MAX {
+                skipped += 1;
+                if skipped == SKIPPED_MAX {
                     break;
                 }
             }
@@ -124,12 +124,12 @@ impl Swim {
     pub(super) fn handle_packet(
         &mut self,
         now: Instant,
-        road: Road<'_>,
+        source: PacketSource<'_>,
         bytes: &[u8],
         out: &mut Vec<Output>,
     ) {
-        let Road { from, path, .. } = road;
-        if self.me.state == MeState::Superseded || from.name == self.me.id.name {
+        let PacketSource { from, path, .. } = source;
+        if self.me.state == LocalState::Superseded || from.name == self.me.id.name {
             return;
         }
         self.counters.packets_received += 1;
@@ -140,57 +140,57 @@ impl Swim {
                 return;
             }
         };
-        if self.is_over(from) {
-            self.tell_that_it_is_over(road, out);
+        if self.is_retired(from) {
+            self.notify_retired(source, out);
             return;
         }
         let is_state = matches!(packet.message, Message::SyncState { .. });
         // A new node, which knows at most its seed, does not gossip its first full sync. All other
         // members already have that state.
-        self.pass_on = !(is_state && self.members.len() <= 1);
-        let mut hearing = Hearing::default();
-        self.hear_sender(now, from, &packet, &mut hearing, out);
-        let Packet { header, message, news } = packet;
-        for rumour in news {
-            self.hear(now, rumour, &mut hearing, out);
+        self.gossips_updates = !(is_state && self.members.len() <= 1);
+        let mut follow_up = FollowUp::default();
+        self.apply_header(now, from, &packet, &mut follow_up, out);
+        let Packet { header, message, updates } = packet;
+        for update in updates {
+            self.apply_update(now, update, &mut follow_up, out);
         }
-        self.pass_on = true;
-        if self.me.state == MeState::Superseded {
+        self.gossips_updates = true;
+        if self.me.state == LocalState::Superseded {
             return;
         }
-        let is_stranger = self.members.get(&from.name).is_none_or(|m| m.id != *from);
-        if (hearing.pull || is_stranger) && !is_state {
+        let is_unknown = self.members.get(&from.name).is_none_or(|m| m.id != *from);
+        if (follow_up.pull || is_unknown) && !is_state {
             self.due.pull_from = Some(from.name.clone());
             self.due.pull_id = Some(from.clone());
         }
-        let correct: Vec<_> = hearing.correct.into_iter().collect();
-        self.answer(now, from, path, header, message, &correct, out);
+        let correct: Vec<_> = follow_up.correct.into_iter().collect();
+        self.handle_message(now, from, path, header, message, &correct, out);
     }
 
     /// Whether `from` is an incarnation that is no longer listed and can never rejoin.
-    fn is_over(&self, from: &NodeId) -> bool {
+    fn is_retired(&self, from: &NodeId) -> bool {
         match self.members.get(&from.name) {
             Some(member) => member.id.supersedes(from),
-            None => self.tombstones.get(&from.name).is_some_and(|barred| {
-                barred.incarnation > from.incarnation
-                    || barred.incarnation == from.incarnation && barred.state == State::Left
+            None => self.tombstones.get(&from.name).is_some_and(|tombstone| {
+                tombstone.incarnation > from.incarnation
+                    || tombstone.incarnation == from.incarnation && tombstone.state == State::Left
             }),
         }
     }
 
-    fn tell_that_it_is_over(&mut self, road: Road<'_>, out: &mut Vec<Output>) {
-        let rumour = self.rumour_about(&road.from.name, Kind::Standing);
-        let bytes = self.compose(road.path, &Message::Gossip, rumour.as_slice());
-        self.dispatch(road.from.clone(), road.addr, road.path, bytes, out);
+    fn notify_retired(&mut self, source: PacketSource<'_>, out: &mut Vec<Output>) {
+        let update = self.update_about(&source.from.name, UpdateKind::Status);
+        let bytes = self.compose(source.path, &Message::Gossip, update.as_slice());
+        self.dispatch(source.from.clone(), source.addr, source.path, bytes, out);
     }
 
     /// Updates the sender's record from the packet's header and arrival time.
-    fn hear_sender(
+    fn apply_header(
         &mut self,
         now: Instant,
         from: &NodeId,
         packet: &Packet,
-        hearing: &mut Hearing,
+        follow_up: &mut FollowUp,
         out: &mut Vec<Output>,
     ) {
         let Some(member) = self.members.get_mut(&from.name).filter(|m| m.id == *from) else {
@@ -198,26 +198,23 @@ impl Swim {
             // Its full record may follow in the same packet.
             return;
         };
-        member.heard_at = Some(now);
+        member.last_received_at = Some(now);
         if packet.header.meta_version > member.meta_version {
-            hearing.pull = true;
+            follow_up.pull = true;
         }
-        let standing = Standing {
-            refutation: packet.header.refutation,
-            state: State::Alive,
-            ..member.standing()
-        };
-        let known = member.standing();
-        if standing > known {
-            self.believe(now, &from.name, standing, None, &[], out);
+        let status =
+            Status { refutation: packet.header.refutation, state: State::Alive, ..member.status() };
+        let known = member.status();
+        if status > known {
+            self.set_status(now, &from.name, status, None, &[], out);
         } else if matches!(known.state, State::Suspect | State::Down) {
             // The sender is running but does not know yet that it is marked suspect or down.
-            hearing.correct.insert(from.name.clone());
+            follow_up.correct.insert(from.name.clone());
         }
     }
 
     #[expect(clippy::too_many_arguments, reason = "the parts of one packet")]
-    fn answer(
+    fn handle_message(
         &mut self,
         now: Instant,
         from: &NodeId,
@@ -256,10 +253,10 @@ impl Swim {
                 }
             }
             Message::Announce { seq } => {
-                self.send(&from.name, path, &Message::Seen { seq }, correct, out);
+                self.send(&from.name, path, &Message::AnnounceAck { seq }, correct, out);
                 return;
             }
-            Message::Seen { seq } => self.handle_seen(&from.name, seq, out),
+            Message::AnnounceAck { seq } => self.handle_announce_ack(&from.name, seq, out),
         }
         if !correct.is_empty() {
             self.send(&from.name, path, &Message::Gossip, correct, out);
@@ -269,30 +266,30 @@ impl Swim {
     /// A hash of the member state that should converge on all nodes. It excludes suspicions, and
     /// also down and left members, which nodes remove at different times.
     pub(super) fn digest(&self) -> u64 {
-        let entry = |name: &NodeName, standing: Standing, meta_version: u32| {
+        let entry = |name: &NodeName, status: Status, meta_version: u32| {
             stable_hash(&[
                 name.as_str().as_bytes(),
                 &[0],
-                &standing.incarnation.0.to_le_bytes(),
-                &standing.refutation.0.to_le_bytes(),
+                &status.incarnation.0.to_le_bytes(),
+                &status.refutation.0.to_le_bytes(),
                 &meta_version.to_le_bytes(),
             ])
         };
         let here = self.members.values().filter(|m| m.is_contactable());
-        here.map(|m| entry(&m.id.name, m.standing(), m.meta_version))
-            .fold(entry(&self.me.id.name, self.my_standing(), self.me.meta_version), |a, b| a ^ b)
+        here.map(|m| entry(&m.id.name, m.status(), m.meta_version))
+            .fold(entry(&self.me.id.name, self.local_status(), self.me.meta_version), |a, b| a ^ b)
     }
 
     /// Sends this node's record to `to`, which need not be a member yet. Includes the state of `to`
     /// if that is not alive. With `compare`, also requests its full state if that differs from
     /// ours.
-    pub(super) fn greet(&mut self, to: &NodeId, compare: bool, out: &mut Vec<Output>) {
+    pub(super) fn send_own_record(&mut self, to: &NodeId, compare: bool, out: &mut Vec<Output>) {
         let me = self.me.id.name.clone();
-        let mut leading: Vec<_> = self.rumour_about(&me, Kind::Whole).into_iter().collect();
+        let mut leading: Vec<_> = self.update_about(&me, UpdateKind::Full).into_iter().collect();
         let known = self.members.get(&to.name);
         // A removed member that is still running needs its tombstone, in order to refute it.
-        if self.is_over(to) || known.is_none_or(|m| m.state != State::Alive) {
-            leading.extend(self.rumour_about(&to.name, Kind::Standing));
+        if self.is_retired(to) || known.is_none_or(|m| m.state != State::Alive) {
+            leading.extend(self.update_about(&to.name, UpdateKind::Status));
         }
         let message = if compare {
             self.counters.syncs += 1;
@@ -307,16 +304,17 @@ impl Swim {
     /// Sends the full member table to `to`, which need not be a member yet.
     pub(super) fn send_state(&mut self, to: &NodeId, answer: bool, out: &mut Vec<Output>) {
         let names = [&self.me.id.name].into_iter().chain(self.members.keys());
-        let state: Vec<_> = names.filter_map(|name| self.rumour_about(name, Kind::Whole)).collect();
+        let state: Vec<_> =
+            names.filter_map(|name| self.update_about(name, UpdateKind::Full)).collect();
         let header = self.header();
         let writer =
             |answer| Writer::new(CONTROL_BYTES_MAX, header, &Message::SyncState { answer });
         let mut packets = Vec::new();
         let mut part = writer(false);
-        for rumour in &state {
-            if !part.push(rumour) {
+        for update in &state {
+            if !part.push(update) {
                 packets.push(std::mem::replace(&mut part, writer(false)).finish());
-                let fits = part.push(rumour);
+                let fits = part.push(update);
                 assert!(fits, "one member of at most META_BYTES_MAX fits a control packet");
             }
         }
@@ -332,12 +330,12 @@ impl Swim {
     /// Starts the periodic full sync and any requested unscheduled sync, if they are due.
     pub(super) fn sync_due(&mut self, now: Instant, out: &mut Vec<Output>) {
         if let Some(from) = self.due.pull_from.clone()
-            && self.due.pull_free <= now
+            && self.due.pull_allowed_at <= now
         {
             self.due.pull_from = None;
-            self.due.pull_free = now + PULL_PAUSE;
-            let stranger = self.due.pull_id.take().filter(|id| id.name == from);
-            if let Some(to) = stranger.or_else(|| self.members.get(&from).map(|m| m.id.clone())) {
+            self.due.pull_allowed_at = now + PULL_PAUSE;
+            let non_member = self.due.pull_id.take().filter(|id| id.name == from);
+            if let Some(to) = non_member.or_else(|| self.members.get(&from).map(|m| m.id.clone())) {
                 self.send_digest(&to, out);
             }
         }
@@ -346,7 +344,7 @@ impl Swim {
         }
         let interval = self.config.settings().sync_interval;
         self.due.sync = now + interval.mul_f64(0.8) + self.rng.jitter(interval.mul_f64(0.4));
-        if let Some(to) = self.some_members(1).pop()
+        if let Some(to) = self.random_members(1).pop()
             && let Some(to) = self.members.get(&to).map(|m| m.id.clone())
         {
             self.send_digest(&to, out);
@@ -366,17 +364,17 @@ impl Swim {
         if self.due.gossip.is_none_or(|at| at > now) {
             return;
         }
-        for to in self.some_members(self.config.settings().gossip_fanout) {
-            if !self.rumours.is_empty() {
+        for to in self.random_members(self.config.settings().gossip_fanout) {
+            if !self.gossip_queue.is_empty() {
                 self.send(&to, Path::Datagram, &Message::Gossip, &[], out);
             }
         }
         let again = now + self.config.settings().gossip_interval;
-        self.due.gossip = self.rumours.has_urgent().then_some(again);
+        self.due.gossip = self.gossip_queue.has_urgent().then_some(again);
     }
 
     /// Picks up to `count` distinct alive or suspect members at random.
-    fn some_members(&mut self, count: usize) -> Vec<NodeName> {
+    fn random_members(&mut self, count: usize) -> Vec<NodeName> {
         let mut names: Vec<_> =
             self.members.values().filter(|m| m.is_contactable()).map(|m| &m.id.name).collect();
         let mut some = Vec::new();
@@ -415,7 +413,7 @@ impl Swim {
             announcement.tries += 1;
             announcement.resend_at = now + self.config.settings().ack_timeout * 2;
             let message = Message::Announce { seq: announcement.seq };
-            let about_me = self.rumour_about(&self.me.id.name, Kind::Whole);
+            let about_me = self.update_about(&self.me.id.name, UpdateKind::Full);
             for name in &announcement.waiting {
                 let Some(member) = self.members.get(name) else { continue };
                 let (node, addr) = (member.id.clone(), member.meta.cluster_addr);
@@ -426,7 +424,7 @@ impl Swim {
         self.announcement = Some(announcement);
     }
 
-    fn handle_seen(&mut self, from: &NodeName, seq: u32, out: &mut Vec<Output>) {
+    fn handle_announce_ack(&mut self, from: &NodeName, seq: u32, out: &mut Vec<Output>) {
         let Some(announcement) = self.announcement.as_mut().filter(|a| a.seq == seq) else {
             return;
         };

@@ -91,7 +91,7 @@ mod tests {
         );
         assert_eq!(time.plan(at(700)), at(10_700), "wake-ups are on the real clock");
         assert_eq!(time.advance(at(10_700), tolerance).0, at(700));
-        assert_eq!(time.plan(at(5)), at(10_700), "overdue is now");
+        assert_eq!(time.plan(at(5)), at(10_700), "an overdue timer fires now");
         assert_eq!(time.advance(at(10_750), tolerance), (at(750), Duration::ZERO));
     }
 

@@ -76,7 +76,7 @@ impl fmt::Display for State {
 /// Why a member is [`State::Down`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
+pub enum DownReason {
     /// The member did not respond before the suspicion timeout expired.
     Silent,
     /// Its connections were reset and its address refuses new ones: the process has exited.
@@ -85,7 +85,7 @@ pub enum Why {
     Superseded,
 }
 
-impl Why {
+impl DownReason {
     /// The word used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -97,42 +97,42 @@ impl Why {
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for DownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
 }
 
-/// The versioned state of one member. Standings are totally ordered and the greater one wins, so
+/// The versioned state of one member. Statuses are totally ordered and the greater one wins, so
 /// nodes that receive the same updates in any order agree.
 ///
 /// The order: a later incarnation beats everything about an earlier one; within an incarnation
 /// `Left` is final; then the higher refutation wins; at the same refutation
 /// `Alive < Suspect < Down`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct Status {
     pub(crate) incarnation: Incarnation,
     pub(crate) refutation: Refutation,
     pub(crate) state: State,
 }
 
-impl Standing {
+impl Status {
     fn rank(&self) -> (Incarnation, bool, Refutation, State) {
         if self.state == State::Left {
-            // Ignore the refutation counter: all `Left` standings of one incarnation rank equally.
+            // Ignore the refutation counter: all `Left` statuses of one incarnation rank equally.
             return (self.incarnation, true, Refutation(0), State::Left);
         }
         (self.incarnation, false, self.refutation, self.state)
     }
 }
 
-impl PartialOrd for Standing {
+impl PartialOrd for Status {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Standing {
+impl Ord for Status {
     fn cmp(&self, other: &Self) -> Ordering {
         self.rank().cmp(&other.rank())
     }
@@ -245,15 +245,15 @@ pub(crate) struct Member {
     pub(crate) state: State,
     /// When `state` last changed.
     pub(crate) since: Instant,
-    pub(crate) why: Option<Why>,
+    pub(crate) why: Option<DownReason>,
     pub(crate) meta: Arc<Meta>,
     pub(crate) meta_version: u32,
     /// Smoothed round trip of direct datagram probes.
     pub(crate) rtt: Option<Duration>,
     /// When we last received a packet or an indirect ack from the member, on any path.
-    pub(crate) heard_at: Option<Instant>,
+    pub(crate) last_received_at: Option<Instant>,
     /// Whether its control channel has connected since it was last down.
-    pub(crate) was_met: bool,
+    pub(crate) was_connected: bool,
     /// Present exactly while `state` is `Suspect`.
     pub(crate) suspicion: Option<Suspicion>,
     /// Present exactly while `state` is `Down`.
@@ -263,12 +263,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn standing(&self) -> Standing {
-        Standing {
-            incarnation: self.id.incarnation,
-            refutation: self.refutation,
-            state: self.state,
-        }
+    pub(crate) fn status(&self) -> Status {
+        Status { incarnation: self.id.incarnation, refutation: self.refutation, state: self.state }
     }
 
     /// Whether the member still receives probes and gossip.
@@ -276,7 +272,7 @@ impl Member {
         matches!(self.state, State::Alive | State::Suspect)
     }
 
-    pub(crate) fn note_rtt(&mut self, sample: Duration) {
+    pub(crate) fn record_rtt(&mut self, sample: Duration) {
         // RFC 6298's gain of 1/8: one slow answer does not double the estimate.
         self.rtt = Some(self.rtt.map_or(sample, |old| old - old / 8 + sample / 8));
     }
@@ -289,42 +285,42 @@ pub(crate) struct Recontact {
     pub(crate) pause: Duration,
 }
 
-/// The last standings of removed members, kept so that stale gossip cannot add them again.
+/// The last statuses of removed members, kept so that stale gossip cannot add them again.
 #[derive(Debug, Default)]
 pub(crate) struct Tombstones {
-    barred: BTreeMap<NodeName, Standing>,
+    by_name: BTreeMap<NodeName, Status>,
     oldest_first: VecDeque<NodeName>,
 }
 
 impl Tombstones {
-    pub(crate) fn bar(&mut self, name: NodeName, standing: Standing) {
-        let entry = self.barred.get(&name);
-        if entry.is_some_and(|known| *known >= standing) {
+    pub(crate) fn insert(&mut self, name: NodeName, status: Status) {
+        let entry = self.by_name.get(&name);
+        if entry.is_some_and(|known| *known >= status) {
             return;
         }
         if entry.is_none() {
             self.oldest_first.push_back(name.clone());
         }
-        self.barred.insert(name, standing);
-        while self.barred.len() > TOMBSTONES_MAX
+        self.by_name.insert(name, status);
+        while self.by_name.len() > TOMBSTONES_MAX
             && let Some(oldest) = self.oldest_first.pop_front()
         {
-            self.barred.remove(&oldest);
+            self.by_name.remove(&oldest);
         }
     }
 
     /// The tombstone that overrides `claim`, if any.
-    pub(crate) fn forbids(&self, name: &NodeName, claim: Standing) -> Option<Standing> {
-        self.barred.get(name).copied().filter(|barred| *barred >= claim)
+    pub(crate) fn overriding(&self, name: &NodeName, claim: Status) -> Option<Status> {
+        self.by_name.get(name).copied().filter(|tombstone| *tombstone >= claim)
     }
 
-    pub(crate) fn get(&self, name: &NodeName) -> Option<Standing> {
-        self.barred.get(name).copied()
+    pub(crate) fn get(&self, name: &NodeName) -> Option<Status> {
+        self.by_name.get(name).copied()
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.barred.len()
+        self.by_name.len()
     }
 }
 
@@ -334,8 +330,8 @@ mod tests {
 
     use super::*;
 
-    fn standing() -> impl Strategy<Value = Standing> {
-        (0_u64..3, 0_u32..3, 0_usize..4).prop_map(|(incarnation, refutation, state)| Standing {
+    fn status() -> impl Strategy<Value = Status> {
+        (0_u64..3, 0_u32..3, 0_usize..4).prop_map(|(incarnation, refutation, state)| Status {
             incarnation: Incarnation(incarnation),
             refutation: Refutation(refutation),
             state: [State::Alive, State::Suspect, State::Down, State::Left][state],
@@ -344,7 +340,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn beliefs_are_totally_ordered(a in standing(), b in standing(), c in standing()) {
+        fn statuses_are_totally_ordered(a in status(), b in status(), c in status()) {
             prop_assert_eq!(a.cmp(&b), b.cmp(&a).reverse());
             if a <= b && b <= c { prop_assert!(a <= c); }
             // Merging is `max`, so this is all that convergence needs.
@@ -352,39 +348,39 @@ mod tests {
         }
 
         #[test]
-        fn a_farewell_is_beaten_only_by_a_later_life(left in standing(), other in standing()) {
-            let left = Standing { state: State::Left, ..left };
+        fn only_a_later_incarnation_overrides_left(left in status(), other in status()) {
+            let left = Status { state: State::Left, ..left };
             if other > left { prop_assert!(other.incarnation > left.incarnation); }
         }
 
         #[test]
-        fn a_down_member_comes_back_only_by_a_higher_refutation(down in standing(), alive in standing()) {
-            let down = Standing { state: State::Down, ..down };
-            let alive = Standing { state: State::Alive, incarnation: down.incarnation, ..alive };
+        fn a_down_member_comes_back_only_by_a_higher_refutation(down in status(), alive in status()) {
+            let down = Status { state: State::Down, ..down };
+            let alive = Status { state: State::Alive, incarnation: down.incarnation, ..alive };
             prop_assert_eq!(alive > down, alive.refutation > down.refutation);
         }
     }
 
     #[test]
-    fn tombstones_are_bounded_and_drop_the_oldest() {
+    fn the_oldest_tombstone_is_dropped_at_the_limit() {
         let mut tombstones = Tombstones::default();
-        let left = |n| Standing {
+        let left = |n| Status {
             incarnation: Incarnation(n),
             refutation: Refutation(0),
             state: State::Left,
         };
         let name = |n: usize| NodeName::parse(&format!("n{n}")).unwrap();
         for n in 0..TOMBSTONES_MAX + 10 {
-            tombstones.bar(name(n), left(1));
+            tombstones.insert(name(n), left(1));
         }
         assert_eq!(tombstones.len(), TOMBSTONES_MAX);
-        assert_eq!(tombstones.forbids(&name(3), left(1)), None);
-        assert!(tombstones.forbids(&name(TOMBSTONES_MAX), left(1)).is_some());
-        assert_eq!(tombstones.forbids(&name(TOMBSTONES_MAX), left(2)), None);
+        assert_eq!(tombstones.overriding(&name(3), left(1)), None);
+        assert!(tombstones.overriding(&name(TOMBSTONES_MAX), left(1)).is_some());
+        assert_eq!(tombstones.overriding(&name(TOMBSTONES_MAX), left(2)), None);
     }
 
     #[test]
-    fn metadata_beyond_a_limit_names_it() {
+    fn a_metadata_error_names_the_exceeded_limit() {
         let mut meta = Meta::new("127.0.0.1:7400".parse().unwrap());
         assert_eq!(meta.check(), Ok(()));
         meta.zone = Some("z".repeat(129));

@@ -11,7 +11,7 @@ use purlin_core::{Instant, NodeId, NodeName};
 use super::{
     Output, Path, Swim,
     config::SMALL_CLUSTER,
-    member::{Recontact, Refutation, Standing, State, Why},
+    member::{DownReason, Recontact, Refutation, State, Status},
     suspicion,
     wire::{Message, stable_hash},
 };
@@ -47,9 +47,9 @@ pub(crate) struct Probe {
     /// The time unit for the probe's attempts; fixed when the probe starts.
     step: Duration,
     pings: Vec<(u32, Instant, Path)>,
-    asks: Vec<u32>,
+    indirect_seqs: Vec<u32>,
     asked: BTreeSet<NodeName>,
-    heard: BTreeSet<NodeName>,
+    responded: BTreeSet<NodeName>,
 }
 
 impl Probe {
@@ -60,9 +60,9 @@ impl Probe {
             next_at: now,
             step,
             pings: Vec::new(),
-            asks: Vec::new(),
+            indirect_seqs: Vec::new(),
             asked: BTreeSet::new(),
-            heard: BTreeSet::new(),
+            responded: BTreeSet::new(),
         }
     }
 
@@ -133,9 +133,9 @@ impl Swim {
         self.due.turn = self.due.turn.wrapping_add(1);
         if self.members.len() >= SMALL_CLUSTER
             && self.due.turn.is_multiple_of(2)
-            && let Some(ward) = self.ward()
+            && let Some(ring_successor) = self.ring_successor()
         {
-            return Some(ward);
+            return Some(ring_successor);
         }
         // Two passes: the rest of this round, then all of a new one.
         for _ in 0..2 {
@@ -158,13 +158,13 @@ impl Swim {
 
     /// This node's successor on a ring ordered by name hash, so every member has one regular
     /// prober.
-    fn ward(&self) -> Option<NodeName> {
-        let place = |name: &NodeName| stable_hash(&[name.as_str().as_bytes()]);
-        let mine = place(&self.me.id.name);
+    fn ring_successor(&self) -> Option<NodeName> {
+        let position = |name: &NodeName| stable_hash(&[name.as_str().as_bytes()]);
+        let mine = position(&self.me.id.name);
         self.members
             .values()
             .filter(|m| m.is_contactable() && !self.probes.contains_key(&m.id.name))
-            .min_by_key(|m| place(&m.id.name).wrapping_sub(mine))
+            .min_by_key(|m| position(&m.id.name).wrapping_sub(mine))
             .map(|m| m.id.name.clone())
     }
 
@@ -261,7 +261,7 @@ impl Swim {
             candidates = free(&BTreeSet::new());
         }
         let seq = self.next_seq();
-        keep_latest(&mut probe.asks, seq);
+        keep_latest(&mut probe.indirect_seqs, seq);
         for _ in 0..count.min(candidates.len()) {
             let helper = candidates.swap_remove(self.rng.below(candidates.len()));
             let request = Message::PingReq { seq, target: target_id.clone() };
@@ -279,14 +279,14 @@ impl Swim {
         out: &mut Vec<Output>,
     ) {
         self.counters.probes_failed += 1;
-        let silent: Vec<_> = probe.asked.difference(&probe.heard).cloned().collect();
+        let unresponsive: Vec<_> = probe.asked.difference(&probe.responded).cloned().collect();
         // A helper must reply even if the target is down. A missing reply, or having no helper,
         // suggests a problem on this node (Lifeguard §IV-A).
-        if probe.asked.is_empty() || !silent.is_empty() {
+        if probe.asked.is_empty() || !unresponsive.is_empty() {
             self.health.worsen();
         }
-        if !silent.is_empty() && probe.heard.is_empty() {
-            for helper in &silent {
+        if !unresponsive.is_empty() && probe.responded.is_empty() {
+            for helper in &unresponsive {
                 self.start_probe(now, helper, Purpose::Round, out);
             }
         }
@@ -294,7 +294,7 @@ impl Swim {
         // Keep probing. The pings also notify the suspect as early as possible.
         let mut hold = Probe::new(Purpose::Hold, now, probe.step);
         hold.pings = probe.pings;
-        hold.asks = probe.asks;
+        hold.indirect_seqs = probe.indirect_seqs;
         self.probes.insert(target.clone(), hold);
         self.advance_probe(now, target, out);
     }
@@ -304,18 +304,18 @@ impl Swim {
         let me = self.me.id.name.clone();
         let Some(member) = self.members.get(target) else { return };
         if member.state == State::Alive {
-            let standing = Standing { state: State::Suspect, ..member.standing() };
-            self.believe(now, target, standing, None, std::slice::from_ref(&me), out);
+            let status = Status { state: State::Suspect, ..member.status() };
+            self.set_status(now, target, status, None, std::slice::from_ref(&me), out);
         }
         let Some(member) = self.members.get_mut(target) else { return };
         let Some(suspicion) = member.suspicion.as_mut() else { return };
         suspicion.observed_since.get_or_insert(now);
         suspicion.accuse(me.clone());
-        self.spread_standing(now, target);
-        let mut tell = self.confirmers(target);
-        tell.extend(self.accusers(target));
-        tell.remove(&me);
-        for name in tell {
+        self.gossip_status(now, target);
+        let mut recipients = self.confirmers(target);
+        recipients.extend(self.accusers(target));
+        recipients.remove(&me);
+        for name in recipients {
             self.send(&name, Path::Datagram, &Message::Gossip, std::slice::from_ref(target), out);
         }
     }
@@ -344,7 +344,7 @@ impl Swim {
 
     /// Handles expired suspicions. Marks a suspect down if our own probe of it failed, and
     /// otherwise starts a probe.
-    pub(super) fn judge(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub(super) fn expire_suspicions(&mut self, now: Instant, out: &mut Vec<Output>) {
         let suspects: Vec<_> = self
             .members
             .values()
@@ -352,20 +352,20 @@ impl Swim {
             .map(|m| m.id.name.clone())
             .collect();
         for name in suspects {
-            let Some(due) = self.judgement_at(&name) else { continue };
+            let Some(due) = self.suspicion_due_at(&name) else { continue };
             if due > now {
                 continue;
             }
             let Some(member) = self.members.get(&name) else { continue };
             let observed = member.suspicion.as_ref().is_some_and(|s| s.observed_since.is_some());
             if observed {
-                let standing = Standing { state: State::Down, ..member.standing() };
+                let status = Status { state: State::Down, ..member.status() };
                 let by: Vec<_> = self.accusers(&name).into_iter().collect();
-                self.believe(now, &name, standing, Some(Why::Silent), &by, out);
+                self.set_status(now, &name, status, Some(DownReason::Silent), &by, out);
             } else {
                 let pause = self.longest_suspicion();
                 if let Some(s) = self.members.get_mut(&name).and_then(|m| m.suspicion.as_mut()) {
-                    s.look_at = now + pause;
+                    s.probe_at = now + pause;
                 }
                 self.start_probe(now, &name, Purpose::Confirm, out);
             }
@@ -373,11 +373,11 @@ impl Swim {
     }
 
     /// When the suspect `name` is due to be marked down or probed by this node.
-    pub(super) fn judgement_at(&self, name: &NodeName) -> Option<Instant> {
+    pub(super) fn suspicion_due_at(&self, name: &NodeName) -> Option<Instant> {
         let member = self.members.get(name)?;
         let suspicion = member.suspicion.as_ref()?;
         let settings = self.config.settings();
-        let verdict = suspicion.verdict_at(
+        let down_at = suspicion.down_at(
             &self.me.id.name,
             settings.suspicion_min,
             self.longest_suspicion(),
@@ -385,10 +385,10 @@ impl Swim {
             self.members.values().filter(|m| m.state == State::Alive).count(),
         );
         // Do not mark a member down if a packet from it arrived recently, on any path.
-        let heard = member.heard_at.map(|at| at + settings.suspicion_min);
-        match verdict {
-            Some(at) => Some(heard.map_or(at, |heard| at.max(heard))),
-            None => Some(suspicion.look_at),
+        let responded = member.last_received_at.map(|at| at + settings.suspicion_min);
+        match down_at {
+            Some(at) => Some(responded.map_or(at, |responded| at.max(responded))),
+            None => Some(suspicion.probe_at),
         }
     }
 
@@ -417,7 +417,7 @@ impl Swim {
             if path == Path::Datagram
                 && let Some(member) = self.members.get_mut(from)
             {
-                member.note_rtt(now - sent_at);
+                member.record_rtt(now - sent_at);
             }
             self.probe_succeeded(now, from);
         } else {
@@ -428,14 +428,14 @@ impl Swim {
     fn probe_succeeded(&mut self, now: Instant, target: &NodeName) {
         self.probes.remove(target);
         self.health.improve();
-        let look_at = now + self.longest_suspicion();
+        let probe_at = now + self.longest_suspicion();
         let Some(member) = self.members.get_mut(target) else { return };
-        member.heard_at = Some(now);
+        member.last_received_at = Some(now);
         // The suspect answered but has not refuted yet, so withdraw our own accusation. Only its
         // refutation, which should follow, clears the suspicion.
         if let Some(suspicion) = member.suspicion.as_mut() {
             suspicion.observed_since = None;
-            suspicion.look_at = look_at;
+            suspicion.probe_at = probe_at;
             suspicion.accusers.remove(&self.me.id.name);
         }
     }
@@ -483,14 +483,14 @@ impl Swim {
         &mut self,
         from: &NodeName,
         seq: u32,
-        said: Refutation,
+        refutation: Refutation,
         out: &mut Vec<Output>,
     ) -> bool {
         if self.relays.get(&seq).is_none_or(|relay| relay.target != *from) {
             return false;
         }
         if let Some(relay) = self.relays.remove(&seq) {
-            let answer = Message::IndirectAck { seq: relay.requester_seq, refutation: said };
+            let answer = Message::IndirectAck { seq: relay.requester_seq, refutation };
             self.send(&relay.requester.name, Path::Datagram, &answer, &[], out);
         }
         true
@@ -522,39 +522,39 @@ impl Swim {
         refutation: Refutation,
         out: &mut Vec<Output>,
     ) {
-        let Some(target) = self.asked_with(seq) else {
+        let Some(target) = self.target_of_indirect_ping(seq) else {
             self.counters.late_answers += 1;
             return;
         };
         if let Some(probe) = self.probes.get_mut(&target) {
-            probe.heard.insert(from.clone());
+            probe.responded.insert(from.clone());
         }
         self.probe_succeeded(now, &target);
         if let Some(member) = self.members.get(&target) {
-            let standing = Standing { refutation, state: State::Alive, ..member.standing() };
-            if standing > member.standing() {
-                self.believe(now, &target, standing, None, &[], out);
+            let status = Status { refutation, state: State::Alive, ..member.status() };
+            if status > member.status() {
+                self.set_status(now, &target, status, None, &[], out);
             }
         }
     }
 
     pub(super) fn handle_nack(&mut self, from: &NodeName, seq: u32) {
-        if let Some(target) = self.asked_with(seq)
+        if let Some(target) = self.target_of_indirect_ping(seq)
             && let Some(probe) = self.probes.get_mut(&target)
         {
-            probe.heard.insert(from.clone());
+            probe.responded.insert(from.clone());
         }
     }
 
-    fn asked_with(&self, seq: u32) -> Option<NodeName> {
-        let asked = self.probes.iter().find(|(_, probe)| probe.asks.contains(&seq));
+    fn target_of_indirect_ping(&self, seq: u32) -> Option<NodeName> {
+        let asked = self.probes.iter().find(|(_, probe)| probe.indirect_seqs.contains(&seq));
         asked.map(|(name, _)| name.clone())
     }
 
     /// Contacts the next down member that is due, so that the cluster merges again after a
     /// partition.
     pub(super) fn recontact_due(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if now < self.due.recontact_free {
+        if now < self.due.recontact_allowed_at {
             return;
         }
         let next = self
@@ -566,7 +566,7 @@ impl Swim {
         if at > now {
             return;
         }
-        self.due.recontact_free = now + RECONTACT_SPACING;
+        self.due.recontact_allowed_at = now + RECONTACT_SPACING;
         let longest = self.config.settings().recontact_max;
         if let Some(member) = self.members.get_mut(&name)
             && let Some(recontact) = member.recontact.as_mut()
@@ -581,14 +581,14 @@ impl Swim {
     }
 
     /// Restarts all probes and suspicion timers after a stall, and worsens local health.
-    pub(super) fn start_over(&mut self, now: Instant) {
+    pub(super) fn restart_after_stall(&mut self, now: Instant) {
         self.counters.stalls += 1;
         self.health.worsen();
         for probe in self.probes.values_mut() {
             probe.stage = 0;
             probe.next_at = now;
             probe.asked.clear();
-            probe.heard.clear();
+            probe.responded.clear();
             if probe.purpose == Purpose::Hold {
                 probe.purpose = Purpose::Confirm;
             }

@@ -18,7 +18,7 @@ pub(crate) struct Suspicion {
     /// Since when our own probes have failed; `None` if we know the suspicion only from gossip.
     pub(crate) observed_since: Option<Instant>,
     /// When to probe the suspect if we know the suspicion only from gossip.
-    pub(crate) look_at: Instant,
+    pub(crate) probe_at: Instant,
     pub(crate) accusers: BTreeSet<NodeName>,
 }
 
@@ -32,7 +32,7 @@ impl Suspicion {
     /// failed.
     ///
     /// `possible` is how many other members could confirm.
-    pub(crate) fn verdict_at(
+    pub(crate) fn down_at(
         &self,
         me: &NodeName,
         min: Duration,
@@ -77,7 +77,7 @@ mod tests {
     const MAX: Duration = Duration::from_millis(2_400);
 
     #[test]
-    fn each_confirmation_shortens_the_wait_and_the_first_shortens_it_most() {
+    fn each_confirmation_shortens_the_timeout_less_than_the_previous() {
         let waits: Vec<_> = (0..=3).map(|have| timeout(MIN, MAX, have, 3)).collect();
         assert_eq!((waits[0], waits[3]), (MAX, MIN));
         let steps: Vec<_> = waits.windows(2).map(|w| w[0] - w[1]).collect();
@@ -85,21 +85,21 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_could_confirm_nobody_is_waited_for() {
+    fn the_minimum_timeout_applies_without_possible_confirmers() {
         assert_eq!(timeout(MIN, MAX, 0, 0), MIN);
     }
 
     #[test]
-    fn who_only_heard_of_it_passes_no_verdict() {
+    fn a_gossiped_suspicion_alone_never_expires() {
         let me = NodeName::parse("me").unwrap();
         let mut suspicion = Suspicion {
             started_at: Instant::ZERO,
             observed_since: None,
-            look_at: Instant::ZERO,
+            probe_at: Instant::ZERO,
             accusers: BTreeSet::new(),
         };
-        assert_eq!(suspicion.verdict_at(&me, MIN, MAX, 3, 0), None);
+        assert_eq!(suspicion.down_at(&me, MIN, MAX, 3, 0), None);
         suspicion.observed_since = Some(Instant::ZERO + MAX);
-        assert_eq!(suspicion.verdict_at(&me, MIN, MAX, 3, 0), Some(Instant::ZERO + MAX + MIN / 2));
+        assert_eq!(suspicion.down_at(&me, MIN, MAX, 3, 0), Some(Instant::ZERO + MAX + MIN / 2));
     }
 }

@@ -1,11 +1,11 @@
 //! Scenario tests of single transitions: one core, constructed packets, one file per entry point.
 
+mod connected;
 mod leave;
-mod met;
 mod meta;
 mod packet;
 mod refused;
-mod woke;
+mod timer;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -13,8 +13,8 @@ use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
 
 use super::{
     Config, Event, Input, Meta, Output, Path, Swim,
-    member::{Refutation, Standing, State, Why},
-    wire::{self, CONTROL_BYTES_MAX, Header, Message, Packet, Rumour, WIRE_VERSION, Writer},
+    member::{DownReason, Refutation, State, Status},
+    wire::{self, CONTROL_BYTES_MAX, Header, Message, Packet, Update, WIRE_VERSION, Writer},
 };
 
 fn name(text: &str) -> NodeName {
@@ -33,51 +33,51 @@ fn meta(of: &str) -> Meta {
     Meta::new(addr(of))
 }
 
-fn standing(state: State, refutation: u32) -> Standing {
-    Standing { incarnation: Incarnation(5), refutation: Refutation(refutation), state }
+fn status(state: State, refutation: u32) -> Status {
+    Status { incarnation: Incarnation(5), refutation: Refutation(refutation), state }
 }
 
 /// Builds an update that reports `of` as `state`, with the accusers `by`.
-fn rumour(of: &str, state: State, refutation: u32, by: &[&str]) -> Rumour {
-    Rumour::Standing {
+fn update(of: &str, state: State, refutation: u32, by: &[&str]) -> Update {
+    Update::Status {
         name: name(of),
-        standing: standing(state, refutation),
-        why: (state == State::Down).then_some(Why::Silent),
+        status: status(state, refutation),
+        why: (state == State::Down).then_some(DownReason::Silent),
         by: by.iter().map(|by| name(by)).collect(),
     }
 }
 
-fn whole(of: &str, incarnation: u64, meta_version: u32, meta: Meta) -> Rumour {
-    let standing = Standing { incarnation: Incarnation(incarnation), ..standing(State::Alive, 0) };
-    Rumour::Whole { name: name(of), standing, why: None, meta_version, meta: Arc::new(meta) }
+fn full(of: &str, incarnation: u64, meta_version: u32, meta: Meta) -> Update {
+    let status = Status { incarnation: Incarnation(incarnation), ..status(State::Alive, 0) };
+    Update::Full { name: name(of), status, why: None, meta_version, meta: Arc::new(meta) }
 }
 
 /// A fixture with the core of the node `me` and its recorded outputs.
-struct Desk {
+struct Fixture {
     swim: Swim,
     now: Instant,
     out: Vec<Output>,
 }
 
-impl Desk {
+impl Fixture {
     /// Creates a node `me` for which all of `others` are alive and connected.
-    fn knowing(others: &[&str]) -> Self {
+    fn with_members(others: &[&str]) -> Self {
         let now = Instant::from_start(Duration::from_secs(100));
         let config = Config::lan().build().unwrap();
         let swim = Swim::new(config, id("me"), meta("me"), now, Rng::from_seed(1)).unwrap();
-        let mut desk = Self { swim, now, out: Vec::new() };
+        let mut fixture = Self { swim, now, out: Vec::new() };
         for other in others {
-            let hello = [whole(other, 5, 1, meta(other))];
-            desk.hear_from(id(other), Path::Control, Message::Gossip, &hello);
-            desk.tell(Input::Met { node: id(other) });
+            let hello = [full(other, 5, 1, meta(other))];
+            fixture.receive_from(id(other), Path::Control, Message::Gossip, &hello);
+            fixture.step(Input::Met { node: id(other) });
         }
         // Run until the initial joins have been gossiped and their packets are no longer recent.
-        desk.run_answered(Duration::from_secs(5), others);
-        desk.out.clear();
-        desk
+        fixture.run_answered(Duration::from_secs(5), others);
+        fixture.out.clear();
+        fixture
     }
 
-    fn tell(&mut self, input: Input<'_>) -> Vec<Output> {
+    fn step(&mut self, input: Input<'_>) -> Vec<Output> {
         let mut out = Vec::new();
         self.swim.step(self.now, input, &mut out);
         self.swim.wake_at();
@@ -85,25 +85,25 @@ impl Desk {
         out
     }
 
-    fn hear_from(
+    fn receive_from(
         &mut self,
         from: NodeId,
         path: Path,
         message: Message,
-        news: &[Rumour],
+        updates: &[Update],
     ) -> Vec<Output> {
         let header = Header { version: WIRE_VERSION, refutation: Refutation(0), meta_version: 1 };
         let mut writer = Writer::new(CONTROL_BYTES_MAX, header, &message);
-        for rumour in news {
-            assert!(writer.push(rumour));
+        for update in updates {
+            assert!(writer.push(update));
         }
         let bytes = writer.finish();
         let addr = (path == Path::Datagram).then(|| addr(from.name.as_str()));
-        self.tell(Input::Packet { from, addr, path, bytes: &bytes })
+        self.step(Input::Packet { from, addr, path, bytes: &bytes })
     }
 
-    fn hear(&mut self, from: &str, message: Message, news: &[Rumour]) -> Vec<Output> {
-        self.hear_from(id(from), Path::Datagram, message, news)
+    fn receive(&mut self, from: &str, message: Message, updates: &[Update]) -> Vec<Output> {
+        self.receive_from(id(from), Path::Datagram, message, updates)
     }
 
     /// Advances time. The members in `answering` acknowledge every ping immediately.
@@ -115,13 +115,13 @@ impl Desk {
                 break;
             }
             self.now = self.now.max(wake);
-            let mut outputs = self.tell(Input::Woke);
+            let mut outputs = self.step(Input::Woke);
             while let Some(output) = outputs.pop() {
                 if let Some((to, Message::Ping { seq })) =
                     sent(&output).map(|(to, p)| (to, p.message))
                     && answering.contains(&to.as_str())
                 {
-                    outputs.extend(self.hear(to.as_str(), Message::Ack { seq }, &[]));
+                    outputs.extend(self.receive(to.as_str(), Message::Ack { seq }, &[]));
                 }
             }
         }
@@ -164,10 +164,11 @@ fn packet_to(out: &[Output], to: &str) -> Packet {
     packets.remove(0).1
 }
 
-/// The standing that `packet` reports for `of`, if any.
-fn said_about(packet: &Packet, of: &str) -> Option<Standing> {
-    packet.news.iter().find_map(|rumour| match rumour {
-        Rumour::Standing { name: about, standing, .. }
-        | Rumour::Whole { name: about, standing, .. } => (*about == name(of)).then_some(*standing),
+/// The status that `packet` reports for `of`, if any.
+fn reported_status(packet: &Packet, of: &str) -> Option<Status> {
+    packet.updates.iter().find_map(|update| match update {
+        Update::Status { name: about, status, .. } | Update::Full { name: about, status, .. } => {
+            (*about == name(of)).then_some(*status)
+        }
     })
 }

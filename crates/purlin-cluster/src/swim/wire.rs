@@ -8,14 +8,14 @@ use std::sync::Arc;
 use purlin_core::{Fnv1a, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
-use super::member::{Meta, Refutation, Standing, Why};
+use super::member::{DownReason, Meta, Refutation, Status};
 
 /// The version of the packet layout. Packets of another version are dropped and counted.
 pub(crate) const WIRE_VERSION: u8 = 1;
 /// The largest packet on the control channel; a longer state is sent in several.
 pub(crate) const CONTROL_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of updates read from one packet; the rest are ignored.
-pub(crate) const NEWS_MAX: usize = 4_096;
+pub(crate) const UPDATES_MAX: usize = 4_096;
 
 /// The header of every packet. The sender's refutation counter and metadata version typically take
 /// two bytes.
@@ -59,24 +59,24 @@ pub(crate) enum Message {
     SyncState {
         answer: bool,
     },
-    /// Asks the receiver to acknowledge this packet's updates with `Seen`.
+    /// Asks the receiver to acknowledge this packet's updates with `AnnounceAck`.
     Announce {
         seq: u32,
     },
-    Seen {
+    AnnounceAck {
         seq: u32,
     },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Rumour {
+pub(crate) enum Update {
     /// A state change of a member that the receiver should already know.
-    Standing { name: NodeName, standing: Standing, why: Option<Why>, by: Vec<NodeName> },
+    Status { name: NodeName, status: Status, why: Option<DownReason>, by: Vec<NodeName> },
     /// A member's full record, including its metadata.
-    Whole {
+    Full {
         name: NodeName,
-        standing: Standing,
-        why: Option<Why>,
+        status: Status,
+        why: Option<DownReason>,
         meta_version: u32,
         meta: Arc<Meta>,
     },
@@ -96,10 +96,10 @@ impl Writer {
         Self { bytes, bytes_max }
     }
 
-    /// Appends `rumour` if it fits whole.
-    pub(crate) fn push(&mut self, rumour: &Rumour) -> bool {
+    /// Appends `update` if it fits whole.
+    pub(crate) fn push(&mut self, update: &Update) -> bool {
         let before = self.bytes.len();
-        self.bytes = encode(rumour, std::mem::take(&mut self.bytes));
+        self.bytes = encode(update, std::mem::take(&mut self.bytes));
         if self.bytes.len() > self.bytes_max {
             self.bytes.truncate(before);
             return false;
@@ -113,7 +113,7 @@ impl Writer {
 }
 
 fn encode<T: Serialize>(value: &T, onto: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, onto).expect("our own types have a length and fit memory")
+    postcard::to_extend(value, onto).expect("membership messages are always encodable")
 }
 
 pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
@@ -125,7 +125,7 @@ pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
 pub(crate) struct Packet {
     pub(crate) header: Header,
     pub(crate) message: Message,
-    pub(crate) news: Vec<Rumour>,
+    pub(crate) updates: Vec<Update>,
 }
 
 /// Why a packet was dropped.
@@ -151,14 +151,14 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Packet, ReadError> {
     let malformed = |rest: &[u8]| ReadError::Malformed(bytes.len() - rest.len());
     let ((header, message), mut rest) =
         postcard::take_from_bytes::<(Header, Message)>(bytes).map_err(|_cause| malformed(bytes))?;
-    let mut news = Vec::new();
-    while !rest.is_empty() && news.len() < NEWS_MAX {
-        let (rumour, after) =
-            postcard::take_from_bytes::<Rumour>(rest).map_err(|_cause| malformed(rest))?;
-        news.push(rumour);
+    let mut updates = Vec::new();
+    while !rest.is_empty() && updates.len() < UPDATES_MAX {
+        let (update, after) =
+            postcard::take_from_bytes::<Update>(rest).map_err(|_cause| malformed(rest))?;
+        updates.push(update);
         rest = after;
     }
-    Ok(Packet { header, message, news })
+    Ok(Packet { header, message, updates })
 }
 
 /// Hashes the concatenation of `parts`, equally on every node and release. The bits are mixed
@@ -185,22 +185,22 @@ mod tests {
         "[a-z][a-z0-9]{0,10}".prop_map(|name| NodeName::parse(&name).unwrap())
     }
 
-    fn rumour() -> impl Strategy<Value = Rumour> {
+    fn update() -> impl Strategy<Value = Update> {
         (name(), any::<u64>(), any::<u32>(), 0_usize..4, proptest::collection::vec(name(), 0..4))
             .prop_map(|(name, incarnation, refutation, state, by)| {
-                let standing = Standing {
+                let status = Status {
                     incarnation: Incarnation(incarnation),
                     refutation: Refutation(refutation),
                     state: [State::Alive, State::Suspect, State::Down, State::Left][state],
                 };
                 if by.len() % 2 == 0 {
-                    Rumour::Standing { name, standing, why: Some(Why::Silent), by }
+                    Update::Status { name, status, why: Some(DownReason::Silent), by }
                 } else {
                     let mut meta = Meta::new("[::1]:7400".parse().unwrap());
                     meta.roles = by.iter().map(ToString::to_string).collect();
-                    Rumour::Whole {
+                    Update::Full {
                         name,
-                        standing,
+                        status,
                         why: None,
                         meta_version: refutation,
                         meta: Arc::new(meta),
@@ -211,22 +211,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_packet_survives_the_wire(news in proptest::collection::vec(rumour(), 0..30), seq: u32) {
+        fn a_packet_round_trips(updates in proptest::collection::vec(update(), 0..30), seq: u32) {
             let message = Message::Announce { seq };
             let mut writer = Writer::new(CONTROL_BYTES_MAX, header(), &message);
-            for rumour in &news { prop_assert!(writer.push(rumour)); }
-            prop_assert_eq!(read(&writer.finish()), Ok(Packet { header: header(), message, news }));
+            for update in &updates { prop_assert!(writer.push(update)); }
+            prop_assert_eq!(read(&writer.finish()), Ok(Packet { header: header(), message, updates }));
         }
 
         #[test]
-        fn a_packet_never_exceeds_its_bound_and_stays_readable(
-            news in proptest::collection::vec(rumour(), 0..60), bytes_max in 400_usize..1_200,
+        fn a_packet_holds_only_the_updates_that_fit(
+            updates in proptest::collection::vec(update(), 0..60), bytes_max in 400_usize..1_200,
         ) {
             let mut writer = Writer::new(bytes_max, header(), &Message::Gossip);
-            let taken: Vec<_> = news.into_iter().filter(|rumour| writer.push(rumour)).collect();
+            let taken: Vec<_> = updates.into_iter().filter(|update| writer.push(update)).collect();
             let bytes = writer.finish();
             prop_assert!(bytes.len() <= bytes_max);
-            prop_assert_eq!(read(&bytes).unwrap().news, taken);
+            prop_assert_eq!(read(&bytes).unwrap().updates, taken);
         }
 
         #[test]
@@ -236,10 +236,10 @@ mod tests {
 
         #[test]
         fn a_damaged_packet_is_read_or_refused_without_a_panic(
-            news in proptest::collection::vec(rumour(), 0..10), at: prop::sample::Index, with: u8,
+            updates in proptest::collection::vec(update(), 0..10), at: prop::sample::Index, with: u8,
         ) {
             let mut writer = Writer::new(CONTROL_BYTES_MAX, header(), &Message::Gossip);
-            for rumour in &news { writer.push(rumour); }
+            for update in &updates { writer.push(update); }
             let mut bytes = writer.finish();
             let at = at.index(bytes.len());
             bytes[at] = with;
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn a_version_error_names_the_version() {
         assert_eq!(read(&[9, 0, 0]), Err(ReadError::Version(9)));
         assert_eq!(read(&[]), Err(ReadError::Malformed(0)));
     }

@@ -13,7 +13,8 @@ use std::{
 };
 
 use purlin_cluster::swim::{
-    Config, ConfigBuilder, Event, Input, Meta, Output, Path, Sighting, State, Swim, Why,
+    Config, ConfigBuilder, DownReason, Event, Input, MemberSnapshot, Meta, Output, Path, State,
+    Swim,
 };
 use purlin_core::{Incarnation, Instant, NodeId, NodeName, Rng};
 
@@ -37,9 +38,9 @@ pub(crate) fn name(n: usize) -> NodeName {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Action {
     Deliver { to: usize, to_id: NodeId, from: NodeId, control: bool, bytes: Vec<u8> },
-    Contacted { at: usize, who: usize },
-    Met { at: usize, who: usize },
-    Refused { at: usize, whom: NodeId },
+    Contacted { at: usize, peer: usize },
+    Met { at: usize, peer: usize },
+    Refused { at: usize, peer: NodeId },
     Wake { node: usize, plan: u64 },
 }
 
@@ -153,15 +154,15 @@ impl World {
             return;
         }
         let delay = self.delay();
-        self.push(delay, Action::Contacted { at: a, who: b });
+        self.push(delay, Action::Contacted { at: a, peer: b });
     }
 
     /// Connects the control channel between `a` and `b` if both are running and not partitioned.
     fn connect(&mut self, a: usize, b: usize) {
         if self.linked(a, b) && self.is_up(a) && self.is_up(b) {
-            for (at, who) in [(a, b), (b, a)] {
+            for (at, peer) in [(a, b), (b, a)] {
                 let delay = self.delay();
-                self.push(delay, Action::Met { at, who });
+                self.push(delay, Action::Met { at, peer });
             }
         }
     }
@@ -170,12 +171,12 @@ impl World {
         let node = self.nodes.get_mut(&n).unwrap();
         node.running = false;
         node.paused = false;
-        let whom = node.swim.node().clone();
+        let peer = node.swim.node().clone();
         if self.resets {
             for at in self.others(n) {
                 if self.linked(at, n) {
                     let delay = self.delay();
-                    self.push(delay, Action::Refused { at, whom: whom.clone() });
+                    self.push(delay, Action::Refused { at, peer: peer.clone() });
                 }
             }
         }
@@ -281,21 +282,21 @@ impl World {
                     self.input(node, Input::Woke);
                 }
             }
-            Action::Contacted { at, who } => {
-                if self.is_up(at) && self.is_up(who) {
-                    let node = self.nodes[&who].swim.node().clone();
-                    self.input(at, Input::Contacted { node, addr: addr(who) });
+            Action::Contacted { at, peer } => {
+                if self.is_up(at) && self.is_up(peer) {
+                    let node = self.nodes[&peer].swim.node().clone();
+                    self.input(at, Input::Contacted { node, addr: addr(peer) });
                 }
             }
-            Action::Met { at, who } => {
-                if self.is_up(at) && self.is_up(who) {
-                    let node = self.nodes[&who].swim.node().clone();
+            Action::Met { at, peer } => {
+                if self.is_up(at) && self.is_up(peer) {
+                    let node = self.nodes[&peer].swim.node().clone();
                     self.input(at, Input::Met { node });
                 }
             }
-            Action::Refused { at, whom } => {
+            Action::Refused { at, peer } => {
                 if self.is_up(at) {
-                    self.input(at, Input::Refused { node: whom });
+                    self.input(at, Input::Refused { node: peer });
                 }
             }
             Action::Deliver { to, to_id, from, control, bytes } => {
@@ -324,16 +325,16 @@ impl World {
             Output::Send { to, path, bytes, .. } => self.send(n, to, path, bytes),
             Output::Event(event) => self.nodes.get_mut(&n).unwrap().events.push((now, event)),
             Output::Keep { node, .. } => {
-                let who = number(&node);
+                let peer = number(&node);
                 self.nodes.get_mut(&n).unwrap().kept.insert(node);
-                self.connect(n, who);
+                self.connect(n, peer);
             }
             Output::Forget { node } | Output::Release { node } => {
                 self.nodes.get_mut(&n).unwrap().kept.remove(&node);
             }
             Output::Recontact { addr, .. } => {
-                let who = usize::from(addr.port());
-                self.meet(n, who);
+                let peer = usize::from(addr.port());
+                self.meet(n, peer);
             }
             Output::Announced => self.nodes.get_mut(&n).unwrap().announced += 1,
             Output::Superseded => self.nodes.get_mut(&n).unwrap().superseded = true,
@@ -390,7 +391,7 @@ impl World {
     fn note(&mut self, order: u64, action: &Action) {
         let size = match action {
             Action::Deliver { bytes, to, .. } => bytes.len() + to * 7,
-            Action::Contacted { at, who } | Action::Met { at, who } => at * 31 + who,
+            Action::Contacted { at, peer } | Action::Met { at, peer } => at * 31 + peer,
             Action::Refused { at, .. } => at + 1,
             Action::Wake { node, .. } => *node,
         };
@@ -416,7 +417,7 @@ impl World {
     }
 
     /// The state of `of` in the view of `n`.
-    pub(crate) fn belief(&self, n: usize, of: usize) -> Option<State> {
+    pub(crate) fn state_seen_by(&self, n: usize, of: usize) -> Option<State> {
         self.nodes[&n].swim.state_of(&name(of)).map(|(_, state)| state)
     }
 
@@ -431,8 +432,8 @@ impl World {
         })
     }
 
-    pub(crate) fn all_believe(&self, observers: &[usize], of: usize, state: State) -> bool {
-        observers.iter().all(|n| self.belief(*n, of) == Some(state))
+    pub(crate) fn all_see(&self, observers: &[usize], of: usize, state: State) -> bool {
+        observers.iter().all(|n| self.state_seen_by(*n, of) == Some(state))
     }
 
     pub(crate) fn clear_records(&mut self) {
@@ -443,18 +444,18 @@ impl World {
     }
 
     /// All `Down` events as (observer, time, member), except those for superseded incarnations.
-    pub(crate) fn verdicts(&self) -> Vec<(usize, Instant, NodeId)> {
-        let mut verdicts = Vec::new();
+    pub(crate) fn down_events(&self) -> Vec<(usize, Instant, NodeId)> {
+        let mut down_events = Vec::new();
         for (n, node) in &self.nodes {
             for (at, event) in &node.events {
                 if let Event::Down { node, why } = event
-                    && *why != Why::Superseded
+                    && *why != DownReason::Superseded
                 {
-                    verdicts.push((*n, *at, node.clone()));
+                    down_events.push((*n, *at, node.clone()));
                 }
             }
         }
-        verdicts
+        down_events
     }
 
     pub(crate) fn bytes_per_node_second(&self, over: Duration) -> f64 {
@@ -463,8 +464,8 @@ impl World {
         f64::from(u32::try_from(bytes / 1_000).unwrap()) * 1_000.0 / nodes / over.as_secs_f64()
     }
 
-    pub(crate) fn sightings(&self, n: usize) -> Vec<Sighting> {
-        self.nodes[&n].swim.sightings()
+    pub(crate) fn snapshots(&self, n: usize) -> Vec<MemberSnapshot> {
+        self.nodes[&n].swim.snapshots()
     }
 
     /// Describes every node's view, for the failure report.
@@ -474,12 +475,12 @@ impl World {
         for (n, node) in &self.nodes {
             let other: Vec<_> = node
                 .swim
-                .sightings()
+                .snapshots()
                 .iter()
                 .filter(|s| s.state != State::Alive)
                 .map(|s| format!("{}={} by {:?}", s.node, s.state, s.accusers))
                 .collect();
-            let known = node.swim.sightings().len();
+            let known = node.swim.snapshots().len();
             let flags = (node.running, node.paused, node.superseded);
             writeln!(text, "n{n} {flags:?} knows {known}, not alive: {other:?}").unwrap();
             writeln!(text, "    {:?}", node.swim.counters()).unwrap();

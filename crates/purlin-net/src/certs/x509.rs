@@ -52,7 +52,7 @@ impl CertificateSummary {
     /// A message that describes why the certificate cannot be parsed.
     pub fn of_pem(pem: &str) -> Result<Self, String> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|error| pem_fault(&error).to_owned())?;
+            .map_err(|error| describe_pem_error(&error).to_owned())?;
         Self::of_der(&der)
     }
 
@@ -113,7 +113,7 @@ impl AuthorityName {
     pub(super) fn of_pem(pem: &str, key: &rcgen::KeyPair) -> Result<Self, String> {
         let mut found = 0;
         for der in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-            let certificate = parse(&der.map_err(|error| pem_fault(&error).to_owned())?)?;
+            let certificate = parse(&der.map_err(|error| describe_pem_error(&error).to_owned())?)?;
             let certificate = certificate.tbs_certificate();
             found += 1;
             let public_key = &certificate.subject_public_key_info().subject_public_key;
@@ -128,7 +128,7 @@ impl AuthorityName {
             });
         }
         Err(match found {
-            0 => "it holds no certificate in PEM form".to_owned(),
+            0 => "the file contains no PEM certificate".to_owned(),
             _ => "none of its certificates belongs to the authority's key".to_owned(),
         })
     }
@@ -152,7 +152,7 @@ impl AuthorityName {
     ) -> Result<String, String> {
         let read = |pem: &str| {
             CertificateDer::from_pem_slice(pem.as_bytes())
-                .map_err(|error| pem_fault(&error).to_owned())
+                .map_err(|error| describe_pem_error(&error).to_owned())
         };
         let owner = parse(&read(owner)?)?;
         let public_key = owner.tbs_certificate().subject_public_key_info().to_der();
@@ -193,17 +193,17 @@ pub(super) fn sign_with(
 
 /// Describes a PEM error with a fixed text. The parser's own errors quote input lines, and a line
 /// of a private key must not reach a log.
-pub(crate) fn pem_fault(error: &pem::Error) -> &'static str {
+pub(crate) fn describe_pem_error(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::IllegalSectionStart { .. } => {
-            "`-----BEGIN ...-----` does not stand on a line of its own: the file has lost its line breaks"
+            "`-----BEGIN ...-----` is not on a separate line: the file has lost its line breaks"
         }
         pem::Error::MissingSectionEnd { .. } => {
-            "the line `-----END ...-----` is missing: the file is cut off, or has lost its line breaks"
+            "the line `-----END ...-----` is missing: the file is truncated or has lost its line breaks"
         }
-        pem::Error::Base64Decode(_) => "what stands between BEGIN and END is no base64",
-        pem::Error::NoItemsFound => "it holds nothing of the expected kind in PEM form",
-        _ => "it is not in PEM form",
+        pem::Error::Base64Decode(_) => "the text between BEGIN and END is not valid base64",
+        pem::Error::NoItemsFound => "the file has no PEM section of the expected type",
+        _ => "the file is not in PEM format",
     }
 }
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_are_formatted_in_utc() {
         let at = |seconds: u64| date(WallTime::from_millis(seconds * 1000));
         assert_eq!(at(951_782_400), "2000-02-29 00:00:00Z");
         assert_eq!(at(1_763_617_920), "2025-11-20 05:52:00Z");

@@ -11,6 +11,10 @@ use std::collections::BTreeMap;
 
 use purlin_core::{Incarnation, NodeId, NodeName};
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "keeps the released path")]
+pub use crate::deprecated::Seen;
+
 const BLOCKS: u64 = 17;
 /// How many of the most recent packet numbers are tracked per sender.
 pub const WINDOW: u64 = (BLOCKS - 1) * 64;
@@ -21,7 +25,7 @@ pub const SENDERS_MAX: usize = 4096;
 
 /// The result of a replay check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum ReplayCheck {
     /// The packet is new and should be delivered.
     New,
     /// The packet is a duplicate, or older than the window.
@@ -73,7 +77,7 @@ struct Sender {
     incarnation: Incarnation,
     salt: [u8; 8],
     window: Window,
-    heard: u64,
+    last_seen: u64,
 }
 
 /// The windows of all senders.
@@ -92,38 +96,38 @@ impl ReplayGuard {
 
     /// Checks packet `number` from an authenticated sender. A later incarnation resets the window
     /// and makes the earlier one stale. An incarnation must keep the salt it drew at startup.
-    pub fn check(&mut self, sender: &NodeId, salt: [u8; 8], number: u64) -> Seen {
+    pub fn check(&mut self, sender: &NodeId, salt: [u8; 8], number: u64) -> ReplayCheck {
         self.clock += 1;
-        let heard = self.clock;
+        let last_seen = self.clock;
         if let Some(known) = self.senders.get_mut(&sender.name) {
             if sender.incarnation < known.incarnation {
-                return Seen::Stale;
+                return ReplayCheck::Stale;
             }
             if sender.incarnation > known.incarnation {
                 *known = Sender {
                     incarnation: sender.incarnation,
                     salt,
                     window: Window::default(),
-                    heard,
+                    last_seen,
                 };
             }
-            known.heard = heard;
+            known.last_seen = last_seen;
             let is_new = known.salt == salt && known.window.insert(number);
-            return if is_new { Seen::New } else { Seen::Before };
+            return if is_new { ReplayCheck::New } else { ReplayCheck::Before };
         }
-        self.make_room();
+        self.evict_if_full();
         let mut window = Window::default();
         window.insert(number);
-        let entry = Sender { incarnation: sender.incarnation, salt, window, heard };
+        let entry = Sender { incarnation: sender.incarnation, salt, window, last_seen };
         self.senders.insert(sender.name.clone(), entry);
-        Seen::New
+        ReplayCheck::New
     }
 
-    fn make_room(&mut self) {
+    fn evict_if_full(&mut self) {
         if self.senders.len() < SENDERS_MAX {
             return;
         }
-        let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.heard);
+        let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.last_seen);
         if let Some(name) = oldest.map(|(name, _)| name.clone()) {
             self.senders.remove(&name);
         }
@@ -145,17 +149,17 @@ mod tests {
     const SALT: [u8; 8] = [1; 8];
 
     #[test]
-    fn a_copy_is_seen_before_and_a_late_packet_is_new() {
+    fn a_reordered_packet_is_accepted_once() {
         let mut guard = ReplayGuard::new();
         let n1 = node("n1", 1);
-        assert_eq!(guard.check(&n1, SALT, 5), Seen::New);
-        assert_eq!(guard.check(&n1, SALT, 5), Seen::Before);
-        assert_eq!(guard.check(&n1, SALT, 3), Seen::New);
-        assert_eq!(guard.check(&n1, SALT, 3), Seen::Before);
+        assert_eq!(guard.check(&n1, SALT, 5), ReplayCheck::New);
+        assert_eq!(guard.check(&n1, SALT, 5), ReplayCheck::Before);
+        assert_eq!(guard.check(&n1, SALT, 3), ReplayCheck::New);
+        assert_eq!(guard.check(&n1, SALT, 3), ReplayCheck::Before);
     }
 
     #[test]
-    fn a_packet_too_old_to_tell_is_dropped() {
+    fn a_packet_older_than_the_window_is_dropped() {
         let mut window = Window::default();
         assert!(window.insert(10_000));
         assert!(window.insert(10_001 - WINDOW));
@@ -164,23 +168,23 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_starts_over_and_the_earlier_is_stale() {
+    fn a_later_incarnation_makes_the_earlier_one_stale() {
         let mut guard = ReplayGuard::new();
-        assert_eq!(guard.check(&node("n1", 1), SALT, 0), Seen::New);
-        assert_eq!(guard.check(&node("n1", 2), [2; 8], 0), Seen::New);
-        assert_eq!(guard.check(&node("n1", 1), SALT, 1), Seen::Stale);
-        assert_eq!(guard.check(&node("n1", 2), [2; 8], 0), Seen::Before);
+        assert_eq!(guard.check(&node("n1", 1), SALT, 0), ReplayCheck::New);
+        assert_eq!(guard.check(&node("n1", 2), [2; 8], 0), ReplayCheck::New);
+        assert_eq!(guard.check(&node("n1", 1), SALT, 1), ReplayCheck::Stale);
+        assert_eq!(guard.check(&node("n1", 2), [2; 8], 0), ReplayCheck::Before);
     }
 
     #[test]
-    fn senders_are_bounded_and_the_unheard_go_first() {
+    fn the_least_recently_seen_sender_is_evicted_at_the_limit() {
         let mut guard = ReplayGuard::new();
         for at in 0..SENDERS_MAX + 10 {
-            assert_eq!(guard.check(&node("keeper", 1), SALT, at as u64), Seen::New);
-            assert_eq!(guard.check(&node(&format!("n{at}"), 1), SALT, 0), Seen::New);
+            assert_eq!(guard.check(&node("keeper", 1), SALT, at as u64), ReplayCheck::New);
+            assert_eq!(guard.check(&node(&format!("n{at}"), 1), SALT, 0), ReplayCheck::New);
         }
         assert!(guard.senders.len() <= SENDERS_MAX);
-        assert_eq!(guard.check(&node("keeper", 1), SALT, 0), Seen::Before);
+        assert_eq!(guard.check(&node("keeper", 1), SALT, 0), ReplayCheck::Before);
     }
 
     proptest! {

@@ -178,13 +178,13 @@ impl Sealer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsealError {
     /// Too short, too long, another version, or no valid name.
-    #[error("not a datagram of this version")]
+    #[error("malformed datagram or unsupported version")]
     Malformed,
     /// The packet is sealed under a key that this node does not have.
-    #[error("sealed under an unknown key")]
+    #[error("datagram is encrypted with an unknown key")]
     UnknownKey,
     /// Authentication failed: the packet is forged, corrupt, or for another cluster or receiver.
-    #[error("the seal is broken")]
+    #[error("datagram authentication failed")]
     Forged,
 }
 
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens_at_its_receiver() {
+    fn the_receiver_decrypts_a_sealed_datagram() {
         let mut packet = sealed(b"ping");
         let mut opener = opener(vec![key(1)]);
         let opened = opener.open(&mut packet).unwrap();
@@ -340,13 +340,13 @@ mod tests {
     }
 
     #[test]
-    fn any_of_several_keys_opens_and_a_missing_one_is_named() {
+    fn any_configured_key_decrypts() {
         assert!(opener(vec![key(2), key(1)]).open(&mut sealed(b"x")).is_ok());
         assert_eq!(opener(vec![key(2)]).open(&mut sealed(b"x")), Err(UnsealError::UnknownKey));
     }
 
     #[test]
-    fn another_cluster_receiver_or_life_does_not_open_it() {
+    fn only_the_addressed_incarnation_can_decrypt() {
         for (name, receiver) in
             [("bank", node("n2", 6)), ("shop", node("n3", 6)), ("shop", node("n2", 7))]
         {
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_bit_breaks_the_seal() {
+    fn every_changed_bit_fails_authentication() {
         let good = sealed(b"payload");
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();

@@ -54,7 +54,7 @@ fn body(message: &[u8]) -> (Prologue, &[u8]) {
 }
 
 #[test]
-fn a_hello_survives_the_wire() {
+fn a_hello_round_trips() {
     for purpose in [hello().purpose, Purpose::Contact] {
         for expects in [None, Some(node("n2", 6))] {
             let hello = Hello { purpose: purpose.clone(), expects, ..hello() };
@@ -66,18 +66,18 @@ fn a_hello_survives_the_wire() {
 }
 
 #[test]
-fn answers_and_confirmations_survive_the_wire() {
-    let welcome = Answer::Welcome(Welcome {
+fn handshake_replies_round_trip() {
+    let welcome = HelloReply::Welcome(Welcome {
         version: 2,
         node: node("n2", 6),
         advertise: "[::1]:7400".parse().unwrap(),
         capabilities: Capabilities(3),
         window: window(),
     });
-    assert_eq!(Answer::decode(body(&welcome.encode(OURS)).1), Ok(welcome));
+    assert_eq!(HelloReply::decode(body(&welcome.encode(OURS)).1), Ok(welcome));
     for code in RefusalCode::ALL {
-        let refused = Answer::Refused(Refusal::new(code, "because"));
-        assert_eq!(Answer::decode(body(&refused.encode(OURS)).1), Ok(refused));
+        let refused = HelloReply::Refused(Refusal::new(code, "because"));
+        assert_eq!(HelloReply::decode(body(&refused.encode(OURS)).1), Ok(refused));
         let refused = Confirm::Refused(Refusal::new(code, "because"));
         assert_eq!(Confirm::decode(body(&refused.encode(OURS)).1), Ok(refused));
     }
@@ -93,13 +93,13 @@ fn fields_of_a_later_version_are_ignored() {
 }
 
 #[test]
-fn a_good_hello_is_welcome() {
+fn a_valid_hello_is_accepted() {
     assert_eq!(check(&hello()), Ok(2));
     assert_eq!(check(&Hello { expects: None, ..hello() }), Ok(2));
 }
 
 #[test]
-fn neighbouring_versions_interoperate_and_distant_ones_say_so() {
+fn only_overlapping_version_ranges_are_accepted() {
     let versions = |min, max| check(&Hello { versions: (min, max), ..hello() });
     assert_eq!(versions(1, 1), Ok(1), "one release back");
     assert_eq!(versions(2, 3), Ok(2), "one release ahead");
@@ -112,26 +112,26 @@ fn neighbouring_versions_interoperate_and_distant_ones_say_so() {
 
 #[test]
 fn another_cluster_is_refused_with_both_names() {
-    let stranger = Hello { cluster: ClusterName::parse("bank").unwrap(), ..hello() };
-    let refused = check(&stranger).unwrap_err();
+    let foreign = Hello { cluster: ClusterName::parse("bank").unwrap(), ..hello() };
+    let refused = check(&foreign).unwrap_err();
     assert_eq!(refused.code, RefusalCode::Cluster);
     assert_eq!(refused.detail, "cluster is `bank` there and `shop` here");
 }
 
 #[test]
-fn a_certificate_for_somebody_else_is_refused() {
+fn a_certificate_for_another_name_is_refused() {
     assert_eq!(check_as(&hello(), None, false).unwrap_err().code, RefusalCode::Certificate);
 }
 
 #[test]
-fn an_earlier_incarnation_is_refused_and_an_equal_one_is_not() {
+fn only_an_earlier_incarnation_is_refused() {
     assert_eq!(check_as(&hello(), Some(6), true).unwrap_err().code, RefusalCode::Superseded);
     assert_eq!(check_as(&hello(), Some(5), true), Ok(2));
     assert_eq!(check_as(&hello(), Some(4), true), Ok(2));
 }
 
 #[test]
-fn expecting_another_life_or_node_is_refused() {
+fn a_hello_for_another_incarnation_or_node_is_refused() {
     for expected in [node("n2", 5), node("n3", 6)] {
         let hello = Hello { expects: Some(expected), ..hello() };
         assert_eq!(check(&hello).unwrap_err().code, RefusalCode::WrongNode);
@@ -158,7 +158,7 @@ fn a_body_that_claims_four_gibibytes_is_refused_from_its_prologue() {
 }
 
 #[test]
-fn a_cut_hello_names_the_field_that_is_missing() {
+fn a_truncated_hello_names_the_missing_field() {
     let message = hello().encode();
     let (prologue, body) = body(&message);
     for cut in 0..body.len() {
@@ -172,7 +172,7 @@ proptest! {
         let prologue = Prologue { versions: OURS, body_bytes: 0 };
         drop(Prologue::decode(&bytes));
         drop(Hello::decode(prologue, &bytes));
-        drop(Answer::decode(&bytes));
+        drop(HelloReply::decode(&bytes));
         drop(Confirm::decode(&bytes));
     }
 

@@ -6,18 +6,18 @@ use purlin_core::Rng;
 
 use super::*;
 
-fn orders(step: impl FnOnce(&mut Vec<Order>)) -> Vec<Order> {
+fn actions(step: impl FnOnce(&mut Vec<LinkAction>)) -> Vec<LinkAction> {
     let mut out = vec![];
     step(&mut out);
     out
 }
 
 #[test]
-fn a_single_dial_is_welcomed_confirmed_and_used() {
+fn a_single_dial_is_used_by_both_sides() {
     let (mut dialler, mut acceptor) = (Link::new(false), Link::new(true));
-    assert_eq!(orders(|out| acceptor.on_hello(1, 0, out)), [Order::Welcome(1)]);
-    assert_eq!(orders(|out| dialler.on_welcome(1, out)), [Order::Confirm(1)]);
-    assert_eq!(orders(|out| acceptor.on_confirm(1, out)), [Order::Use(1)]);
+    assert_eq!(actions(|out| acceptor.on_hello(1, 0, out)), [LinkAction::Welcome(1)]);
+    assert_eq!(actions(|out| dialler.on_welcome(1, out)), [LinkAction::Confirm(1)]);
+    assert_eq!(actions(|out| acceptor.on_confirm(1, out)), [LinkAction::Use(1)]);
     assert_eq!((dialler.used(), acceptor.used()), (Some(1), Some(1)));
 }
 
@@ -26,37 +26,46 @@ fn of_two_welcomed_dials_the_preferred_one_wins() {
     let (mut small, mut large) = (Link::new(true), Link::new(false));
     small.on_hello(20, 0, &mut vec![]);
     large.on_hello(10, 0, &mut vec![]);
-    assert_eq!(orders(|out| large.on_welcome(20, out)), [Order::Hold(20)]);
-    assert_eq!(orders(|out| small.on_welcome(10, out)), [Order::Confirm(10), Order::Drop(20)]);
-    assert_eq!(orders(|out| large.on_confirm(10, out)), [Order::Use(10), Order::Drop(20)]);
+    assert_eq!(actions(|out| large.on_welcome(20, out)), [LinkAction::Hold(20)]);
+    assert_eq!(
+        actions(|out| small.on_welcome(10, out)),
+        [LinkAction::Confirm(10), LinkAction::Drop(20)]
+    );
+    assert_eq!(
+        actions(|out| large.on_confirm(10, out)),
+        [LinkAction::Use(10), LinkAction::Drop(20)]
+    );
 }
 
 #[test]
-fn a_preferred_dial_that_dies_lets_the_held_one_through() {
+fn a_held_dial_is_confirmed_when_the_preferred_dial_fails() {
     let mut large = Link::new(false);
     large.on_hello(10, 0, &mut vec![]);
     large.on_welcome(20, &mut vec![]);
-    assert_eq!(orders(|out| large.on_gone(10, out)), [Order::Confirm(20)]);
+    assert_eq!(actions(|out| large.on_ended(10, out)), [LinkAction::Confirm(20)]);
 }
 
 #[test]
-fn a_black_holed_preferred_dial_holds_nobody_up() {
+fn a_black_holed_preferred_dial_does_not_block_the_other() {
     let mut large = Link::new(false);
-    assert_eq!(orders(|out| large.on_welcome(20, out)), [Order::Confirm(20)]);
+    assert_eq!(actions(|out| large.on_welcome(20, out)), [LinkAction::Confirm(20)]);
 }
 
 #[test]
-fn a_late_hello_is_a_duplicate_but_a_redial_replaces() {
+fn only_a_redial_replaces_the_current_connection() {
     let mut link = Link::new(true);
     link.on_welcome(10, &mut vec![]);
-    assert_eq!(orders(|out| link.on_hello(20, 0, out)), [Order::RefuseDuplicate(20)]);
-    assert_eq!(orders(|out| link.on_hello(21, 10, out)), [Order::Replace(10), Order::Welcome(21)]);
+    assert_eq!(actions(|out| link.on_hello(20, 0, out)), [LinkAction::RefuseDuplicate(20)]);
+    assert_eq!(
+        actions(|out| link.on_hello(21, 10, out)),
+        [LinkAction::Replace(10), LinkAction::Welcome(21)]
+    );
 }
 
 #[test]
 fn a_confirmation_for_a_dropped_connection_is_dropped() {
     let mut link = Link::new(true);
-    assert_eq!(orders(|out| link.on_confirm(9, out)), [Order::Drop(9)]);
+    assert_eq!(actions(|out| link.on_confirm(9, out)), [LinkAction::Drop(9)]);
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,24 +118,24 @@ impl World {
             Message::Hello { last } => link.on_hello(number, last, &mut out),
             Message::Welcome => link.on_welcome(number, &mut out),
             Message::Confirm => link.on_confirm(number, &mut out),
-            Message::Duplicate | Message::Gone => link.on_gone(number, &mut out),
+            Message::Duplicate | Message::Gone => link.on_ended(number, &mut out),
         }
-        for order in out {
-            self.obey(side, order);
+        for action in out {
+            self.perform(side, action);
         }
     }
 
-    fn obey(&mut self, side: usize, order: Order) {
-        match order {
-            Order::Welcome(number) => self.send(number, 1 - side, Message::Welcome),
-            Order::RefuseDuplicate(number) => self.send(number, 1 - side, Message::Duplicate),
-            Order::Confirm(number) => {
+    fn perform(&mut self, side: usize, action: LinkAction) {
+        match action {
+            LinkAction::Welcome(number) => self.send(number, 1 - side, Message::Welcome),
+            LinkAction::RefuseDuplicate(number) => self.send(number, 1 - side, Message::Duplicate),
+            LinkAction::Confirm(number) => {
                 self.used[side].push(number);
                 self.send(number, 1 - side, Message::Confirm);
             }
-            Order::Use(number) => self.used[side].push(number),
-            Order::Hold(_) => {}
-            Order::Drop(number) | Order::Replace(number) => {
+            LinkAction::Use(number) => self.used[side].push(number),
+            LinkAction::Hold(_) => {}
+            LinkAction::Drop(number) | LinkAction::Replace(number) => {
                 self.dead.insert((number, side));
                 self.send(number, 1 - side, Message::Gone);
             }
@@ -186,7 +195,7 @@ fn a_link_heals_after_one_side_lost_it() {
         settle(&mut world);
         // One side sees the connection die; the other does not (its packets are lost).
         let loser = usize::try_from(seed % 2).unwrap();
-        world.sides[loser].on_gone(1, &mut vec![]);
+        world.sides[loser].on_ended(1, &mut vec![]);
         world.dead.insert((1, loser));
         world.dial(loser, 2);
         settle(&mut world);

@@ -20,11 +20,11 @@ fn window(credit_bytes: u32) -> Window {
 
 fn attached() -> Outbox {
     let mut outbox = Outbox::new(bounds());
-    assert_eq!(outbox.attach(window(1_000_000)), Step::Done);
+    assert_eq!(outbox.attach(window(1_000_000)), WriteAction::Done);
     outbox
 }
 
-fn send(outbox: &mut Outbox, bytes: usize, urgency: Urgency) -> Result<Step, Refused> {
+fn send(outbox: &mut Outbox, bytes: usize, urgency: Urgency) -> Result<WriteAction, AppendError> {
     outbox.append(SERVICE, urgency, |payload| payload.put(&vec![7; bytes]))
 }
 
@@ -40,27 +40,31 @@ fn drain(outbox: &mut Outbox) -> Vec<u8> {
 #[test]
 fn an_awaited_message_on_an_idle_connection_is_written_by_its_sender() {
     let mut outbox = attached();
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Write));
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Done), "the writer will see it");
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Write));
+    assert_eq!(
+        send(&mut outbox, 10, Urgency::Now),
+        Ok(WriteAction::Done),
+        "the writer will see it"
+    );
     assert_eq!(drain(&mut outbox).len(), 2 * (HEADER_BYTES + 10));
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Write), "idle again");
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Write), "idle again");
 }
 
 #[test]
-fn messages_nobody_awaits_wake_the_flusher_once() {
+fn batched_messages_wake_the_flusher_once() {
     let mut outbox = attached();
-    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(Step::Wake));
-    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(Step::Done));
+    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(WriteAction::Wake));
+    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(WriteAction::Done));
     assert!(outbox.begin_turn());
     assert_eq!(drain(&mut outbox).len(), 2 * (HEADER_BYTES + 10));
     assert!(!outbox.begin_turn(), "a late wake-up finds nothing to do");
 }
 
 #[test]
-fn a_buffer_worth_a_system_call_is_written_by_whoever_filled_it() {
+fn a_large_buffer_is_written_by_the_sender_that_filled_it() {
     let mut outbox = attached();
-    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(Step::Wake));
-    assert_eq!(send(&mut outbox, WRITE_NOW_BYTES, Urgency::Batch), Ok(Step::Write));
+    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(WriteAction::Wake));
+    assert_eq!(send(&mut outbox, WRITE_NOW_BYTES, Urgency::Batch), Ok(WriteAction::Write));
     drain(&mut outbox);
     assert!(!outbox.begin_turn());
 }
@@ -69,54 +73,58 @@ fn a_buffer_worth_a_system_call_is_written_by_whoever_filled_it() {
 fn a_corked_connection_writes_once_at_the_end_of_the_batch() {
     let mut outbox = attached();
     outbox.cork();
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Done));
-    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(Step::Done));
-    assert_eq!(outbox.uncork(2), Step::Write);
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Done));
+    assert_eq!(send(&mut outbox, 10, Urgency::Batch), Ok(WriteAction::Done));
+    assert_eq!(outbox.uncork(2), WriteAction::Write);
     assert_eq!(drain(&mut outbox).len(), 2 * (HEADER_BYTES + 10));
     outbox.cork();
-    assert_eq!(outbox.uncork(2), Step::Done);
+    assert_eq!(outbox.uncork(2), WriteAction::Done);
 }
 
 #[test]
-fn after_a_batch_of_several_an_awaited_message_gathers_with_others() {
+fn an_urgent_message_is_batched_on_a_busy_connection() {
     let mut outbox = attached();
     outbox.cork();
     outbox.uncork(2);
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Wake));
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Done));
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Wake));
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Done));
     assert!(outbox.begin_turn());
     drain(&mut outbox);
     outbox.cork();
     outbox.uncork(1);
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Write), "alone again");
+    assert_eq!(
+        send(&mut outbox, 10, Urgency::Now),
+        Ok(WriteAction::Write),
+        "batching ends after a single message"
+    );
 }
 
 #[test]
-fn a_full_backlog_is_an_explicit_refusal_and_adds_nothing() {
+fn a_full_backlog_refuses_the_whole_message() {
     let mut outbox = Outbox::new(bounds());
-    assert_eq!(send(&mut outbox, 99_000, Urgency::Now), Ok(Step::Done), "not attached yet");
-    assert_eq!(send(&mut outbox, 99_000, Urgency::Now), Ok(Step::Done));
+    assert_eq!(send(&mut outbox, 99_000, Urgency::Now), Ok(WriteAction::Done), "not attached yet");
+    assert_eq!(send(&mut outbox, 99_000, Urgency::Now), Ok(WriteAction::Done));
     let before = outbox.backlog_bytes();
     assert!(matches!(
         send(&mut outbox, 99_000, Urgency::Now),
-        Err(Refused::Full { bound: Bound::Backlog, max: 200_000, .. })
+        Err(AppendError::Full { bound: Bound::Backlog, max: 200_000, .. })
     ));
     assert_eq!(outbox.backlog_bytes(), before);
 }
 
 #[test]
-fn used_up_credit_refuses_until_it_comes_back() {
+fn sends_are_refused_until_credit_is_returned() {
     let mut outbox = Outbox::new(bounds());
     outbox.attach(window(100));
     assert!(send(&mut outbox, 99, Urgency::Now).is_ok());
     assert!(send(&mut outbox, 50, Urgency::Now).is_ok(), "one message may overshoot");
     assert_eq!(
         send(&mut outbox, 1, Urgency::Now),
-        Err(Refused::Full { bound: Bound::Credit, bytes: 149, max: 100 })
+        Err(AppendError::Full { bound: Bound::Credit, bytes: 149, max: 100 })
     );
-    assert!(outbox.give_back(50));
+    assert!(outbox.return_credit(50));
     assert!(send(&mut outbox, 1, Urgency::Now).is_ok());
-    assert!(!outbox.give_back(1_000), "more than was ever sent");
+    assert!(!outbox.return_credit(1_000), "more than was ever sent");
 }
 
 #[test]
@@ -135,11 +143,11 @@ fn frames_fit_a_peer_that_accepts_less_than_we_do() {
 }
 
 #[test]
-fn a_payload_above_the_limit_is_refused_with_value_and_bound() {
+fn an_oversized_payload_is_refused_with_the_limit() {
     let mut outbox = attached();
     assert_eq!(
         send(&mut outbox, 100_001, Urgency::Now),
-        Err(Refused::TooLarge { bytes: 100_001, max: 100_000 })
+        Err(AppendError::TooLarge { bytes: 100_001, max: 100_000 })
     );
     assert_eq!(outbox.backlog_bytes(), 0);
 }
@@ -155,22 +163,22 @@ fn a_sender_that_panics_leaves_no_half_message() {
     }));
     assert!(panicked.is_err());
     assert_eq!(outbox.backlog_bytes(), 0);
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(Step::Write));
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Ok(WriteAction::Write));
     assert_eq!(drain(&mut outbox).len(), HEADER_BYTES + 10);
 }
 
 #[test]
-fn a_closed_outbox_says_why_and_counts_what_is_lost_once() {
+fn only_the_first_close_takes_effect() {
     let mut outbox = attached();
     send(&mut outbox, 10, Urgency::Batch).unwrap();
     assert_eq!(outbox.close(Cause::Silent), (HEADER_BYTES + 10, true));
     assert_eq!(outbox.close(Cause::Reset), (0, false));
-    assert_eq!(send(&mut outbox, 10, Urgency::Now), Err(Refused::Closed(Cause::Silent)));
+    assert_eq!(send(&mut outbox, 10, Urgency::Now), Err(AppendError::Closed(Cause::Silent)));
 }
 
 proptest! {
     #[test]
-    fn every_accepted_message_goes_out_once_and_in_order(
+    fn the_written_messages_equal_the_accepted_messages(
         sizes in prop::collection::vec(0_usize..5_000, 1..40)
     ) {
         let mut outbox = attached();
@@ -205,7 +213,7 @@ fn a_sender_whose_message_did_not_fit_waits_until_the_backlog_shrinks() {
     let mut outbox = Outbox::new(bounds());
     outbox.attach(window(1 << 20));
     while send(&mut outbox, 99_000, Urgency::Now).is_ok() {}
-    assert!(!outbox.has_room(), "the sender would retry in a busy loop");
+    assert!(!outbox.has_capacity(), "the sender would retry in a busy loop");
     drain(&mut outbox);
-    assert!(outbox.has_room());
+    assert!(outbox.has_capacity());
 }

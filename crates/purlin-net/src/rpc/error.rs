@@ -13,7 +13,7 @@ pub enum CallError {
     #[error("not sent: {0}")]
     NotSent(SendError),
     /// Too many calls of this node wait for replies. Nothing was sent.
-    #[error("{calls} pending calls reach limit {max}")]
+    #[error("too many pending calls: {calls}, limit {max}")]
     TooMany {
         /// The number of pending calls.
         calls: usize,
@@ -32,7 +32,7 @@ pub enum CallError {
         cause: Cause,
     },
     /// The peer does not serve calls at all. Nothing ran.
-    #[error("{0} serves no calls")]
+    #[error("{0} does not run the RPC service")]
     NoService(NodeId),
     /// The peer does not know the method. Nothing ran.
     #[error("no such method: {0}")]
@@ -183,7 +183,7 @@ impl Rejection {
 #[non_exhaustive]
 pub enum ServeError {
     /// The method already has a handler.
-    #[error("method `{0}` is served already")]
+    #[error("method `{0}` already has a handler")]
     Taken(String),
     /// Two names have the same number on the wire; rename one.
     #[error("methods `{name}` and `{other}` have the same hash")]

@@ -76,9 +76,9 @@ pub trait RawHandler: Send + Sync + 'static {
 
 /// A pass-through hasher, because method numbers are already hashes.
 #[derive(Default)]
-pub(crate) struct Identity(u64);
+pub(crate) struct IdentityHasher(u64);
 
-impl Hasher for Identity {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -92,7 +92,7 @@ impl Hasher for Identity {
     }
 }
 
-type Table = HashMap<MethodId, (Arc<str>, Arc<dyn RawHandler>), BuildHasherDefault<Identity>>;
+type Table = HashMap<MethodId, (Arc<str>, Arc<dyn RawHandler>), BuildHasherDefault<IdentityHasher>>;
 
 #[derive(Default)]
 pub(crate) struct Handlers {
@@ -240,7 +240,7 @@ impl HandlerRunner {
     fn on_panic(&self, panic: &(dyn Any + Send), responder: Option<Responder>) {
         let text = panic.downcast_ref::<&str>().copied();
         let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-        let text = text.unwrap_or("a panic without text");
+        let text = text.unwrap_or("panic without a message");
         self.stats.panics.fetch_add(1, Ordering::Relaxed);
         tracing::error!(panic = text, "a handler panicked");
         if let Some(responder) = responder {
@@ -289,29 +289,32 @@ impl HandlerRunner {
 mod tests {
     use super::*;
 
-    struct Nobody;
-    impl RawHandler for Nobody {
+    struct NoopHandler;
+    impl RawHandler for NoopHandler {
         fn on_request(&self, _request: RawRequest<'_, '_>) {}
     }
 
     #[test]
     fn a_name_is_served_once() {
         let handlers = Handlers::default();
-        handlers.add("a.b", Arc::new(Nobody)).unwrap();
-        assert_eq!(handlers.add("a.b", Arc::new(Nobody)), Err(ServeError::Taken("a.b".to_owned())));
+        handlers.add("a.b", Arc::new(NoopHandler)).unwrap();
+        assert_eq!(
+            handlers.add("a.b", Arc::new(NoopHandler)),
+            Err(ServeError::Taken("a.b".to_owned()))
+        );
         handlers.remove("a.b");
         assert!(handlers.get(MethodId::of("a.b")).is_none());
-        assert!(handlers.add("a.b", Arc::new(Nobody)).is_ok());
+        assert!(handlers.add("a.b", Arc::new(NoopHandler)).is_ok());
     }
 
     #[test]
-    fn two_names_of_one_hash_are_refused_by_name() {
+    fn a_hash_collision_is_refused_with_both_names() {
         let handlers = Handlers::default();
         // No collision is known, so one is put there by hand.
         let mut table = Table::default();
-        table.insert(MethodId::of("new.name"), ("old.name".into(), Arc::new(Nobody)));
+        table.insert(MethodId::of("new.name"), ("old.name".into(), Arc::new(NoopHandler)));
         handlers.table.store(Arc::new(table));
-        let refused = handlers.add("new.name", Arc::new(Nobody)).unwrap_err();
+        let refused = handlers.add("new.name", Arc::new(NoopHandler)).unwrap_err();
         assert_eq!(refused.to_string(), "methods `new.name` and `old.name` have the same hash");
     }
 }

@@ -90,15 +90,15 @@ impl Responder {
         self.path.is_closed()
     }
 
-    /// Runs `then` when the caller gives up (it dropped the call, or its connection ended) before
+    /// Runs `callback` when the caller gives up (it dropped the call, or its connection ended) before
     /// this responder answered. At most once; it must not block.
-    pub fn on_cancel(&mut self, then: impl FnOnce() + Send + 'static) {
+    pub fn on_cancel(&mut self, callback: impl FnOnce() + Send + 'static) {
         self.watches_cancel = true;
-        let at = (self.path.connection(), self.call);
-        self.calls.watch_cancel(at, Box::new(then));
+        let key = (self.path.connection(), self.call);
+        self.calls.watch_cancel(key, Box::new(callback));
         // If the connection closed before the callback was registered, nothing else would run it.
         if self.path.is_closed() {
-            let _ran = self.calls.cancel(at);
+            let _ran = self.calls.cancel(key);
         }
     }
 
@@ -115,7 +115,7 @@ impl Drop for Responder {
         self.calls.running.fetch_sub(1, Ordering::Relaxed);
         if !self.is_answered {
             self.calls.stats.abandoned.fetch_add(1, Ordering::Relaxed);
-            self.send_failure(FailureCode::Abandoned, "the handler ended without an answer");
+            self.send_failure(FailureCode::Abandoned, "the handler ended without a reply");
         }
     }
 }
@@ -126,13 +126,13 @@ pub(crate) fn send_failure(path: &ReturnPath, call: CallId, code: FailureCode, t
 }
 
 /// Identifies an incoming call by connection and call number.
-pub(crate) type At = (u64, CallId);
+pub(crate) type CallKey = (u64, CallId);
 type OnCancel = Box<dyn FnOnce() + Send>;
 
 /// The calls that this node has accepted and not yet answered.
 pub(crate) struct IncomingCalls {
     /// The callbacks to run when a call is cancelled.
-    cancels: Mutex<BTreeMap<At, OnCancel>>,
+    cancels: Mutex<BTreeMap<CallKey, OnCancel>>,
     pub(crate) running: AtomicUsize,
     running_max: usize,
     /// Whether new calls are refused because the node drains.
@@ -162,9 +162,13 @@ impl IncomingCalls {
         // the count, so every call is either refused or counted.
         let (running, max) = (self.running.fetch_add(1, Ordering::SeqCst), self.running_max);
         let (counter, code, text) = if self.is_draining.load(Ordering::SeqCst) {
-            (&self.stats.draining, FailureCode::Draining, "this node takes no new calls".to_owned())
+            (
+                &self.stats.draining,
+                FailureCode::Draining,
+                "this node accepts no new calls".to_owned(),
+            )
         } else if running >= max {
-            let text = format!("{running} running handlers reach limit {max}");
+            let text = format!("too many running handlers: {running}, limit {max}");
             (&self.stats.overloaded, FailureCode::Overloaded, text)
         } else {
             return Some(Responder {
@@ -182,20 +186,20 @@ impl IncomingCalls {
         None
     }
 
-    pub(crate) fn watch_cancel(&self, at: At, then: OnCancel) {
-        self.cancels.lock().insert(at, then);
+    pub(crate) fn watch_cancel(&self, key: CallKey, callback: OnCancel) {
+        self.cancels.lock().insert(key, callback);
     }
 
-    pub(crate) fn forget_cancel(&self, at: At) {
+    pub(crate) fn forget_cancel(&self, key: CallKey) {
         // Drop the callback outside the lock, because its destructor may run arbitrary code.
-        let forgotten = self.cancels.lock().remove(&at);
+        let forgotten = self.cancels.lock().remove(&key);
         drop(forgotten);
     }
 
     /// Runs a call's cancellation callback. Returns whether there was one.
-    pub(crate) fn cancel(&self, at: At) -> bool {
-        let then = self.cancels.lock().remove(&at);
-        then.map(|then| then()).is_some()
+    pub(crate) fn cancel(&self, key: CallKey) -> bool {
+        let callback = self.cancels.lock().remove(&key);
+        callback.map(|callback| callback()).is_some()
     }
 
     /// Runs the cancellation callbacks of a closed connection. Returns their number.
@@ -204,12 +208,12 @@ impl IncomingCalls {
             let mut cancels = self.cancels.lock();
             let first = (connection, CallId(0));
             let last = (connection, CallId(u64::MAX));
-            let keys: Vec<_> = cancels.range(first..=last).map(|(at, _)| *at).collect();
-            keys.into_iter().filter_map(|at| cancels.remove(&at)).collect()
+            let keys: Vec<_> = cancels.range(first..=last).map(|(key, _)| *key).collect();
+            keys.into_iter().filter_map(|key| cancels.remove(&key)).collect()
         };
         let count = all.len() as u64;
-        for then in all {
-            then();
+        for callback in all {
+            callback();
         }
         count
     }
@@ -220,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cancel_runs_once_and_only_for_its_call() {
+    fn a_cancellation_runs_its_own_callback_once() {
         let calls = IncomingCalls::new(1, Arc::default());
         let count = Arc::new(AtomicUsize::new(0));
         for call in 1..=3 {

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_between_characters() {
+    fn long_texts_are_truncated_at_a_character_boundary() {
         let bytes = written(|p| failure(p, 7, FailureCode::Panicked, &"é".repeat(500)));
         let Ok(Message::Failure { text, .. }) = Message::decode(&bytes) else { panic!() };
         assert_eq!(text.len(), 512);
@@ -302,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_survive_the_wire(
+        fn rpc_messages_round_trip(
             call: u64, method: u64, millis: u32, trace in traces(),
             body in prop::collection::vec(any::<u8>(), 0..50)
         ) {

@@ -61,7 +61,7 @@ fn dns(name: &str) -> SanType {
 }
 
 /// Runs a TLS handshake in memory and returns the dialler's and the acceptor's session.
-fn shake(one: &TlsIdentity, other: &TlsIdentity) -> Result<(Session, Session), rustls::Error> {
+fn handshake(one: &TlsIdentity, other: &TlsIdentity) -> Result<(Session, Session), rustls::Error> {
     let (mut dialler, mut acceptor) = (one.dial()?, other.accept()?);
     let mut plain = Vec::new();
     while dialler.wants_write() || acceptor.wants_write() {
@@ -104,7 +104,7 @@ fn a_cert_manager_certificate_without_a_subject_identifies_its_node() {
     let summary = one.summary();
     assert_eq!((&*summary.subject, &*summary.issuer), ("n1", "O=cert-manager"));
     assert_eq!(summary.names, ["n1", "cart.shop.svc"]);
-    let (dialler, acceptor) = shake(&one, &other).unwrap();
+    let (dialler, acceptor) = handshake(&one, &other).unwrap();
     assert!(dialler.is_for(&node("n2")) && acceptor.is_for(&node("n1")));
 }
 
@@ -128,7 +128,7 @@ fn a_spiffe_certificate_identifies_its_node_by_a_dns_name_beside_the_uri() {
     let summary = one.summary();
     assert_eq!((&*summary.subject, &*summary.issuer), ("O=SPIRE,C=US", "O=SPIFFE,C=US"));
     assert_eq!(summary.names, ["n1"]);
-    let (dialler, acceptor) = shake(&one, &other).unwrap();
+    let (dialler, acceptor) = handshake(&one, &other).unwrap();
     assert!(dialler.is_for(&node("n2")) && acceptor.is_for(&node("n1")));
 }
 
@@ -152,11 +152,11 @@ fn certificates_repeat_the_whole_subject_of_an_authority_that_another_tool_made(
     let one = files(dir.path(), &both, &issue("n1")).unwrap();
     assert_eq!(one.summary().issuer, "Shop Root");
     let other = TlsIdentity::from_issued(&root.pem(), &issue("n2")).unwrap();
-    shake(&one, &other).unwrap();
+    handshake(&one, &other).unwrap();
 }
 
 #[test]
-fn a_certificate_that_other_nodes_would_refuse_says_why() {
+fn an_unacceptable_certificate_is_reported_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let ours = authority(subject(&[(DnType::CommonName, "ours")]), None);
     let foreign = authority(subject(&[(DnType::CommonName, "foreign")]), None);
@@ -180,7 +180,7 @@ fn a_chain_may_begin_with_the_authority() {
     issued.certificate_pem = format!("{}{}", authority.pem(), issued.certificate_pem);
     let identity = files(dir.path(), &authority.pem(), &issued).unwrap();
     assert!(identity.is_for(&node("n1")));
-    shake(&identity, &identity).unwrap();
+    handshake(&identity, &identity).unwrap();
 }
 
 #[test]

@@ -19,14 +19,14 @@ static KEY: LazyLock<String> = LazyLock::new(GossipKeys::generate);
 ///
 /// Each test has its own cluster name. Another test may reuse a freed port while this test's nodes
 /// are still dialling it.
-pub(crate) fn config(name: &str, life: u64) -> TransportConfig {
+pub(crate) fn config(name: &str, incarnation: u64) -> TransportConfig {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
     let sum = test.bytes().fold(5_381_u64, |sum, byte| sum.wrapping_mul(33) ^ u64::from(byte));
     let name = NodeName::parse(name).unwrap();
     let issued = AUTHORITY.issue(&name, SystemClock::new().wall(), NODE_VALID_FOR).unwrap();
     TransportConfig::new(
         ClusterName::parse(&format!("shop-{sum}")).unwrap(),
-        NodeId::new(name, Incarnation(life)),
+        NodeId::new(name, Incarnation(incarnation)),
         "127.0.0.1:0".parse().unwrap(),
         TlsIdentity::from_issued(AUTHORITY.certificate_pem(), &issued).unwrap(),
         GossipKeys::parse(&KEY).unwrap(),
@@ -39,5 +39,5 @@ pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
-    assert!(waited.await.is_ok(), "waited in vain until {what}");
+    assert!(waited.await.is_ok(), "timed out waiting until {what}");
 }

@@ -92,7 +92,7 @@ pub async fn start(config: TransportConfig) -> Transport {
 }
 
 /// Returns an address that always refuses connections: the port stays bound without a listener.
-pub fn nobody() -> std::net::SocketAddr {
+pub fn refusing_addr() -> std::net::SocketAddr {
     static TAKEN: Mutex<Vec<tokio::net::TcpSocket>> = Mutex::new(Vec::new());
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -123,13 +123,13 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     });
-    assert!(waited.await.is_ok(), "waited {PATIENCE:?} in vain until {what}");
+    assert!(waited.await.is_ok(), "timed out after {PATIENCE:?} waiting until {what}");
 }
 
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(value) => value,
-        Err(_) => panic!("waited {PATIENCE:?} in vain for {what}"),
+        Err(_) => panic!("timed out after {PATIENCE:?} waiting for {what}"),
     }
 }
 

@@ -140,9 +140,10 @@ fn seeds(text: &str, config: &DnsConfig) -> DnsSeeds {
 }
 
 async fn next(seeds: &mut DnsSeeds) -> Result<Vec<String>, DiscoveryError> {
-    let news =
-        tokio::time::timeout(Duration::from_secs(30), seeds.next()).await.expect("news in time");
-    news.map(|list| list.iter().map(SocketAddr::to_string).collect())
+    let update = tokio::time::timeout(Duration::from_secs(30), seeds.next())
+        .await
+        .expect("a result arrives in time");
+    update.map(|list| list.iter().map(SocketAddr::to_string).collect())
 }
 
 #[tokio::test]
@@ -164,7 +165,7 @@ async fn both_address_families_of_a_host_are_found() {
 }
 
 #[tokio::test]
-async fn a_service_gives_hosts_and_ports() {
+async fn an_srv_lookup_returns_the_address_of_each_target() {
     let server = NameServer::start().await;
     let srv = |port, target: &str| RData::SRV(SRV::new(10, 1, port, name(target)));
     server
@@ -206,7 +207,7 @@ async fn a_time_to_live_decides_when_the_next_lookup_is_due() {
 }
 
 #[tokio::test]
-async fn a_silent_server_keeps_the_list_and_is_named_with_host_and_type() {
+async fn an_unreachable_name_server_does_not_empty_the_list() {
     let mut server = NameServer::start().await;
     server.set([("n.example.test.", 0, a(1))]).await;
     let mut seeds = seeds("n.example.test:7400", &config(&server));
@@ -226,7 +227,7 @@ async fn a_silent_server_keeps_the_list_and_is_named_with_host_and_type() {
 }
 
 #[tokio::test]
-async fn a_name_that_is_gone_keeps_its_addresses_for_the_stated_time() {
+async fn a_deleted_name_keeps_its_addresses_for_the_configured_time() {
     let server = NameServer::start().await;
     server.set([("n.example.test.", 0, a(1))]).await;
     let mut seeds = seeds("n.example.test:7400", &config(&server));
@@ -246,7 +247,7 @@ async fn a_name_that_is_gone_keeps_its_addresses_for_the_stated_time() {
 }
 
 #[tokio::test]
-async fn a_name_that_never_was_is_told_and_looked_for() {
+async fn an_unknown_name_is_reported_as_absent() {
     let server = NameServer::start().await;
     let mut seeds = seeds("srv:_none._tcp.example.test", &config(&server));
     let error = next(&mut seeds).await.unwrap_err();
@@ -272,7 +273,7 @@ fn system_seeds(text: &str, server: &NameServer, resolv_conf: &Path) -> DnsSeeds
 }
 
 #[tokio::test]
-async fn a_failure_is_no_answer_although_a_search_domain_has_no_such_name() {
+async fn a_failed_lookup_is_not_hidden_by_a_search_domain() {
     let folder = tempfile::tempdir().unwrap();
     let resolv_conf = folder.path().join("resolv.conf");
     std::fs::write(&resolv_conf, "nameserver 127.0.0.1\nsearch other.test\n").unwrap();
@@ -354,7 +355,7 @@ fn names_to_look_up_are_hosts_with_ports_or_services() {
     assert_eq!("n.x:1".parse::<DnsName>().unwrap().to_string(), "n.x:1");
     assert_eq!(
         "n.x".parse::<DnsName>().unwrap_err().to_string(),
-        "DNS seed \"n.x\" is neither `host:port` nor `srv:name`: there is no port"
+        "DNS seed \"n.x\" is neither `host:port` nor `srv:name`: the port is missing"
     );
     assert!("srv:".parse::<DnsName>().is_err());
 }
@@ -408,7 +409,7 @@ impl Harness for DnsHarness {
 }
 
 #[tokio::test]
-async fn dns_keeps_the_promises_of_a_discovery() {
+async fn dns_seeds_pass_the_conformance_check() {
     let mut harness = DnsHarness { server: NameServer::start().await };
     conformance::check(&mut harness, Duration::from_secs(20)).await.unwrap();
 }

@@ -6,12 +6,12 @@ use crate::{
     error::Cause,
     handshake::{HandshakeError, PROLOGUE_BYTES, Prologue},
     network::Stream,
-    tls::{Session, Written},
+    tls::{Session, WriteStatus},
 };
 
 /// Why a handshake did not complete.
 #[derive(Debug)]
-pub(crate) enum Broken {
+pub(crate) enum HandshakeFailure {
     /// The peer sent an invalid handshake message.
     Message(HandshakeError),
     /// TLS failed.
@@ -20,14 +20,14 @@ pub(crate) enum Broken {
     Lost(Cause),
 }
 
-impl From<std::io::Error> for Broken {
+impl From<std::io::Error> for HandshakeFailure {
     fn from(error: std::io::Error) -> Self {
         Self::Lost(Cause::of_io(&error))
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Shaking {
+pub(crate) struct HandshakeIo {
     pub(crate) stream: Stream,
     pub(crate) session: Session,
     /// Decrypted bytes that are not yet decoded. After the handshake, these are the first frames.
@@ -35,13 +35,13 @@ pub(crate) struct Shaking {
     records: Box<[u8]>,
 }
 
-impl Shaking {
+impl HandshakeIo {
     pub(crate) fn new(stream: Stream, session: Session) -> Self {
         Self { stream, session, plain: Vec::new(), records: vec![0; 8 << 10].into_boxed_slice() }
     }
 
     /// Runs the TLS handshake.
-    pub(crate) async fn secure(&mut self) -> Result<(), Broken> {
+    pub(crate) async fn secure(&mut self) -> Result<(), HandshakeFailure> {
         loop {
             self.flush().await?;
             if !self.session.is_handshaking() {
@@ -55,7 +55,7 @@ impl Shaking {
         self.session.is_for(node)
     }
 
-    pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), Broken> {
+    pub(crate) async fn send(&mut self, message: &[u8]) -> Result<(), HandshakeFailure> {
         self.session.push(message);
         self.flush().await
     }
@@ -73,9 +73,11 @@ impl Shaking {
         }
     }
 
-    pub(crate) async fn receive(&mut self) -> Result<(Prologue, Vec<u8>), Broken> {
+    pub(crate) async fn receive(&mut self) -> Result<(Prologue, Vec<u8>), HandshakeFailure> {
         let prologue = loop {
-            if let Some(prologue) = Prologue::decode(&self.plain).map_err(Broken::Message)? {
+            if let Some(prologue) =
+                Prologue::decode(&self.plain).map_err(HandshakeFailure::Message)?
+            {
                 break prologue;
             }
             self.fill().await?;
@@ -91,11 +93,11 @@ impl Shaking {
     }
 
     /// Reads from the socket once and decrypts. Also used to detect that the peer disconnected.
-    pub(crate) async fn fill(&mut self) -> Result<(), Broken> {
+    pub(crate) async fn fill(&mut self) -> Result<(), HandshakeFailure> {
         let bytes = loop {
             self.stream.readable().await?;
             match self.stream.try_read(&mut self.records) {
-                Ok(0) => return Err(Broken::Lost(Cause::Reset)),
+                Ok(0) => return Err(HandshakeFailure::Lost(Cause::Reset)),
                 Ok(bytes) => break bytes,
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error.into()),
@@ -106,13 +108,13 @@ impl Shaking {
             Err(error) => {
                 // Send the TLS alert that gives the peer the reason.
                 drop(self.flush().await);
-                Err(Broken::Tls(error))
+                Err(HandshakeFailure::Tls(error))
             }
         }
     }
 
-    async fn flush(&mut self) -> Result<(), Broken> {
-        while self.session.write_to(&mut self.stream.writer())? == Written::Blocked {
+    async fn flush(&mut self) -> Result<(), HandshakeFailure> {
+        while self.session.write_to(&mut self.stream.writer())? == WriteStatus::Blocked {
             self.stream.writable().await?;
         }
         Ok(())

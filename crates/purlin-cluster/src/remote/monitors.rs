@@ -24,7 +24,7 @@ use super::{
 };
 
 /// This node's monitors on remote processes, and other nodes' monitors on local processes.
-pub(crate) struct Watching {
+pub(crate) struct Monitors {
     per_node_max: usize,
     watches: Mutex<BTreeMap<(NodeId, MonitorId), Watch>>,
     watched: Mutex<BTreeMap<(NodeId, MonitorId), Unwatch>>,
@@ -36,7 +36,7 @@ struct Watch {
     sink: Arc<dyn DownSink>,
 }
 
-impl Watching {
+impl Monitors {
     pub(crate) fn new(per_node_max: usize) -> Self {
         Self {
             per_node_max,
@@ -51,7 +51,7 @@ fn of_node(node: &NodeId) -> std::ops::RangeInclusive<(NodeId, MonitorId)> {
 }
 
 /// How long a monitor message may wait while the control channel is full.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SEND_WITHIN: Duration = Duration::from_secs(5);
 
 impl Inner {
     /// Monitors a remote process.
@@ -62,11 +62,12 @@ impl Inner {
         };
         let key = (pid.node.clone(), monitor);
         let watch = Watch { process: pid.process, sink };
-        self.watching.watches.lock().insert(key.clone(), watch);
-        let said = self.say(&peer, Said::Monitor(monitor, pid.process));
+        self.monitors.watches.lock().insert(key.clone(), watch);
+        let is_sent =
+            self.send_monitor_message(&peer, MonitorMessage::Monitor(monitor, pid.process));
         // The node may also have gone down between the peer lookup and the insertion.
-        if !said || self.transport.peer(&pid.node).is_none() {
-            let watch = self.watching.watches.lock().remove(&key);
+        if !is_sent || self.transport.peer(&pid.node).is_none() {
+            let watch = self.monitors.watches.lock().remove(&key);
             if let Some(watch) = watch {
                 watch.sink.down(monitor, pid, &ExitReason::NodeDown(pid.node.clone()));
             }
@@ -74,22 +75,20 @@ impl Inner {
         let remote = Weak::clone(&self.me);
         Unwatch::new(move || {
             if let Some(remote) = remote.upgrade()
-                && remote.watching.watches.lock().remove(&key).is_some()
+                && remote.monitors.watches.lock().remove(&key).is_some()
                 && let Some(peer) = remote.transport.peer(&key.0)
             {
-                remote.say(&peer, Said::Demonitor(monitor));
+                remote.send_monitor_message(&peer, MonitorMessage::Demonitor(monitor));
             }
         })
     }
 
     /// Handles the exit of a monitored remote process.
-    pub(crate) fn ended(&self, monitor: MonitorId, pid: &Pid, reason: &[u8]) {
-        let watch = self.watching.watches.lock().remove(&(pid.node.clone(), monitor));
+    pub(crate) fn on_down(&self, monitor: MonitorId, pid: &Pid, reason: &[u8]) {
+        let watch = self.monitors.watches.lock().remove(&(pid.node.clone(), monitor));
         let Some(watch) = watch else { return };
         let reason = postcard::from_bytes::<Reason>(reason).map_or_else(
-            |error| {
-                ExitReason::failed(format_args!("for a reason this release cannot read: {error}"))
-            },
+            |error| ExitReason::failed(format_args!("cannot decode the exit reason: {error}")),
             ExitReason::from,
         );
         watch.sink.down(monitor, pid, &reason);
@@ -97,8 +96,8 @@ impl Inner {
 
     /// Fires all monitors on the processes of `node`, and removes its monitors on local processes.
     pub(crate) fn node_down(&self, node: &NodeId) {
-        let fired = take_range(&mut self.watching.watches.lock(), node);
-        let unwatched = take_range(&mut self.watching.watched.lock(), node);
+        let fired = take_range(&mut self.monitors.watches.lock(), node);
+        let unwatched = take_range(&mut self.monitors.watched.lock(), node);
         let reason = ExitReason::NodeDown(node.clone());
         for ((node, monitor), watch) in fired {
             let pid = Pid { node, process: watch.process };
@@ -110,59 +109,60 @@ impl Inner {
 
     /// Resends all monitor requests to a reconnected peer, because messages on the old connection
     /// may be lost. Duplicate requests are harmless.
-    pub(crate) fn watch_again(&self, peer: &Peer) {
+    pub(crate) fn resend_monitors(&self, peer: &Peer) {
         let watches: Vec<_> = self
-            .watching
+            .monitors
             .watches
             .lock()
             .range(of_node(peer.node()))
             .map(|((_, monitor), watch)| (*monitor, watch.process))
             .collect();
         for (monitor, process) in watches {
-            self.say(peer, Said::Monitor(monitor, process));
+            self.send_monitor_message(peer, MonitorMessage::Monitor(monitor, process));
         }
     }
 
     /// Reconciles the monitors with the current peer states after peer events were missed.
-    pub(crate) fn look_around(&self) {
+    pub(crate) fn reconcile_monitors(&self) {
         let nodes: Vec<NodeId> = {
-            let watches = self.watching.watches.lock();
+            let watches = self.monitors.watches.lock();
             let mut nodes: Vec<_> = watches.keys().map(|(node, _)| node.clone()).collect();
             nodes.dedup();
             nodes
         };
         for node in nodes {
             match self.transport.peer(&node).filter(Peer::is_up) {
-                Some(peer) => self.watch_again(&peer),
+                Some(peer) => self.resend_monitors(&peer),
                 None => self.node_down(&node),
             }
         }
     }
 
     /// Handles a peer's request to monitor a local process.
-    pub(crate) fn watched_by(&self, peer: &Peer, monitor: MonitorId, process: ProcessId) {
+    pub(crate) fn on_monitor(&self, peer: &Peer, monitor: MonitorId, process: ProcessId) {
         let key = (peer.node().clone(), monitor);
         {
-            let watched = self.watching.watched.lock();
+            let watched = self.monitors.watched.lock();
             if watched.contains_key(&key) {
                 return;
             }
-            if watched.range(of_node(peer.node())).count() >= self.watching.per_node_max {
+            if watched.range(of_node(peer.node())).count() >= self.monitors.per_node_max {
                 drop(watched);
-                let max = self.watching.per_node_max;
-                let reason =
-                    ExitReason::failed(format_args!("{max} monitors of one node is the limit"));
-                self.say_down(peer, monitor, process, &reason);
+                let max = self.monitors.per_node_max;
+                let reason = ExitReason::failed(format_args!(
+                    "the limit of {max} monitors per node is reached"
+                ));
+                self.send_down(peer, monitor, process, &reason);
                 return;
             }
         }
         let incarnation = self.processes.node().incarnation;
         let found = self.processes.admit(incarnation, Target::Id(process));
         let Some(target) = found.ok().filter(purlin_process::AnyProcess::is_remote) else {
-            self.say_down(peer, monitor, process, &ExitReason::NoProcess);
+            self.send_down(peer, monitor, process, &ExitReason::NoProcess);
             return;
         };
-        let sink = Arc::new(DownElsewhere {
+        let sink = Arc::new(RemoteDownSink {
             remote: Weak::clone(&self.me),
             peer: peer.clone(),
             monitor,
@@ -170,44 +170,44 @@ impl Inner {
         });
         let local = self.processes.next_monitor();
         let unwatch = target.watch(local, Arc::clone(&sink) as Arc<dyn DownSink>);
-        self.watching.watched.lock().insert(key.clone(), unwatch);
+        self.monitors.watched.lock().insert(key.clone(), unwatch);
         // If the process just exited, the monitor fired before the entry was inserted.
         if sink.fired.load(Ordering::SeqCst) {
-            let unwatch = self.watching.watched.lock().remove(&key);
+            let unwatch = self.monitors.watched.lock().remove(&key);
             drop(unwatch);
         }
     }
 
     /// Handles a peer's request to remove a monitor.
-    pub(crate) fn unwatched_by(&self, peer: &Peer, monitor: MonitorId) {
-        let unwatch = self.watching.watched.lock().remove(&(peer.node().clone(), monitor));
+    pub(crate) fn on_demonitor(&self, peer: &Peer, monitor: MonitorId) {
+        let unwatch = self.monitors.watched.lock().remove(&(peer.node().clone(), monitor));
         drop(unwatch);
     }
 
-    fn say_down(&self, peer: &Peer, monitor: MonitorId, process: ProcessId, reason: &ExitReason) {
+    fn send_down(&self, peer: &Peer, monitor: MonitorId, process: ProcessId, reason: &ExitReason) {
         let mut encoded = Vec::new();
         if let Err(error) = purlin_net::encode_to_vec(&Reason::from(reason), &mut encoded) {
             tracing::error!(%error, "an exit reason cannot be encoded");
         }
         // If this message is lost, the peer resends its monitor request on the next connection.
-        self.say(peer, Said::Down(monitor, process, encoded));
+        self.send_monitor_message(peer, MonitorMessage::Down(monitor, process, encoded));
     }
 
     /// Sends a monitor message on the control channel, from a spawned task if the channel is full.
     /// Returns `false` if there is no connection and none can be opened.
-    fn say(&self, peer: &Peer, said: Said) -> bool {
+    fn send_monitor_message(&self, peer: &Peer, outgoing: MonitorMessage) -> bool {
         let (channel, key) = (ChannelId::CONTROL, PartitionKey::ZERO);
         let sent = peer.send(channel, SERVICE, key, Urgency::Now, |payload| {
-            said.message().write(|part| payload.put(part));
+            outgoing.message().write(|part| payload.put(part));
         });
         if !matches!(sent, Err(SendError::Full { .. })) {
             return sent.is_ok();
         }
-        let deadline = Deadline::after(self.transport.clock().now(), PATIENCE);
+        let deadline = Deadline::after(self.transport.clock().now(), SEND_WITHIN);
         let (peer, remote) = (peer.clone(), Weak::clone(&self.me));
         tokio::spawn(async move {
             let write = |payload: &mut PayloadBuf<'_>| {
-                said.message().write(|part| payload.put(part));
+                outgoing.message().write(|part| payload.put(part));
             };
             let sent = peer.send_wait(channel, SERVICE, key, deadline, write).await;
             if sent.is_err()
@@ -221,13 +221,13 @@ impl Inner {
 }
 
 /// An owned monitor message, kept until it can be sent.
-enum Said {
+enum MonitorMessage {
     Monitor(MonitorId, ProcessId),
     Demonitor(MonitorId),
     Down(MonitorId, ProcessId, Vec<u8>),
 }
 
-impl Said {
+impl MonitorMessage {
     fn message(&self) -> Message<'_> {
         match self {
             &Self::Monitor(monitor, process) => Message::Monitor { monitor, process },
@@ -250,20 +250,20 @@ fn take_range<V>(
 }
 
 /// Forwards a local process's exit to a monitor on another node.
-struct DownElsewhere {
+struct RemoteDownSink {
     remote: Weak<Inner>,
     peer: Peer,
     monitor: MonitorId,
     fired: AtomicBool,
 }
 
-impl DownSink for DownElsewhere {
+impl DownSink for RemoteDownSink {
     fn down(&self, _local: MonitorId, process: &Pid, reason: &ExitReason) {
         let Some(remote) = self.remote.upgrade() else { return };
-        remote.say_down(&self.peer, self.monitor, process.process, reason);
+        remote.send_down(&self.peer, self.monitor, process.process, reason);
         self.fired.store(true, Ordering::SeqCst);
         let key = (self.peer.node().clone(), self.monitor);
-        let unwatch = remote.watching.watched.lock().remove(&key);
+        let unwatch = remote.monitors.watched.lock().remove(&key);
         drop(unwatch);
     }
 }

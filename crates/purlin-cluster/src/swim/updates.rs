@@ -5,20 +5,20 @@ use std::{collections::BTreeSet, sync::Arc};
 use purlin_core::{Instant, NodeId, NodeName};
 
 use super::{
-    Event, MeState, Output, Swim,
-    dissemination::Kind,
-    member::{Member, Meta, Recontact, Standing, State, Why},
+    Event, LocalState, Output, Swim,
+    dissemination::UpdateKind,
+    member::{DownReason, Member, Meta, Recontact, State, Status},
     probing::Purpose,
     suspicion::Suspicion,
-    wire::Rumour,
+    wire::Update,
 };
 
 /// The maximum number of accusers (members whose probes failed) included in one update.
-const ACCUSERS_TOLD_MAX: usize = 4;
+const ACCUSERS_SENT_MAX: usize = 4;
 
 /// Follow-up work collected while one packet is handled.
 #[derive(Debug, Default)]
-pub(super) struct Hearing {
+pub(super) struct FollowUp {
     /// The members for which the sender has stale state. The reply carries corrections.
     pub(super) correct: BTreeSet<NodeName>,
     /// Whether to sync with the sender, because it refers to a member or metadata that we lack.
@@ -26,115 +26,113 @@ pub(super) struct Hearing {
 }
 
 impl Swim {
-    pub(super) fn hear(
+    pub(super) fn apply_update(
         &mut self,
         now: Instant,
-        rumour: Rumour,
-        hearing: &mut Hearing,
+        update: Update,
+        follow_up: &mut FollowUp,
         out: &mut Vec<Output>,
     ) {
-        let (name, standing, why, by, whole) = match rumour {
-            Rumour::Standing { name, standing, why, by } => (name, standing, why, by, None),
-            Rumour::Whole { name, standing, why, meta_version, meta } => {
-                (name, standing, why, Vec::new(), Some((meta_version, meta)))
+        let (name, status, why, by, full) = match update {
+            Update::Status { name, status, why, by } => (name, status, why, by, None),
+            Update::Full { name, status, why, meta_version, meta } => {
+                (name, status, why, Vec::new(), Some((meta_version, meta)))
             }
         };
         if name == self.me.id.name {
-            self.hear_of_me(now, standing, hearing, out);
+            self.apply_update_about_self(now, status, follow_up, out);
             return;
         }
-        let known = self.members.get(&name).map(|m| (m.standing(), m.meta_version));
+        let known = self.members.get(&name).map(|m| (m.status(), m.meta_version));
         let Some((known, known_version)) = known else {
-            if let Some(tombstone) = self.tombstones.forbids(&name, standing) {
+            if let Some(tombstone) = self.tombstones.overriding(&name, status) {
                 self.counters.stale += 1;
                 // Two nodes with equal tombstones must not correct each other endlessly.
-                if tombstone > standing {
-                    hearing.correct.insert(name);
+                if tombstone > status {
+                    follow_up.correct.insert(name);
                 }
-            } else if let Some((version, meta)) = whole {
-                self.admit(now, &name, standing, why, version, meta, out);
-            } else if standing.state == State::Left {
-                self.tombstones.bar(name, standing);
+            } else if let Some((version, meta)) = full {
+                self.admit(now, &name, status, why, version, meta, out);
+            } else if status.state == State::Left {
+                self.tombstones.insert(name, status);
             } else {
-                hearing.pull = true;
+                follow_up.pull = true;
             }
             return;
         };
-        if standing.incarnation > known.incarnation {
-            match whole {
+        if status.incarnation > known.incarnation {
+            match full {
                 Some((version, meta)) => {
-                    self.admit(now, &name, standing, why, version, meta, out);
+                    self.admit(now, &name, status, why, version, meta, out);
                 }
-                None => hearing.pull = true,
+                None => follow_up.pull = true,
             }
             return;
         }
-        if standing.incarnation == known.incarnation
-            && let Some((version, meta)) = whole
+        if status.incarnation == known.incarnation
+            && let Some((version, meta)) = full
             && version > known_version
             && known.state != State::Left
         {
             self.update_meta(now, &name, version, meta, out);
         }
-        if standing > known {
-            self.take_over(now, &name, standing, why, &by, out);
-        } else if standing == known && known.state == State::Suspect {
+        if status > known {
+            self.apply_remote_status(now, &name, status, why, &by, out);
+        } else if status == known && known.state == State::Suspect {
             self.confirm(now, &name, &by);
-        } else if standing < known {
+        } else if status < known {
             self.counters.stale += 1;
             // The sender may be about to declare the member down on a refuted suspicion. Correct it
             // immediately.
-            if matches!(standing.state, State::Suspect | State::Down)
-                || standing.incarnation < known.incarnation
+            if matches!(status.state, State::Suspect | State::Down)
+                || status.incarnation < known.incarnation
             {
-                hearing.correct.insert(name);
+                follow_up.correct.insert(name);
             }
         }
     }
 
-    fn hear_of_me(
+    fn apply_update_about_self(
         &mut self,
         now: Instant,
-        standing: Standing,
-        hearing: &mut Hearing,
+        status: Status,
+        follow_up: &mut FollowUp,
         out: &mut Vec<Output>,
     ) {
-        let mine = self.my_standing();
-        if standing.incarnation > mine.incarnation {
-            self.handle_outlived(out);
+        let mine = self.local_status();
+        if status.incarnation > mine.incarnation {
+            self.handle_superseded(out);
             return;
         }
-        if standing.incarnation < mine.incarnation {
-            hearing.correct.insert(self.me.id.name.clone());
+        if status.incarnation < mine.incarnation {
+            follow_up.correct.insert(self.me.id.name.clone());
             return;
         }
-        match standing.state {
-            _ if self.me.state != MeState::Here => {}
-            State::Suspect | State::Down | State::Left
-                if standing.refutation >= mine.refutation =>
-            {
-                self.me.refutation = standing.refutation.next();
+        match status.state {
+            _ if self.me.state != LocalState::Active => {}
+            State::Suspect | State::Down | State::Left if status.refutation >= mine.refutation => {
+                self.me.refutation = status.refutation.next();
                 self.counters.refutations += 1;
                 // A false suspicion suggests that this node was slow to reply (Lifeguard §IV-A).
                 self.health.worsen();
-                self.spread_standing(now, &self.me.id.name.clone());
-                hearing.correct.insert(self.me.id.name.clone());
+                self.gossip_status(now, &self.me.id.name.clone());
+                follow_up.correct.insert(self.me.id.name.clone());
             }
             State::Suspect | State::Down | State::Left => {
-                hearing.correct.insert(self.me.id.name.clone());
+                follow_up.correct.insert(self.me.id.name.clone());
             }
-            State::Alive => self.me.refutation = self.me.refutation.max(standing.refutation),
+            State::Alive => self.me.refutation = self.me.refutation.max(status.refutation),
         }
     }
 
     /// Adds a new member, or a later incarnation of a known member.
-    #[expect(clippy::too_many_arguments, reason = "the fields of one rumour")]
+    #[expect(clippy::too_many_arguments, reason = "the fields of one update")]
     fn admit(
         &mut self,
         now: Instant,
         name: &NodeName,
-        standing: Standing,
-        why: Option<Why>,
+        status: Status,
+        why: Option<DownReason>,
         meta_version: u32,
         meta: Arc<Meta>,
         out: &mut Vec<Output>,
@@ -151,38 +149,38 @@ impl Swim {
         if earlier {
             self.supersede(name, out);
         }
-        if standing.state == State::Left {
-            self.tombstones.bar(name.clone(), standing);
+        if status.state == State::Left {
+            self.tombstones.insert(name.clone(), status);
             return;
         }
-        let id = NodeId::new(name.clone(), standing.incarnation);
+        let id = NodeId::new(name.clone(), status.incarnation);
         let addr = meta.cluster_addr;
         let draining = meta.draining;
-        let was_met = self.met_strangers.remove(name) == Some(id.incarnation);
+        let was_connected = self.connected_non_members.remove(name) == Some(id.incarnation);
         self.members.insert(
             name.clone(),
             Member {
                 id: id.clone(),
-                refutation: standing.refutation,
+                refutation: status.refutation,
                 state: State::Alive,
                 since: now,
                 why: None,
                 meta,
                 meta_version,
                 rtt: None,
-                heard_at: None,
-                was_met,
+                last_received_at: None,
+                was_connected,
                 suspicion: None,
                 recontact: None,
                 accusers: BTreeSet::new(),
             },
         );
-        if standing.state == State::Down {
+        if status.state == State::Down {
             // We never saw this member alive, so emit no event, but schedule contacts to it.
             if let Some(member) = self.members.get_mut(name) {
                 member.state = State::Down;
-                self.unsettled.insert(name.clone());
-                member.why = why.or(Some(Why::Silent));
+                self.suspect_or_down.insert(name.clone());
+                member.why = why.or(Some(DownReason::Silent));
                 member.recontact = Some(Recontact {
                     at: now + self.config.settings().recontact_min,
                     pause: self.config.settings().recontact_min,
@@ -200,22 +198,25 @@ impl Swim {
             let at = self.rng.below(self.due.round.len() + 1);
             self.due.round.insert(at, name.clone());
         }
-        if self.pass_on {
-            self.rumours.spread(name.clone(), Kind::Whole, true);
-            self.hurry_gossip(now);
+        if self.gossips_updates {
+            self.gossip_queue.enqueue(name.clone(), UpdateKind::Full, true);
+            self.schedule_gossip(now);
         }
-        if standing.state == State::Suspect {
-            self.believe(now, name, standing, None, &[], out);
+        if status.state == State::Suspect {
+            self.set_status(now, name, status, None, &[], out);
         }
     }
 
     fn supersede(&mut self, name: &NodeName, out: &mut Vec<Output>) {
         let Some(old) = self.members.remove(name) else { return };
-        self.unsettled.remove(name);
+        self.suspect_or_down.remove(name);
         self.probes.remove(name);
-        self.rumours.forget(name);
+        self.gossip_queue.forget(name);
         if old.is_contactable() {
-            out.push(Output::Event(Event::Down { node: old.id.clone(), why: Why::Superseded }));
+            out.push(Output::Event(Event::Down {
+                node: old.id.clone(),
+                why: DownReason::Superseded,
+            }));
             out.push(Output::Forget { node: old.id });
         }
     }
@@ -245,69 +246,69 @@ impl Swim {
         if started_draining {
             out.push(Output::Event(Event::Draining { node }));
         }
-        if self.pass_on {
-            self.rumours.spread(name.clone(), Kind::Whole, true);
-            self.hurry_gossip(now);
+        if self.gossips_updates {
+            self.gossip_queue.enqueue(name.clone(), UpdateKind::Full, true);
+            self.schedule_gossip(now);
         }
     }
 
     /// Applies an update from another node. `Down` is downgraded to `Suspect` if we recently
     /// received a packet from the member.
-    fn take_over(
+    fn apply_remote_status(
         &mut self,
         now: Instant,
         name: &NodeName,
-        standing: Standing,
-        why: Option<Why>,
+        status: Status,
+        why: Option<DownReason>,
         by: &[NodeName],
         out: &mut Vec<Output>,
     ) {
         let Some(member) = self.members.get(name) else { return };
-        if standing.state != State::Down || !self.objects(now, member) {
-            self.believe(now, name, standing, why, by, out);
+        if status.state != State::Down || !self.was_recently_reachable(now, member) {
+            self.set_status(now, name, status, why, by, out);
             return;
         }
         self.counters.objections += 1;
-        let doubt = Standing { state: State::Suspect, ..standing };
-        if doubt > member.standing() {
-            self.believe(now, name, doubt, None, by, out);
+        let suspected = Status { state: State::Suspect, ..status };
+        if suspected > member.status() {
+            self.set_status(now, name, suspected, None, by, out);
         } else {
             self.confirm(now, name, by);
         }
         self.start_probe(now, name, Purpose::Confirm, out);
     }
 
-    /// Sets the standing of `name` and emits the resulting outputs. `standing` must override the
+    /// Sets the status of `name` and emits the resulting outputs. `status` must override the
     /// current one.
-    pub(super) fn believe(
+    pub(super) fn set_status(
         &mut self,
         now: Instant,
         name: &NodeName,
-        standing: Standing,
-        why: Option<Why>,
+        status: Status,
+        why: Option<DownReason>,
         by: &[NodeName],
         out: &mut Vec<Output>,
     ) {
         let longest = self.longest_suspicion();
-        let look_at = now + longest + self.rng.jitter(longest);
+        let probe_at = now + longest + self.rng.jitter(longest);
         let settings = self.config.settings();
         let recontact =
             Recontact { at: now + settings.recontact_min, pause: settings.recontact_min };
         let Some(member) = self.members.get_mut(name) else { return };
-        assert!(standing > member.standing(), "{standing:?} overrides {:?}", member.standing());
+        assert!(status > member.status(), "{status:?} overrides {:?}", member.status());
         let (was, node, addr) = (member.state, member.id.clone(), member.meta.cluster_addr);
         let accusers: BTreeSet<_> =
             by.iter().take(super::suspicion::ACCUSERS_MAX).cloned().collect();
-        member.refutation = standing.refutation;
-        member.state = standing.state;
-        match standing.state {
-            State::Suspect | State::Down => self.unsettled.insert(name.clone()),
-            State::Alive | State::Left => self.unsettled.remove(name),
+        member.refutation = status.refutation;
+        member.state = status.state;
+        match status.state {
+            State::Suspect | State::Down => self.suspect_or_down.insert(name.clone()),
+            State::Alive | State::Left => self.suspect_or_down.remove(name),
         };
         member.suspicion = None;
         member.recontact = None;
         member.why = None;
-        if was != standing.state {
+        if was != status.state {
             member.since = now;
         }
         if was == State::Down && member.is_contactable() {
@@ -315,7 +316,7 @@ impl Swim {
             // Both sides missed updates while the member was down, so sync with it.
             self.due.pull_from = Some(name.clone());
         }
-        match standing.state {
+        match status.state {
             State::Alive => {
                 member.accusers.clear();
                 if was != State::Alive {
@@ -329,7 +330,7 @@ impl Swim {
                 member.suspicion = Some(Suspicion {
                     started_at: now,
                     observed_since: None,
-                    look_at,
+                    probe_at,
                     accusers: accusers.clone(),
                 });
                 member.accusers = accusers;
@@ -339,18 +340,18 @@ impl Swim {
                 let by = by.first().cloned();
                 out.push(Output::Event(Event::Suspected { node, by }));
                 let me = &self.me.id.name;
-                let i_accuse = self.accusers(name).contains(me);
-                if !i_accuse && self.confirmers(name).contains(me) {
+                let is_accuser = self.accusers(name).contains(me);
+                if !is_accuser && self.confirmers(name).contains(me) {
                     self.start_probe(now, name, Purpose::Confirm, out);
                 }
             }
             State::Down => {
                 member.accusers = accusers;
-                member.why = why.or(Some(Why::Silent));
+                member.why = why.or(Some(DownReason::Silent));
                 member.recontact = Some(recontact);
-                member.was_met = false;
+                member.was_connected = false;
                 self.probes.remove(name);
-                let why = why.unwrap_or(Why::Silent);
+                let why = why.unwrap_or(DownReason::Silent);
                 out.push(Output::Event(Event::Down { node: node.clone(), why }));
                 out.push(Output::Forget { node });
             }
@@ -362,16 +363,18 @@ impl Swim {
                 out.push(Output::Release { node });
             }
         }
-        if self.pass_on {
-            self.spread_standing(now, name);
+        if self.gossips_updates {
+            self.gossip_status(now, name);
         }
     }
 
     /// Whether to reject a report that `member` is down. A packet from it arrived so recently that
     /// it can only have been unreachable for the reporter.
-    fn objects(&self, now: Instant, member: &Member) -> bool {
+    fn was_recently_reachable(&self, now: Instant, member: &Member) -> bool {
         member.is_contactable()
-            && member.heard_at.is_some_and(|at| now - at < self.config.settings().suspicion_min)
+            && member
+                .last_received_at
+                .is_some_and(|at| now - at < self.config.settings().suspicion_min)
     }
 
     /// Adds confirmations from the members `by` to an existing suspicion.
@@ -388,30 +391,30 @@ impl Swim {
         }
         member.accusers = suspicion.accusers.clone();
         if suspicion.accusers.len() > had && had < wanted {
-            self.spread_standing(now, name);
+            self.gossip_status(now, name);
         }
     }
 
-    pub(super) fn spread_standing(&mut self, now: Instant, name: &NodeName) {
-        self.rumours.spread(name.clone(), Kind::Standing, true);
-        self.hurry_gossip(now);
+    pub(super) fn gossip_status(&mut self, now: Instant, name: &NodeName) {
+        self.gossip_queue.enqueue(name.clone(), UpdateKind::Status, true);
+        self.schedule_gossip(now);
     }
 
-    pub(super) fn hurry_gossip(&mut self, now: Instant) {
+    pub(super) fn schedule_gossip(&mut self, now: Instant) {
         // Wait briefly, to batch updates that arrive together.
         let soon = now + self.config.settings().gossip_interval / 5;
         self.due.gossip = Some(self.due.gossip.map_or(soon, |at| at.min(soon)));
     }
 
-    pub(super) fn rumour_about(&self, name: &NodeName, kind: Kind) -> Option<Rumour> {
+    pub(super) fn update_about(&self, name: &NodeName, kind: UpdateKind) -> Option<Update> {
         if *name == self.me.id.name {
-            let standing = self.my_standing();
+            let status = self.local_status();
             let name = name.clone();
             return Some(match kind {
-                Kind::Standing => Rumour::Standing { name, standing, why: None, by: Vec::new() },
-                Kind::Whole => Rumour::Whole {
+                UpdateKind::Status => Update::Status { name, status, why: None, by: Vec::new() },
+                UpdateKind::Full => Update::Full {
                     name,
-                    standing,
+                    status,
                     why: None,
                     meta_version: self.me.meta_version,
                     meta: Arc::clone(&self.me.meta),
@@ -419,27 +422,22 @@ impl Swim {
             });
         }
         let Some(member) = self.members.get(name) else {
-            let standing = self.tombstones.get(name)?;
-            return Some(Rumour::Standing {
-                name: name.clone(),
-                standing,
-                why: None,
-                by: Vec::new(),
-            });
+            let status = self.tombstones.get(name)?;
+            return Some(Update::Status { name: name.clone(), status, why: None, by: Vec::new() });
         };
-        let (name, standing, why) = (name.clone(), member.standing(), member.why);
+        let (name, status, why) = (name.clone(), member.status(), member.why);
         Some(match kind {
-            Kind::Standing => {
+            UpdateKind::Status => {
                 let by = member.suspicion.as_ref().map_or(&member.accusers, |s| &s.accusers);
                 // List this node first: the receiver may be waiting for its confirmation.
                 let me = by.get(&self.me.id.name);
                 let others = by.iter().filter(|by| **by != self.me.id.name);
-                let by = me.into_iter().chain(others).take(ACCUSERS_TOLD_MAX).cloned().collect();
-                Rumour::Standing { name, standing, why, by }
+                let by = me.into_iter().chain(others).take(ACCUSERS_SENT_MAX).cloned().collect();
+                Update::Status { name, status, why, by }
             }
-            Kind::Whole => Rumour::Whole {
+            UpdateKind::Full => Update::Full {
                 name,
-                standing,
+                status,
                 why,
                 meta_version: member.meta_version,
                 meta: Arc::clone(&member.meta),
