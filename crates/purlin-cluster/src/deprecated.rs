@@ -16,7 +16,7 @@ pub type Why = crate::swim::DownReason;
 
 /// The former name of [`crate::swim::MemberSnapshot`].
 #[deprecated(note = "renamed to `MemberSnapshot`")]
-pub type Sighting = crate::swim::MemberSnapshot;
+pub type Sighting = MemberSnapshot;
 
 /// The former name of [`crate::discovery::conformance::Violation`].
 #[deprecated(note = "renamed to `Violation`")]

@@ -371,6 +371,10 @@ mod tests {
     #[test]
     fn generated_keys_parse() {
         assert!(GossipKeys::parse(&GossipKeys::generate()).is_ok());
+    }
+
+    #[test]
+    fn generated_keys_differ() {
         assert_ne!(GossipKeys::generate(), GossipKeys::generate());
     }
 }

@@ -244,6 +244,11 @@ mod tests {
         }
         assert_eq!(faults.effects(&name("n2"), Lane::Datagrams, Direction::Incoming).delay, 2 * by);
         assert!(faults.allows_dial(&name("n2"), ChannelId::CONTROL));
+    }
+
+    #[test]
+    fn a_one_way_partition_blocks_dials() {
+        let faults = Faults::new(Rng::from_seed(1));
         faults.add(FaultRule::one_way_partition(name("n2"), Direction::Incoming)).unwrap();
         assert!(!faults.allows_dial(&name("n2"), ChannelId::CONTROL));
         faults.clear();

@@ -173,6 +173,11 @@ mod tests {
         );
         let in_latin1 = parse(path, b"10.0.0.1:1 # B\xfcro\n").unwrap();
         assert_eq!(in_latin1.len(), 1);
+    }
+
+    #[test]
+    fn an_invalid_line_is_reported_with_its_number() {
+        let path = Path::new("seeds");
         let error = parse(path, b"10.0.0.1:1\n\nn2:http\nn3\n").unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -184,6 +189,11 @@ mod tests {
     fn a_byte_order_mark_is_ignored() {
         let path = Path::new("seeds");
         assert_eq!(parse(path, b"\xef\xbb\xbf10.0.0.1:1\r\n").unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_utf_16_file_is_rejected_as_such() {
+        let path = Path::new("seeds");
         let error = parse(path, b"\xff\xfe1\0").unwrap_err().to_string();
         assert!(error.contains("UTF-16"), "{error}");
     }

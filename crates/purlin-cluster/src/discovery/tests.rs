@@ -1,7 +1,7 @@
 use std::{path::Path, sync::Arc};
 
 use futures_util::FutureExt;
-use purlin_core::{Rng, SystemClock};
+use purlin_core::{Clock, Instant, Rng, SystemClock, WallTime};
 
 use super::{
     conformance::{Harness, Violation, check},
@@ -26,8 +26,27 @@ fn fixed(texts: &[&str]) -> StaticSeeds {
     StaticSeeds::parse(texts, quick(), Arc::new(SystemClock::new()), Rng::from_seed(1)).unwrap()
 }
 
+/// A clock that follows the runtime's timers, so that tests can pause it.
+#[derive(Debug)]
+struct TimerClock(tokio::time::Instant);
+
+impl Clock for TimerClock {
+    fn now(&self) -> Instant {
+        Instant::from_start(self.0.elapsed())
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime::default()
+    }
+}
+
 fn watched(path: &Path) -> SeedFile {
-    SeedFile::watch(path.to_owned(), quick(), Arc::new(SystemClock::new()), Rng::from_seed(1))
+    SeedFile::watch(
+        path.to_owned(),
+        quick(),
+        Arc::new(TimerClock(tokio::time::Instant::now())),
+        Rng::from_seed(1),
+    )
 }
 
 async fn next(source: &mut dyn Discovery) -> Result<Addrs, DiscoveryError> {
@@ -83,7 +102,7 @@ impl Harness for Fixed {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn static_seeds_pass_the_conformance_check() {
     check(&mut Fixed, Duration::from_secs(60)).await.unwrap();
 }
@@ -164,7 +183,7 @@ impl Harness for FileHarness {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_seed_file_passes_the_conformance_check_in_every_write_mode() {
     for writing in [WriteMode::InPlace, WriteMode::Rename, WriteMode::Link(0)] {
         let mut harness = FileHarness::new(writing, false);
@@ -174,12 +193,12 @@ async fn a_seed_file_passes_the_conformance_check_in_every_write_mode() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn combined_sources_pass_the_conformance_check() {
     check(&mut FileHarness::new(WriteMode::Rename, true), Duration::from_secs(60)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_seed_file_is_reported_only_when_its_result_changes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
@@ -211,7 +230,7 @@ async fn a_file_above_the_limit_is_refused() {
     assert!(error.to_string().ends_with("the file exceeds limit 1048576 bytes"), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn combined_sources_report_the_union_despite_a_failing_source() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
@@ -313,7 +332,7 @@ impl Harness for BrokenHarness {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_conformance_check_names_the_violated_rule() {
     for (broken, expected) in [
         (Defect::NotCancelSafe, "the first list is complete, even after dropped futures"),

@@ -450,6 +450,25 @@ mod tests {
     }
 
     #[test]
+    fn call_messages_have_the_released_layout() {
+        let (request, process, kind, body) = (7, ProcessId(8), MessageKind(9), &b"x"[..]);
+        let [seven, eight, nine] = [7, 8, 9].map(u64::to_le_bytes);
+        let remaining = Duration::from_millis(10);
+        let call = Message::Call { request, process, kind, remaining, trace: None, body };
+        assert_eq!(
+            written(&call),
+            [&[1, 0][..], &seven, &eight, &nine, &[10, 0, 0, 0], body].concat()
+        );
+        let cast = Message::Cast { process, kind, trace: None, body };
+        assert_eq!(written(&cast), [&[2, 0][..], &eight, &nine, body].concat());
+        assert_eq!(written(&Message::Reply { request, body }), [&[3][..], &seven, body].concat());
+        assert_eq!(
+            written(&Message::Failure { request, failure: body }),
+            [&[4][..], &seven, body].concat()
+        );
+    }
+
+    #[test]
     fn every_failure_round_trips() {
         let within = Duration::from_secs(5);
         for error in [

@@ -1,6 +1,7 @@
 //! Scenario tests of single transitions: one core, constructed packets, one file per entry point.
 
 mod connected;
+mod forget;
 mod leave;
 mod meta;
 mod packet;

@@ -503,7 +503,7 @@ fn number(node: &NodeId) -> usize {
 }
 
 /// Runs `scenario` for many seeds; `PURLIN_SIM_SEED` replays one, `PURLIN_SIM_SEEDS` sets how many.
-pub(crate) fn sweep(test: &str, seeds: u64, scenario: impl Fn(u64)) {
+pub(crate) fn sweep(seeds: u64, scenario: impl Fn(u64)) {
     let env = |key| std::env::var(key).ok().and_then(|text| text.parse::<u64>().ok());
     if let Some(seed) = env("PURLIN_SIM_SEED") {
         scenario(seed);
@@ -511,8 +511,9 @@ pub(crate) fn sweep(test: &str, seeds: u64, scenario: impl Fn(u64)) {
     }
     for seed in 0..env("PURLIN_SIM_SEEDS").unwrap_or(seeds) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| scenario(seed))) {
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
             eprintln!(
-                "replay: PURLIN_SIM_SEED={seed} cargo test -p purlin-cluster --test swim_simulation {test}"
+                "replay: PURLIN_SIM_SEED={seed} cargo test -p purlin-cluster --test integration {test}"
             );
             resume_unwind(panic);
         }

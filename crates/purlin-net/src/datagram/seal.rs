@@ -342,6 +342,10 @@ mod tests {
     #[test]
     fn any_configured_key_decrypts() {
         assert!(opener(vec![key(2), key(1)]).open(&mut sealed(b"x")).is_ok());
+    }
+
+    #[test]
+    fn an_unknown_key_is_reported() {
         assert_eq!(opener(vec![key(2)]).open(&mut sealed(b"x")), Err(UnsealError::UnknownKey));
     }
 

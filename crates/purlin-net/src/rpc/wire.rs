@@ -286,6 +286,15 @@ mod tests {
     }
 
     #[test]
+    fn a_request_has_the_released_layout() {
+        let trace = Some(TraceContext { trace_id: [5; 16], parent_id: [6; 8], flags: 1 });
+        let head = Head { method: MethodId(8), trace };
+        let fixed = b"\x01\x01\x07\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x09\0\0\0";
+        let expected = [&fixed[..], &[5; 16], &[6; 8], &[1]].concat();
+        assert_eq!(written(|p| request(p, 7, Duration::from_millis(9), &head)), expected);
+    }
+
+    #[test]
     fn remaining_time_is_rounded_up() {
         let head = Head { method: MethodId(1), trace: None };
         let bytes = written(|p| request(p, 1, Duration::from_micros(1), &head));

@@ -196,13 +196,10 @@ async fn a_time_to_live_decides_when_the_next_lookup_is_due() {
     config.schedule.refresh_max = Duration::from_secs(60);
     for (host, due) in [("n.example.test:1", 7), ("m.example.test:1", 60)] {
         let mut seeds = seeds(host, &config);
+        let before = seeds.clock.now();
         next(&mut seeds).await.unwrap();
-        let left = seeds.refresh_in();
-        assert!(
-            left <= Duration::from_secs(due)
-                && left + Duration::from_secs(5) > Duration::from_secs(due),
-            "{left:?}"
-        );
+        let (ttl, due) = (Duration::from_secs(due), seeds.refresh.due());
+        assert!((before + ttl..=seeds.clock.now() + ttl).contains(&due), "{due:?}");
     }
 }
 

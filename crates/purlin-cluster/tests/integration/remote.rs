@@ -1,22 +1,24 @@
 //! Processes across nodes: two real transports, TLS included, in one test process.
 
-#![allow(missing_docs, clippy::unwrap_used, reason = "tests need no docs and may panic")]
-
-#[path = "../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
-
 use std::{future::Future, sync::Arc, time::Duration};
 
-use loopback::{PATIENCE, until};
 use purlin_cluster::{Remote, RemoteLimits, WhereisError};
 use purlin_core::{Advice, NodeName, Outcome, Rng, SystemClock, TraceContext};
-use purlin_net::{ChannelId, FaultRule, PartitionKey, Peer, ServiceId, Transport, Urgency};
+use purlin_net::{
+    CallOptions, ChannelId, FaultRule, Method, PartitionKey, Peer, Rejection, Rpc, ServiceId,
+    Transport, Urgency,
+};
 use purlin_process::{
     Address, CallError, CastError, Context, ExitReason, Handle, Info, MailboxLimits, Message,
     Monitored, Overload, Pid, ProcessId, Processes, RemoteRef, Server, SpawnOptions, server,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
+
+use crate::{
+    loopback::{self, PATIENCE, until},
+    span_log,
+};
 
 /// One node: its transport, its processes, and the `Remote` that connects them.
 struct Node {
@@ -368,6 +370,10 @@ async fn a_reply_after_the_deadline_reaches_no_caller() {
     // A second call whose deadline passes while it is in the mailbox never runs.
     let error = with_timeout(remote.within(within).add(1)).await.unwrap_err();
     assert_eq!(error, CallError::NoReply(within));
+    // The callee counts the timeout from the arrival of the request.
+    until("the second call arrives", || two.processes.inbound_counts().delivered == 2).await;
+    let expiry = two.transport.clock().now() + within;
+    until("it expires on the callee", || two.transport.clock().now() > expiry).await;
     stuck.notify_one();
     assert_eq!(with_timeout(remote.add(2)).await.unwrap(), [2]);
     until("the late answers are counted", || one.remote.stats().answers_late == 2).await;
@@ -643,4 +649,52 @@ async fn the_address_of_an_exited_local_process_reports_no_process() {
     let monitor = one.processes.next_monitor();
     let _unwatch = missing.watch(monitor, Arc::new(Sink(sender)));
     assert!(reasons.recv().await.is_some());
+}
+
+#[tokio::test]
+async fn a_call_to_a_node_without_remote_processes_is_not_done() {
+    let one = node("n1", 1, RemoteLimits::default()).await;
+    let clock = Arc::new(SystemClock::new());
+    let bare = Transport::bind(loopback::config("n2", 1), clock, Rng::from_os()).await.unwrap();
+    one.transport.add_peer(bare.node().clone(), bare.local_addr()).unwrap();
+    let pid = Pid { node: bare.node().clone(), process: ProcessId(1) };
+    let handle: LedgerHandle = one.remote.address(&pid).into();
+    assert_eq!(handle.within(PATIENCE).add(1).await, Err(CallError::Unreachable(pid.node)));
+}
+
+#[tokio::test]
+async fn a_process_call_has_a_span_on_each_node() {
+    let trace = span_log::start_trace(1);
+    let (one, two) = pair().await;
+    let (_local, _) = ledger(&two, "ledger").await;
+    let remote = find(&one, &two, "ledger").await.within(PATIENCE);
+    purlin_process::with_trace(trace, remote.add(1)).await.unwrap();
+    let [caller, callee] = span_log::closed(trace).await;
+    assert!(caller.starts_with("call otel.kind=client peer=n2@1"), "{caller}");
+    assert!(caller.ends_with("outcome=done"), "{caller}");
+    assert!(callee.starts_with("handle_call otel.kind=server peer=n1@1"), "{callee}");
+}
+
+#[tokio::test]
+async fn a_method_call_has_a_span_on_each_node() {
+    const REFUSE: Method<(), ()> = Method::new("test.refuse");
+    let trace = span_log::start_trace(2);
+    let (one, two) = pair().await;
+    let handler = async |_, ()| {
+        tokio::task::yield_now().await;
+        Err(Rejection::new(tracing::Span::current().metadata().unwrap().name()))
+    };
+    Rpc::new(&two.transport).serve(REFUSE, handler).unwrap();
+    let options = CallOptions { trace: Some(trace), ..PATIENCE.into() };
+    let peer = one.transport.peer(two.transport.node()).unwrap();
+    let error = Rpc::new(&one.transport).call(&peer, REFUSE, &(), options).await.unwrap_err();
+    assert_eq!(error.to_string(), "rejected: handle_call", "the handler runs in its span");
+    let fields = format!("method=test.refuse traceparent={trace}");
+    assert_eq!(
+        span_log::closed(trace).await,
+        [
+            format!("call otel.kind=client peer=n2@1 {fields} outcome=not_done"),
+            format!("handle_call otel.kind=server peer=n1@1 {fields}")
+        ]
+    );
 }

@@ -1,12 +1,4 @@
 //! Fixtures for this crate's tests: transports on loopback.
-#![allow(
-    dead_code,
-    missing_docs,
-    unreachable_pub,
-    clippy::unwrap_used,
-    reason = "each test file uses a part of it"
-)]
-
 use std::{
     future::Future,
     sync::{Arc, LazyLock},
@@ -23,50 +15,50 @@ use purlin_net::{
 };
 use tokio::sync::broadcast;
 
-pub const SERVICE: ServiceId = ServiceId(20);
+pub(crate) const SERVICE: ServiceId = ServiceId(20);
 
 /// The timeout for waits in tests. It is long enough for a heavily loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 static AUTHORITY: LazyLock<Authority> = LazyLock::new(|| authority("shop"));
 
-pub fn authority_pem() -> String {
+pub(crate) fn authority_pem() -> String {
     AUTHORITY.certificate_pem().to_owned()
 }
 
-pub fn now() -> WallTime {
+pub(crate) fn now() -> WallTime {
     SystemClock::new().wall()
 }
 
-pub fn authority(cluster: &str) -> Authority {
+pub(crate) fn authority(cluster: &str) -> Authority {
     Authority::generate(&ClusterName::parse(cluster).unwrap(), now()).unwrap()
 }
 
-pub fn name(name: &str) -> NodeName {
+pub(crate) fn name(name: &str) -> NodeName {
     NodeName::parse(name).unwrap()
 }
 
-pub fn node(text: &str, incarnation: u64) -> NodeId {
+pub(crate) fn node(text: &str, incarnation: u64) -> NodeId {
     NodeId::new(name(text), Incarnation(incarnation))
 }
 
-pub fn issued(authority: &Authority, node: &str) -> IssuedCertificate {
+pub(crate) fn issued(authority: &Authority, node: &str) -> IssuedCertificate {
     authority.issue(&name(node), now(), purlin_net::certs::NODE_VALID_FOR).unwrap()
 }
 
-pub fn identity(node: &str) -> TlsIdentity {
+pub(crate) fn identity(node: &str) -> TlsIdentity {
     TlsIdentity::from_issued(AUTHORITY.certificate_pem(), &issued(&AUTHORITY, node)).unwrap()
 }
 
-pub fn identity_of(authority: &Authority, node: &str) -> TlsIdentity {
+pub(crate) fn identity_of(authority: &Authority, node: &str) -> TlsIdentity {
     TlsIdentity::from_issued(authority.certificate_pem(), &issued(authority, node)).unwrap()
 }
 
-pub fn keys() -> GossipKeys {
+pub(crate) fn keys() -> GossipKeys {
     GossipKeys::parse(&"5a".repeat(32)).unwrap()
 }
 
-pub fn config(text: &str, incarnation: u64) -> TransportConfig {
+pub(crate) fn config(text: &str, incarnation: u64) -> TransportConfig {
     TransportConfig::new(
         ClusterName::parse("shop").unwrap(),
         node(text, incarnation),
@@ -76,7 +68,7 @@ pub fn config(text: &str, incarnation: u64) -> TransportConfig {
     )
 }
 
-pub async fn start(config: TransportConfig) -> Transport {
+pub(crate) async fn start(config: TransportConfig) -> Transport {
     within("a free port", async {
         loop {
             let clock = Arc::new(SystemClock::new());
@@ -92,32 +84,35 @@ pub async fn start(config: TransportConfig) -> Transport {
 }
 
 /// Returns an address that always refuses connections: the port stays bound without a listener.
-pub fn refusing_addr() -> std::net::SocketAddr {
-    static TAKEN: Mutex<Vec<tokio::net::TcpSocket>> = Mutex::new(Vec::new());
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let addr = socket.local_addr().unwrap();
-    TAKEN.lock().push(socket);
-    addr
+pub(crate) fn refusing_addr() -> std::net::SocketAddr {
+    static BOUND: LazyLock<tokio::net::TcpSocket> = LazyLock::new(|| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    });
+    BOUND.local_addr().unwrap()
 }
 
-pub async fn transport(text: &str) -> Transport {
+pub(crate) async fn transport(text: &str) -> Transport {
     start(config(text, 1)).await
 }
 
 /// Starts `n1` and `n2`, adds `n2` as a peer of `n1` and waits until they are connected.
-pub async fn pair() -> (Transport, Transport, Peer) {
+pub(crate) async fn pair() -> (Transport, Transport, Peer) {
     pair_of(config("n1", 1), config("n2", 1)).await
 }
 
-pub async fn pair_of(one: TransportConfig, two: TransportConfig) -> (Transport, Transport, Peer) {
+pub(crate) async fn pair_of(
+    one: TransportConfig,
+    two: TransportConfig,
+) -> (Transport, Transport, Peer) {
     let (one, two) = (start(one).await, start(two).await);
     let peer = one.add_peer(two.node().clone(), two.local_addr()).unwrap();
     until("the peers are up", || peer.is_up() && two.peers().iter().any(Peer::is_up)).await;
     (one, two, peer)
 }
 
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waited = tokio::time::timeout(PATIENCE, async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -126,14 +121,14 @@ pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     assert!(waited.await.is_ok(), "timed out after {PATIENCE:?} waiting until {what}");
 }
 
-pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, future).await {
         Ok(value) => value,
         Err(_) => panic!("timed out after {PATIENCE:?} waiting for {what}"),
     }
 }
 
-pub async fn event<T>(
+pub(crate) async fn event<T>(
     events: &mut broadcast::Receiver<PeerEvent>,
     what: &str,
     mut pick: impl FnMut(PeerEvent) -> Option<T>,
@@ -148,7 +143,7 @@ pub async fn event<T>(
     .await
 }
 
-pub fn send(peer: &Peer, message: &[u8]) {
+pub(crate) fn send(peer: &Peer, message: &[u8]) {
     peer.send(ChannelId::STREAM, SERVICE, PartitionKey::ZERO, Urgency::Batch, |payload| {
         payload.put(message);
     })
@@ -157,24 +152,24 @@ pub fn send(peer: &Peer, message: &[u8]) {
 
 /// A service that records the messages it receives and can withhold their credit.
 #[derive(Debug, Default)]
-pub struct Collector {
-    pub messages: Mutex<Vec<Vec<u8>>>,
-    pub hold: std::sync::atomic::AtomicBool,
-    pub held: Mutex<Vec<Credit>>,
+pub(crate) struct Collector {
+    pub(crate) messages: Mutex<Vec<Vec<u8>>>,
+    pub(crate) hold: std::sync::atomic::AtomicBool,
+    pub(crate) held: Mutex<Vec<Credit>>,
 }
 
 impl Collector {
-    pub fn on(transport: &Transport) -> Arc<Self> {
+    pub(crate) fn on(transport: &Transport) -> Arc<Self> {
         let collector = Arc::new(Self::default());
         transport.register(SERVICE, Arc::<Self>::clone(&collector));
         collector
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.messages.lock().len()
     }
 
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         self.hold.store(false, std::sync::atomic::Ordering::Relaxed);
         self.held.lock().clear();
     }
@@ -190,15 +185,15 @@ impl Service for Collector {
 }
 
 /// A blocking TLS client with a valid certificate that can send arbitrary bytes.
-pub struct RawPeer(rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>);
+pub(crate) struct RawPeer(rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>);
 
 impl RawPeer {
     /// Connects as `me`, expecting `them` at `addr`.
-    pub fn connect(addr: std::net::SocketAddr, me: &str, them: &str) -> Self {
+    pub(crate) fn connect(addr: std::net::SocketAddr, me: &str, them: &str) -> Self {
         Self::connect_as(addr, &issued(&AUTHORITY, me), AUTHORITY.certificate_pem(), them)
     }
 
-    pub fn connect_as(
+    pub(crate) fn connect_as(
         addr: std::net::SocketAddr,
         me: &IssuedCertificate,
         root: &str,
@@ -226,14 +221,14 @@ impl RawPeer {
         Self(rustls::StreamOwned::new(session, socket))
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         use std::io::Write as _;
         self.0.write_all(bytes)?;
         self.0.flush()
     }
 
     /// Sends a TLS `close_notify`, then writes `bytes` to the socket anyway.
-    pub fn close_notify_and_write(&mut self, bytes: &[u8]) {
+    pub(crate) fn close_notify_and_write(&mut self, bytes: &[u8]) {
         use std::io::Write as _;
         self.0.conn.send_close_notify();
         while self.0.conn.wants_write() {
@@ -243,7 +238,7 @@ impl RawPeer {
     }
 
     /// Reads until the other side closes or resets.
-    pub fn read_to_end(&mut self) -> Vec<u8> {
+    pub(crate) fn read_to_end(&mut self) -> Vec<u8> {
         use std::io::Read as _;
         let (mut all, mut chunk) = (Vec::new(), [0; 4096]);
         while let Ok(bytes) = self.0.read(&mut chunk) {
@@ -255,7 +250,7 @@ impl RawPeer {
         all
     }
 
-    pub fn read_exactly(&mut self, bytes: usize) -> Vec<u8> {
+    pub(crate) fn read_exactly(&mut self, bytes: usize) -> Vec<u8> {
         use std::io::Read as _;
         let mut all = vec![0; bytes];
         self.0.read_exact(&mut all).unwrap();
@@ -263,7 +258,7 @@ impl RawPeer {
     }
 
     /// Reads one handshake message's body.
-    pub fn read_handshake(&mut self) -> Vec<u8> {
+    pub(crate) fn read_handshake(&mut self) -> Vec<u8> {
         use purlin_net::handshake::{PROLOGUE_BYTES, Prologue};
         let head = self.read_exactly(PROLOGUE_BYTES);
         let prologue = Prologue::decode(&head).unwrap().unwrap();
@@ -272,14 +267,14 @@ impl RawPeer {
 }
 
 /// Builds the hello that `me` would send for the stream channel.
-pub fn hello(me: NodeId) -> purlin_net::handshake::Hello {
+pub(crate) fn hello(me: NodeId) -> purlin_net::handshake::Hello {
     use purlin_net::handshake::{Capabilities, Hello, Purpose, VERSION, VERSION_MIN, Window};
     Hello {
         versions: (VERSION_MIN, VERSION),
         cluster: ClusterName::parse("shop").unwrap(),
         node: me,
         expects: None,
-        advertise: "127.0.0.1:1".parse().unwrap(),
+        advertise: refusing_addr(),
         capabilities: Capabilities::OURS,
         purpose: Purpose::Channel {
             name: purlin_net::ChannelName::parse("stream").unwrap(),

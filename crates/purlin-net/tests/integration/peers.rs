@@ -1,7 +1,5 @@
 //! Tests how peers connect, disconnect and reconnect.
 
-mod world;
-
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::Deadline;
@@ -9,7 +7,8 @@ use purlin_net::{
     Cause, ChannelId, Direction, Effect, FaultRule, Lane, PartitionKey, PeerEvent, SendError,
     Transport, TransportConfig, Urgency,
 };
-use world::*;
+
+use crate::fixture::*;
 
 fn fast_config(text: &str, incarnation: u64) -> TransportConfig {
     let mut config = config(text, incarnation);
@@ -17,7 +16,7 @@ fn fast_config(text: &str, incarnation: u64) -> TransportConfig {
     // Long enough that a node starved of CPU does not hit the keepalive timeout.
     config.keep_alive.silent_after = Duration::from_secs(30);
     config.reconnect.max = Duration::from_millis(200);
-    config.reconnect.connect_within = Duration::from_millis(500);
+    config.reconnect.connect_within = Duration::from_secs(3);
     config
 }
 
@@ -70,8 +69,9 @@ async fn simultaneous_dials_lose_no_message() {
 async fn a_black_holed_dial_does_not_keep_the_other_from_connecting() {
     for (blocked, open) in [("n1", "n2"), ("n2", "n1")] {
         let (blocked, open) = (transport(blocked).await, transport(open).await);
-        // Packets of this side's dials go nowhere: an address that never answers.
-        let nowhere = "192.0.2.1:9".parse().unwrap();
+        // This side dials a listener that never accepts, so its handshake hangs.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let nowhere = listener.local_addr().unwrap();
         let to_open = blocked.add_peer(open.node().clone(), nowhere).unwrap();
         let to_blocked = open.add_peer(blocked.node().clone(), blocked.local_addr()).unwrap();
         until("both are up", || to_open.is_up() && to_blocked.is_up()).await;

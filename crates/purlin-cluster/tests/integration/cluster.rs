@@ -1,8 +1,4 @@
 //! Real nodes in one process: transports on loopback with TLS, and the membership above them.
-#![expect(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
-
-#[path = "../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 
 use std::{
     collections::BTreeSet,
@@ -14,12 +10,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
-use loopback::{PATIENCE, until as eventually};
+use futures_util::{StreamExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use purlin_cluster::{
-    Cluster, ClusterConfig, DrainHook, Event, Intake, MemberCallError, MembersRpc, Meta, Phase,
-    Selector, Stage, State, View,
+    Cluster, ClusterConfig, DrainHook, Event, ForgetError, Intake, MemberCallError, MembersRpc,
+    Meta, Phase, Selector, Stage, State, View,
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_core::{Advice, Clock, Deadline, Incarnation, NodeName, Outcome, Rng, SystemClock};
@@ -27,6 +22,8 @@ use purlin_net::{
     FaultRule, Transport,
     rpc::{CallError, Method, Rpc},
 };
+
+use crate::loopback::{self, PATIENCE, until as eventually};
 
 struct Node {
     transport: Transport,
@@ -129,21 +126,33 @@ async fn nodes_with_one_seed_receive_the_metadata_of_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_wait_for_members_reports_the_seed_errors() {
-    let missing = "127.0.0.1:1".parse().unwrap();
-    let alone = start("n1", &[missing]).await;
-    let error = alone.cluster.wait_for_members(3, Duration::from_millis(500)).await.unwrap_err();
-    let text = error.to_string();
-    assert!(text.starts_with("3 members required within 500ms, 1 alive: n1"), "{text}");
-    assert!(text.contains("cannot contact 127.0.0.1:1: connection refused"), "{text}");
+    // A bound port without a listener refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let seed = socket.local_addr().unwrap();
+    let alone = start("n1", &[seed]).await;
+    let failed = async {
+        loop {
+            let error =
+                alone.cluster.wait_for_members(3, Duration::from_millis(50)).await.unwrap_err();
+            if !error.troubles.is_empty() {
+                return error.to_string();
+            }
+        }
+    };
+    let text = tokio::time::timeout(PATIENCE, failed).await.unwrap();
+    assert!(text.starts_with("3 members required within 50ms, 1 alive: n1"), "{text}");
+    assert!(text.contains(&format!("cannot contact {seed}: connection refused")), "{text}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_stopped_node_rejoins_as_a_new_incarnation() {
     let mut nodes = cluster_of(3).await;
     let n2 = nodes.remove(1);
     let addr = n2.transport.local_addr();
     n2.cluster.stop().await;
     n2.transport.close();
+    n2.transport.closed().await;
     drop(n2);
     for node in &nodes {
         until(node, "n2 down", |view| state(view, "n2") == Some(State::Down)).await;
@@ -162,7 +171,7 @@ async fn a_stopped_node_rejoins_as_a_new_incarnation() {
     assert!(!of_n3.contains(&"down"), "{of_n3:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_partitioned_node_keeps_its_incarnation_after_the_heal() {
     let nodes = cluster_of(3).await;
     for other in ["n1", "n2"] {
@@ -187,7 +196,7 @@ async fn a_partitioned_node_keeps_its_incarnation_after_the_heal() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn one_way_loss_on_real_sockets_marks_no_member_down() {
     let nodes = cluster_of(3).await;
     let rule = FaultRule::one_way_partition(name("n2"), purlin_net::Direction::Outgoing);
@@ -201,7 +210,7 @@ async fn one_way_loss_on_real_sockets_marks_no_member_down() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_member_that_left_is_not_dialled_again() {
     let nodes = cluster_of(3).await;
     nodes[2].cluster.leave().await.unwrap();
@@ -444,4 +453,62 @@ async fn events_can_be_resumed_by_number() {
     };
     let left = tokio::time::timeout(PATIENCE, left).await.unwrap();
     assert!(left.seq > first.seq && left.epoch > first.epoch);
+}
+
+#[tokio::test]
+async fn membership_streams_end_when_the_node_stops() {
+    let nodes = cluster_of(2).await;
+    let cluster = &nodes[0].cluster;
+    let (views, events) = (cluster.watch(), cluster.events_after(0));
+    cluster.update_meta(|meta| meta.zone = None).await.unwrap();
+    cluster.stop().await;
+    let views: Vec<_> = tokio::time::timeout(PATIENCE, views.collect()).await.unwrap();
+    assert_eq!(views, [cluster.view()]);
+    assert!(tokio::time::timeout(PATIENCE, events.count()).await.unwrap() > 0);
+}
+
+/// Starts three nodes and isolates `n3` until the other two have marked it down.
+async fn with_n3_down() -> Vec<Node> {
+    let nodes = cluster_of(3).await;
+    for other in ["n1", "n2"] {
+        nodes[2].transport.faults().add(FaultRule::partition(name(other))).unwrap();
+    }
+    for node in &nodes[..2] {
+        until(node, "n3 down", |view| state(view, "n3") == Some(State::Down)).await;
+    }
+    nodes
+}
+
+#[tokio::test]
+async fn a_forgotten_member_is_absent_from_every_view_until_it_reconnects() {
+    let nodes = with_n3_down().await;
+    let rpcs: Vec<_> = nodes.iter().map(serve_echo).collect();
+    let report = rpcs[0].forget(&name("n3"), PATIENCE).await.unwrap();
+    assert_eq!((report.confirmed, report.unconfirmed), (vec![name("n1"), name("n2")], vec![]));
+    for node in &nodes[..2] {
+        assert_eq!(node.cluster.member(&name("n3")), None);
+    }
+    nodes[2].transport.faults().clear();
+    for node in &nodes {
+        until(node, "n3 alive again", |view| view.alive().count() == 3).await;
+    }
+}
+
+#[tokio::test]
+async fn forgetting_reports_members_of_a_release_without_the_method() {
+    let nodes = with_n3_down().await;
+    let _old_release = Rpc::new(&nodes[1].transport);
+    let report = serve_echo(&nodes[0]).forget(&name("n3"), PATIENCE).await.unwrap();
+    assert_eq!(report.unconfirmed, [(name("n2"), "its release cannot forget members".to_owned())]);
+}
+
+#[tokio::test]
+async fn only_a_down_member_can_be_forgotten() {
+    let nodes = cluster_of(2).await;
+    let rpc = serve_echo(&nodes[0]);
+    for alive in ["n1", "n2"] {
+        let refused = rpc.forget(&name(alive), PATIENCE).await;
+        assert!(matches!(refused, Err(ForgetError::NotDown { .. })), "{refused:?}");
+    }
+    assert_eq!(rpc.forget(&name("n9"), PATIENCE).await, Err(ForgetError::NoMember(name("n9"))));
 }

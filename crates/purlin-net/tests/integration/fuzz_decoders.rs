@@ -3,9 +3,6 @@
 //! Runs for `PURLIN_FUZZ_SECONDS` seconds (3 unless set) from a seed that it prints;
 //! `PURLIN_FUZZ_SEED` replays a run. Inputs are random, or valid messages that were corrupted,
 //! truncated, repeated and concatenated, because random bytes alone rarely get past a header.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::time::Duration;
 
@@ -21,7 +18,8 @@ use purlin_net::{
     reassembly::Reassembly,
     rpc::wire::Message,
 };
-use world::{hello, node};
+
+use crate::fixture::{hello, node};
 
 const FRAME_MAX: u32 = 4096;
 const PAYLOAD_MAX: usize = 64 << 10;

@@ -1,9 +1,5 @@
 //! Calls between two real transports: outcomes, deadlines, cancellation, bad peers.
 
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
-
 use std::{
     sync::{
         Arc,
@@ -18,7 +14,8 @@ use purlin_net::{
     CallError, CallOptions, Cause, Method, Peer, Rejection, Rpc, Transport,
     rpc::{RawHandler, RawRequest, Responder, RpcLimits},
 };
-use world::*;
+
+use crate::fixture::*;
 
 const ADD: Method<(u64, u64), u64> = Method::new("calc.add");
 const SLOW: Method<u64, ()> = Method::new("test.slow");
@@ -320,6 +317,11 @@ async fn casts_arrive_in_order() {
     }
     until("all arrive", || seen.lock().len() == 10_000).await;
     assert!(seen.lock().is_sorted());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_cast_is_counted_by_its_sender() {
+    let (_one, _two, peer, rpc, _served) = calling().await;
     const MISSING: Method<(), ()> = Method::new("test.missing");
     rpc.cast(&peer, MISSING, &(), CallOptions::default()).unwrap();
     until("the refusal is counted", || rpc.stats().casts_refused == 1).await;

@@ -1,7 +1,4 @@
 //! Certificates and gossip keys that change while a transport runs.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,7 +8,8 @@ use purlin_net::{
     datagram::seal::{GossipKey, Sealer},
 };
 use tokio::net::UdpSocket;
-use world::*;
+
+use crate::fixture::*;
 
 /// Replaces `path` atomically with a file that only its owner can read.
 fn put(path: &Path, text: &str) {

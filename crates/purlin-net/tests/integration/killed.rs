@@ -1,7 +1,4 @@
 //! Tests that a peer detects a process killed by `SIGKILL` within milliseconds.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -10,7 +7,8 @@ use std::{
 };
 
 use purlin_net::{CallError, Cause, Method, PeerEvent, Rpc, TlsIdentity};
-use world::*;
+
+use crate::fixture::*;
 
 const HANG: Method<(), ()> = Method::new("test.hang");
 
@@ -60,7 +58,7 @@ async fn a_killed_process_is_detected_by_its_refused_port() {
         issued(&authority, node).store(&path("pem"), &path("key")).unwrap();
     }
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["child_node", "--exact", "--ignored", "--nocapture"])
+        .args(["killed::child_node", "--exact", "--ignored", "--nocapture"])
         .env(DIR, dir.path())
         .stdout(Stdio::piped())
         .spawn()

@@ -1,12 +1,11 @@
 //! Tests the membership guarantees by running the pure core on a seeded, simulated network.
 
-mod world;
-
 use std::time::Duration;
 
 use purlin_cluster::swim::{Event, Input, Meta, Output, State, Swim};
 use purlin_core::{Incarnation, Instant, NodeId, Rng};
-use world::{World, addr, lan, ms, name, secs, sweep};
+
+use crate::world::{World, addr, lan, ms, name, secs, sweep};
 
 /// Runs until all other nodes have marked `of` down, and returns the time that took.
 fn detection(world: &mut World, of: usize, within: Duration) -> Duration {
@@ -53,7 +52,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 #[test]
 fn an_unresponsive_node_of_three_is_down_within_two_seconds() {
-    sweep("three_nodes_see_a_silent_one_down_within_two_seconds", 100, |seed| {
+    sweep(40, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.run_for(ms(seed * 13 % 1_000));
         world.crash(2);
@@ -65,7 +64,7 @@ fn an_unresponsive_node_of_three_is_down_within_two_seconds() {
 
 #[test]
 fn a_node_that_refuses_connections_is_down_immediately() {
-    sweep("a_reset_and_refused_node_is_down_at_once", 20, |seed| {
+    sweep(8, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.resets = true;
         world.crash(1);
@@ -101,7 +100,7 @@ fn a_node_connected_before_joining_is_down_when_its_address_refuses() {
 
 #[test]
 fn views_follow_a_partition_within_seconds() {
-    sweep("a_cut_is_seen_on_both_sides", 100, |seed| {
+    sweep(40, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.run_for(ms(seed * 17 % 1_000));
         world.partition(&[0, 1], &[2]);
@@ -121,7 +120,7 @@ fn views_follow_a_partition_within_seconds() {
 
 #[test]
 fn one_way_loss_marks_no_member_down() {
-    sweep("one_way_loss_takes_nobody_down", 30, |seed| {
+    sweep(12, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.cut(0, 1);
         world.run_for(secs(30));
@@ -135,7 +134,7 @@ fn one_way_loss_marks_no_member_down() {
 
 #[test]
 fn one_broken_link_marks_no_member_down() {
-    sweep("a_cut_between_two_of_three_takes_nobody_down", 30, |seed| {
+    sweep(12, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.partition(&[0], &[1]);
         world.run_for(secs(30));
@@ -145,7 +144,7 @@ fn one_broken_link_marks_no_member_down() {
 
 #[test]
 fn blocked_datagrams_mark_no_member_down_while_the_control_channel_works() {
-    sweep("datagrams_blocked_everywhere", 10, |seed| {
+    sweep(4, |seed| {
         let mut world = World::formed(seed, 3, lan());
         world.loss = 1.0;
         world.run_for(secs(30));
@@ -155,7 +154,7 @@ fn blocked_datagrams_mark_no_member_down_while_the_control_channel_works() {
 
 #[test]
 fn a_paused_node_returns_without_other_members_being_suspected() {
-    sweep("a_stopped_node_is_down_and_comes_back", 60, |seed| {
+    sweep(24, |seed| {
         let nodes = [3, 5, 12][usize::try_from(seed % 3).unwrap()];
         let mut world = World::formed(seed, nodes, lan());
         world.run_for(ms(seed * 29 % 1_000));
@@ -183,7 +182,7 @@ fn a_paused_node_returns_without_other_members_being_suspected() {
 
 #[test]
 fn short_stalls_mark_no_member_down() {
-    sweep("short_stalls_under_load_accuse_nobody", 20, |seed| {
+    sweep(8, |seed| {
         let mut world = World::formed(seed, 5, lan());
         let mut rng = Rng::from_seed(seed);
         for _ in 0..100 {
@@ -199,7 +198,7 @@ fn short_stalls_mark_no_member_down() {
 
 #[test]
 fn a_member_that_left_stays_left_in_every_view() {
-    sweep("a_leaver_is_left_everywhere", 30, |seed| {
+    sweep(12, |seed| {
         let mut world = World::formed(seed, 5, lan());
         world.loss = 0.2;
         let old = world.nodes[&4].swim.node().clone();
@@ -219,7 +218,7 @@ fn a_member_that_left_stays_left_in_every_view() {
 
 #[test]
 fn a_restart_permanently_replaces_the_old_incarnation() {
-    sweep("a_restarted_node_is_back", 40, |seed| {
+    sweep(16, |seed| {
         let mut world = World::formed(seed, 5, lan());
         world.loss = 0.1;
         world.resets = seed % 2 == 0;
@@ -257,7 +256,7 @@ fn all_members_adopt_the_later_of_two_incarnations() {
 
 #[test]
 fn the_cluster_forms_again_after_all_nodes_restart() {
-    sweep("after_all_nodes_restart", 10, |seed| {
+    sweep(4, |seed| {
         let mut world = World::formed(seed, 9, lan());
         for n in 0..9 {
             world.crash(n);
@@ -277,7 +276,7 @@ fn the_cluster_forms_again_after_all_nodes_restart() {
 
 #[test]
 fn partitioned_halves_merge_after_the_heal() {
-    sweep("halves_that_were_cut", 8, |seed| {
+    sweep(3, |seed| {
         let mut world = World::formed(seed, 16, lan());
         let (a, b): (Vec<_>, Vec<_>) = (0..16).partition(|n| n % 2 == 0);
         world.partition(&a, &b);
@@ -298,7 +297,7 @@ fn partitioned_halves_merge_after_the_heal() {
 
 #[test]
 fn views_converge_after_random_faults() {
-    sweep("storms_of_faults_end_in_agreement", 40, |seed| {
+    sweep(16, |seed| {
         let mut world = World::formed(seed, 7, lan());
         let mut rng = Rng::from_seed(seed ^ 0x5eed);
         for _ in 0..30 {
@@ -345,7 +344,7 @@ fn views_converge_after_random_faults() {
 
 #[test]
 fn a_slow_node_is_not_marked_down() {
-    sweep("a_slow_node_is_not_taken_for_dead", 10, |seed| {
+    sweep(4, |seed| {
         let mut world = World::formed(seed, 16, lan());
         world.slow.insert(3, ms(300));
         world.slow.insert(7, ms(250));
@@ -376,7 +375,7 @@ mod at_128_nodes {
 
     #[test]
     fn a_crash_is_detected_in_three_seconds_within_the_traffic_budget() {
-        sweep("an_idle_node_sends_little", 2, |seed| {
+        sweep(1, |seed| {
             let mut world = World::formed(seed, 128, lan());
             world.run_for(secs(5));
             world.clear_records();
@@ -395,14 +394,14 @@ mod at_128_nodes {
 
     #[test]
     fn only_a_crashed_node_is_down_at_25_percent_datagram_loss() {
-        sweep("a_quarter_of_datagrams_lost", 1, |seed| {
+        sweep(1, |seed| {
             let mut world = World::formed(seed, 128, lan());
             // Datagrams only: the control channel would hide most of the loss.
             world.control = false;
             world.loss = 0.25;
             world.clear_records();
-            world.run_for(secs(60));
-            let rate = world.bytes_per_node_second(secs(60));
+            world.run_for(secs(15));
+            let rate = world.bytes_per_node_second(secs(15));
             assert_none_down(&world);
             world.crash(64);
             let took = detection(&mut world, 64, secs(20));

@@ -1,12 +1,11 @@
 //! Messages between two real transports on loopback, TLS included.
 
-mod world;
-
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::Deadline;
 use purlin_net::{Bound, ChannelId, ChannelSpec, PartitionKey, SendError, Urgency};
-use world::*;
+
+use crate::fixture::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_arrives() {

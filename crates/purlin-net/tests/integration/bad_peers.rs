@@ -1,7 +1,4 @@
 //! Bad input from the network: each kind is refused with a reason, counted, and the node stays up.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::{
     io::{Read as _, Write as _},
@@ -14,12 +11,13 @@ use purlin_net::{
     frame::{self, FLAG_FIRST, Kind},
     handshake::{Confirm, HelloReply},
 };
-use world::*;
+
+use crate::fixture::*;
 
 /// Checks that the node still receives messages from a well-behaved peer.
 async fn assert_still_serving(transport: &Transport) {
     let collector = Collector::on(transport);
-    let friend = crate::transport("friend").await;
+    let friend = crate::fixture::transport("friend").await;
     let peer = friend.add_peer(transport.node().clone(), transport.local_addr()).unwrap();
     until("a good peer gets through", || {
         // Resend each time: a dial may fail on a busy machine, which drops the queued messages.
@@ -65,7 +63,7 @@ async fn a_connection_closed_before_the_handshake_is_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_handshake_times_out() {
     let mut config = config("n2", 1);
-    config.reconnect.connect_within = std::time::Duration::from_millis(200);
+    config.reconnect.connect_within = std::time::Duration::from_secs(1);
     let node = start(config).await;
     let _socket = TcpStream::connect(node.local_addr()).unwrap();
     until("it is counted", || node.stats().handshakes_slow == 1).await;
@@ -96,7 +94,7 @@ async fn an_unknown_protocol_version_is_refused() {
     let addr = node.local_addr();
     let answer = blocking(move || {
         let mut raw = RawPeer::connect(addr, "n1", "n2");
-        let mut hello = hello(world::node("n1", 1));
+        let mut hello = hello(crate::fixture::node("n1", 1));
         hello.versions = (900, 901);
         raw.write(&hello.encode()).unwrap();
         raw.read_handshake()
@@ -172,7 +170,7 @@ async fn a_client_certificate_of_another_authority_is_refused_by_the_acceptor() 
     };
     let received = blocking(move || {
         let mut raw = root();
-        drop(raw.write(&hello(world::node("n1", 1)).encode()));
+        drop(raw.write(&hello(crate::fixture::node("n1", 1)).encode()));
         raw.read_to_end()
     })
     .await;
@@ -187,7 +185,7 @@ async fn a_certificate_for_another_node_is_refused() {
     let addr = node.local_addr();
     let answer = blocking(move || {
         let mut raw = RawPeer::connect(addr, "mallory", "n2");
-        raw.write(&hello(world::node("n1", 1)).encode()).unwrap();
+        raw.write(&hello(crate::fixture::node("n1", 1)).encode()).unwrap();
         raw.read_handshake()
     })
     .await;
@@ -206,7 +204,7 @@ async fn names_that_differ_only_in_case_are_different_nodes() {
     let addr = node.local_addr();
     let answer = blocking(move || {
         let mut raw = RawPeer::connect(addr, "N1", "n2");
-        raw.write(&hello(world::node("n1", 1)).encode()).unwrap();
+        raw.write(&hello(crate::fixture::node("n1", 1)).encode()).unwrap();
         raw.read_handshake()
     })
     .await;
@@ -229,11 +227,11 @@ async fn both_sides_report_a_dial_to_the_wrong_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_earlier_incarnation_is_refused_once_a_later_is_known() {
     let node = transport("n2").await;
-    node.add_peer(world::node("n1", 5), "127.0.0.1:1".parse().unwrap()).unwrap();
+    node.add_peer(crate::fixture::node("n1", 5), refusing_addr()).unwrap();
     let addr = node.local_addr();
     let answer = blocking(move || {
         let mut raw = RawPeer::connect(addr, "n1", "n2");
-        raw.write(&hello(world::node("n1", 4)).encode()).unwrap();
+        raw.write(&hello(crate::fixture::node("n1", 4)).encode()).unwrap();
         raw.read_handshake()
     })
     .await;
@@ -295,7 +293,7 @@ async fn after_handshake(node: &Transport, bytes: Vec<u8>) -> Vec<u8> {
     let name = node.node().name.to_string();
     blocking(move || {
         let mut raw = RawPeer::connect(addr, "n1", &name);
-        raw.write(&hello(world::node("n1", 1)).encode()).unwrap();
+        raw.write(&hello(crate::fixture::node("n1", 1)).encode()).unwrap();
         let answer = raw.read_handshake();
         assert!(matches!(HelloReply::decode(&answer), Ok(HelloReply::Welcome(_))), "{answer:?}");
         raw.write(&Confirm::Go.encode((1, 1))).unwrap();
@@ -337,7 +335,7 @@ async fn a_disconnect_within_a_frame_is_a_reset() {
     let mut events = node.events();
     blocking(move || {
         let mut raw = RawPeer::connect(addr, "n1", "n2");
-        raw.write(&hello(world::node("n1", 1)).encode()).unwrap();
+        raw.write(&hello(crate::fixture::node("n1", 1)).encode()).unwrap();
         raw.read_handshake();
         raw.write(&Confirm::Go.encode((1, 1))).unwrap();
         raw.write(&[100, 0, 0, 0, 1, 20, 0, 0, b'h', b'a', b'l', b'f']).unwrap();
@@ -424,7 +422,7 @@ async fn a_node_survives_data_after_a_tls_close() {
     let addr = node.local_addr();
     blocking(move || {
         let mut raw = RawPeer::connect(addr, "n1", "n2");
-        let mut hello = hello(world::node("n1", 1));
+        let mut hello = hello(crate::fixture::node("n1", 1));
         hello.cluster = ClusterName::parse("bank").unwrap();
         raw.write(&hello.encode()).unwrap();
         raw.close_notify_and_write(b"more");

@@ -1,7 +1,4 @@
 //! Tests datagrams between two real transports, including invalid and replayed ones.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::net::SocketAddr;
 
@@ -12,7 +9,8 @@ use purlin_net::{
     datagram::seal::{GossipKey, Sealer},
 };
 use tokio::net::UdpSocket;
-use world::*;
+
+use crate::fixture::*;
 
 async fn two() -> (Transport, Transport) {
     (transport("n1").await, transport("n2").await)

@@ -1,0 +1,14 @@
+//! Tests of real transports on loopback, TLS included.
+
+#![allow(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
+
+mod fixture;
+
+mod bad_peers;
+mod channels;
+mod credentials;
+mod datagrams;
+mod fuzz_decoders;
+mod killed;
+mod peers;
+mod rpc;
