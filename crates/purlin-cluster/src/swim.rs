@@ -26,7 +26,8 @@
 //! # Source
 //! Das, Gupta, Motivala 2002 (SWIM); Dadgar, Phillips, Currey 2017 (Lifeguard); Suresh et al.
 //! 2018 (Rapid) for the idea of several observers per member. We differ from SWIM in that a
-//! `Down` member of the same incarnation may refute, see `docs/decisions/0002-down-is-refutable.md`.
+//! `Down` member of the same incarnation may refute, see
+//! `docs/decisions/0002-down-is-refutable.md`.
 
 mod config;
 mod dissemination;

@@ -16,8 +16,8 @@ use crate::{
 /// Keepalive settings, which distinguish an unresponsive peer from an idle one.
 ///
 /// Every connection carries a ping each `interval`. A connection on which nothing at all was
-/// received for `silent_after` is closed with [`crate::Cause::Silent`]. A slow peer still answers pings,
-/// so slowness never closes a connection.
+/// received for `silent_after` is closed with [`crate::Cause::Silent`]. A slow peer still answers
+/// pings, so slowness never closes a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct KeepAlive {
     /// Time between pings. Default 1 s (an estimate), which costs half a millisecond of work per

@@ -60,7 +60,8 @@ pub(crate) struct Connection {
     flush: Notify,
     /// Wakes senders that wait for backlog space or credit.
     capacity: Notify,
-    /// The number of senders waiting on `capacity`. The writer skips the notification when it is zero.
+    /// The number of senders waiting on `capacity`. The writer skips the notification when it is
+    /// zero.
     waiting: AtomicU64,
     /// Payload bytes we allow the peer to have outstanding.
     credit_bytes: u64,

@@ -117,7 +117,7 @@ pub enum FrameError {
         max: u32,
     },
     /// The kind byte has no meaning in this protocol version.
-    #[error("frame kind {kind} is unknown; this version knows 1 to 7")]
+    #[error("frame kind {kind} is unknown; this version supports 1 to 7")]
     UnknownKind {
         /// The byte found.
         kind: u8,

@@ -4,8 +4,9 @@
 //! TLS proves that the peer has a certificate from the cluster's authority. It does not identify
 //! the cluster, incarnation or channel. A node that connects to the wrong address also needs a
 //! reason that an operator can act on. So the dialler sends [`Hello`], and the acceptor replies
-//! with [`HelloReply::Welcome`] or with a [`Refusal`] that gives the reason. The dialler's [`Confirm`]
-//! then resolves simultaneous dials (the rule is in `link.rs`). Both sides report a refusal.
+//! with [`HelloReply::Welcome`] or with a [`Refusal`] that gives the reason. The dialler's
+//! [`Confirm`] then resolves simultaneous dials (the rule is in `link.rs`). Both sides report a
+//! refusal.
 //!
 //! ```text
 //! | "PRLN" | version min (u16) | version max (u16) | length (u32) | body ...

@@ -42,7 +42,8 @@
 //!
 //! # In reading order
 //! - [`transport`]: [`Transport`] and its listener; `config`, `state`: its settings and peer table
-//! - [`channel`], [`peer`], [`service`]: sending and receiving; `peer_owner` connects the two
+//! - [`channel`], [`peer`], [`service`]: sending and receiving; `peer_owner` links peers to
+//!   services
 //! - [`rpc`]: named, typed calls with deadlines
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues

@@ -257,7 +257,8 @@ impl Outbox {
         self.corked = true;
     }
 
-    /// Ends the reader's batch of `messages`. Returns `WriteAction::Write` if the reader must write.
+    /// Ends the reader's batch of `messages`. Returns `WriteAction::Write` if the reader must
+    /// write.
     pub(crate) fn uncork(&mut self, messages: usize) -> WriteAction {
         self.corked = false;
         self.is_busy = messages > 1;

@@ -47,8 +47,8 @@ impl<'a> PayloadBuf<'a> {
 
     /// Appends `value` in postcard's encoding.
     ///
-    /// A value that postcard cannot encode (a sequence of unknown length, say) makes the send fail
-    /// with [`SendError::Encode`](crate::SendError::Encode); nothing leaves the node.
+    /// A value that postcard cannot encode (such as a sequence of unknown length) makes the send
+    /// fail with [`SendError::Encode`](crate::SendError::Encode); nothing leaves the node.
     #[inline]
     pub fn encode<T: Serialize + ?Sized>(&mut self, value: &T) {
         if let Err(error) = postcard::serialize_with_flavor(value, VecFlavor(&mut *self.buffer)) {

@@ -10,7 +10,7 @@
 //! # use purlin_net::{Transport, Peer};
 //! use purlin::net::rpc::{Method, Rpc};
 //!
-//! // The name goes on the wire as a hash; request and reply are any serde types.
+//! // The name is sent as a hash; request and reply are any serde types.
 //! const ADD: Method<(u64, u64), u64> = Method::new("calc.add");
 //!
 //! # async fn example(transport: &Transport, peer: &Peer) -> Result<(), Box<dyn std::error::Error>> {
@@ -27,7 +27,7 @@
 //! written with the other replies of the batch. This needs no extra task or wake-up. A handler that
 //! returns `Pending` moves to its own task. A handler may therefore await, but must not block.
 //!
-//! Handlers that answer later from elsewhere (a mailbox, say) implement [`RawHandler`] and keep
+//! Handlers that answer later from elsewhere (such as a mailbox) implement [`RawHandler`] and keep
 //! the [`Responder`].
 //!
 //! # Spans

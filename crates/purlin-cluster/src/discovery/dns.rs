@@ -159,8 +159,8 @@ impl DnsSeeds {
 
     /// Looks up each fully qualified candidate for the configured name until one has records.
     ///
-    /// The resolver could do that, but it tries the next name after a failure and then reports what the last
-    /// name gave: "no such name", although nothing is known about the name that matters.
+    /// The resolver could do that, but it tries the next name after a failure and then reports what
+    /// the last name gave: "no such name", although nothing is known about the name that matters.
     async fn find(&mut self) -> CombinedLookup {
         let (host, record) = match &self.name {
             DnsName::Host(seed) => (seed.host(), DnsRecord::A),

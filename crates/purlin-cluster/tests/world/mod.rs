@@ -2,7 +2,7 @@
 //!
 //! It runs the core in place of the production driver. The same seed gives the same trace.
 #![expect(clippy::unwrap_used, reason = "a broken simulation is a failed test")]
-#![expect(clippy::print_stderr, reason = "a failing seed says how to replay it")]
+#![expect(clippy::print_stderr, reason = "a failing seed prints how to replay it")]
 
 use std::{
     cmp::Reverse,

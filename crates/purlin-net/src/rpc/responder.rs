@@ -90,8 +90,8 @@ impl Responder {
         self.path.is_closed()
     }
 
-    /// Runs `callback` when the caller gives up (it dropped the call, or its connection ended) before
-    /// this responder answered. At most once; it must not block.
+    /// Runs `callback` when the caller gives up (it dropped the call, or its connection ended)
+    /// before this responder answered. At most once; it must not block.
     pub fn on_cancel(&mut self, callback: impl FnOnce() + Send + 'static) {
         self.watches_cancel = true;
         let key = (self.path.connection(), self.call);

@@ -10,11 +10,11 @@ fn a_metadata_change_is_gossiped_with_a_new_version() {
     fixture.step(Input::Meta(new.clone()));
     fixture.out.clear();
     fixture.run_answered(Duration::from_secs(1), &["a"]);
-    let told = all_sent(&fixture.out)
+    let is_gossiped = all_sent(&fixture.out)
         .into_iter()
         .flat_map(|(_, p)| p.updates)
         .any(|update| matches!(update, Update::Full { meta_version: 2, meta, .. } if *meta == new));
-    assert!(told);
+    assert!(is_gossiped);
 }
 
 #[test]
