@@ -11,7 +11,7 @@ use crate::{ChannelId, connection::Connection, error::Cause, frame::ErrorReport,
 
 pub use crate::return_path::ReturnPath;
 
-/// Receives the messages sent to one [`ServiceId`].
+/// Receives the messages sent to one [`ServiceId`](crate::ServiceId).
 ///
 /// The connection's reader task calls the methods in order of arrival. They block that connection
 /// (and no other) while they run, so they must return quickly. To reply immediately, use
@@ -140,7 +140,7 @@ impl Drop for Credit {
     }
 }
 
-/// One slot per [`ServiceId`].
+/// One slot per [`ServiceId`](crate::ServiceId).
 pub(crate) type Services = Vec<Option<Arc<dyn Service>>>;
 
 pub(crate) fn no_services() -> Arc<Services> {
