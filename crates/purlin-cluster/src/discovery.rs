@@ -6,13 +6,15 @@
 //! change, and any errors in between. It only supplies addresses to contact and does not decide
 //! which nodes are *members*.
 //!
-//! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], [`DnsSeeds`] with
+//! In reading order: `seed` (parses `host:port`), [`StaticSeeds`], [`SeedFile`], `DnsSeeds` with
 //! `refresh` (the lookup schedule, without I/O), [`Combined`], and [`conformance`], which checks an
-//! implementation of your own.
+//! implementation of your own. `DnsSeeds` needs the cargo feature `dns`, which is on by default.
 
 mod combined;
 pub mod conformance;
+#[cfg(feature = "dns")]
 mod dns;
+mod dns_name;
 mod refresh;
 mod seed;
 mod seed_file;
@@ -23,7 +25,9 @@ use std::{collections::BTreeSet, fmt, net::SocketAddr, path::PathBuf, time::Dura
 use futures_util::future::BoxFuture;
 
 pub use combined::Combined;
-pub use dns::{DnsConfig, DnsName, DnsRecord, DnsSeeds};
+#[cfg(feature = "dns")]
+pub use dns::{DnsConfig, DnsSeeds};
+pub use dns_name::{DnsName, DnsRecord};
 pub use refresh::Schedule;
 pub use seed::SeedAddr;
 pub use seed_file::SeedFile;
@@ -58,7 +62,7 @@ pub trait Discovery: Send + fmt::Debug {
 #[non_exhaustive]
 pub enum DiscoveryError {
     /// A seed is not of the form `host:port`. Correct the configuration.
-    #[error("seed {text:?} is no `host:port`: {reason}")]
+    #[error("seed {text:?} is not a valid `host:port`: {reason}")]
     Seed {
         /// The invalid text.
         text: String,
@@ -118,7 +122,7 @@ pub enum DiscoveryError {
     },
     /// A line of the seed file is invalid. The whole file is rejected, because it may be only
     /// partly written, and the last valid list stays in use.
-    #[error("seed file {}, line {line}: {text:?} is no `host:port`: {reason}", path.display())]
+    #[error("seed file {}, line {line}: {text:?} is not a valid `host:port`: {reason}", path.display())]
     Line {
         /// The path of the file.
         path: PathBuf,

@@ -15,13 +15,15 @@
 //! - **A process exit must not be missed.** Monitor requests are resent after a reconnect. When a
 //!   node goes down, all monitors on its processes fire.
 //!
-//! In reading order: `wire` (message format), `pending` (calls awaiting replies), `target`
-//! (sending), `inbound` (receiving), `watching` (monitors).
+//! Calls use the call table and the spans of [`purlin_net::rpc`].
+//!
+//! In reading order: `wire` (message format), `caller` (results of calls), `target`
+//! (sending), `inbound` (receiving), `monitors`.
 
+mod caller;
 mod inbound;
-mod pending;
+mod monitors;
 mod target;
-mod watching;
 pub mod wire;
 
 use std::{
@@ -38,16 +40,16 @@ use parking_lot::{Mutex, RwLock};
 use purlin_core::{NodeId, NodeName};
 use purlin_net::{
     Cause, ChannelId, Incoming, PeerEvent, ReturnPath, SendError, Service, ServiceId, Transport,
+    frame::ErrorReport, rpc::table::CallTable,
 };
 use purlin_process::{
     Address, AnyProcess, CallError, DownSink, ExitReason, Monitored, Pid, ProcessId, Processes,
-    RemoteRef, RemoteServer, RemoteTarget, Swept, Unwatch,
+    RemoteRef, RemoteServer, RemoteTarget, Unwatch,
 };
 use tokio::sync::broadcast;
 
+use self::{caller::Caller, inbound::Route, monitors::Monitors, target::Target};
 use crate::drain::Intake;
-
-use self::{inbound::Route, pending::Pending, target::Target, watching::Watching};
 
 /// The service number of remote processes.
 pub(crate) const SERVICE: ServiceId = ServiceId(4);
@@ -100,7 +102,6 @@ pub struct RemoteStats {
 struct Counts {
     calls: AtomicU64,
     casts: AtomicU64,
-    answers_late: AtomicU64,
     answers_unsent: AtomicU64,
     window_full: AtomicU64,
     casts_refused: AtomicU64,
@@ -131,7 +132,7 @@ pub enum WhereisError {
         wanted: &'static str,
     },
     /// The node did not reply. Retrying is safe.
-    #[error("node {node} could not be asked: {error}")]
+    #[error("node {node} did not reply to the lookup: {error}")]
     NoAnswer {
         /// The node that was queried.
         node: NodeId,
@@ -160,11 +161,11 @@ pub(crate) struct Inner {
     transport: Transport,
     processes: Processes,
     limits: RemoteLimits,
-    pending: Pending,
+    calls: Arc<CallTable<Caller>>,
     targets: Mutex<BTreeMap<Pid, Weak<Target>>>,
     /// One route per connection that has delivered a call or cast.
     routes: RwLock<Vec<(u64, Arc<Route>)>>,
-    watching: Watching,
+    monitors: Monitors,
     counts: Counts,
     /// The number of incoming calls whose reply is not yet queued for sending.
     unanswered: Arc<AtomicUsize>,
@@ -188,16 +189,16 @@ impl Remote {
             transport: transport.clone(),
             processes: processes.clone(),
             limits,
-            pending: Pending::new(limits.calls_max),
+            calls: CallTable::start(SERVICE, Arc::clone(transport.clock()), limits.calls_max),
             targets: Mutex::new(BTreeMap::new()),
             routes: RwLock::new(Vec::new()),
-            watching: Watching::new(limits.monitors_per_node_max),
+            monitors: Monitors::new(limits.monitors_per_node_max),
             counts: Counts::default(),
             unanswered: Arc::default(),
         });
         // The transport must not keep itself alive through its own service.
         transport.register(SERVICE, Arc::new(Receiver(Arc::downgrade(&inner))));
-        tokio::spawn(follow(transport.events(), Arc::downgrade(&inner)));
+        tokio::spawn(follow_peer_events(transport.events(), Arc::downgrade(&inner)));
         Self(inner)
     }
 
@@ -269,7 +270,7 @@ impl Remote {
             let peer = inner.transport.peers().into_iter().find(|peer| peer.name() == node);
             let peer = peer.ok_or_else(|| WhereisError::NoNode(node.clone()))?;
             let node = peer.node().clone();
-            let found = inner.ask_whereis(&peer, name, within).await;
+            let found = inner.remote_whereis(&peer, name, within).await;
             let found =
                 found.map_err(|error| WhereisError::NoAnswer { node: node.clone(), error })?;
             (node, found)
@@ -296,8 +297,8 @@ impl Remote {
         RemoteStats {
             calls: read(&counts.calls),
             casts: read(&counts.casts),
-            calls_pending: self.0.pending.len() as u64,
-            answers_late: read(&counts.answers_late),
+            calls_pending: self.0.calls.pending(),
+            answers_late: self.0.calls.late(),
             answers_unsent: read(&counts.answers_unsent),
             window_full: read(&counts.window_full),
             casts_refused: read(&counts.casts_refused),
@@ -325,7 +326,7 @@ impl Remote {
 /// Lets a drain refuse messages from other nodes to local processes, and wait for accepted calls.
 impl Intake for Remote {
     fn name(&self) -> &str {
-        "calls of processes"
+        "process calls"
     }
 
     fn refuse_new(&self) {
@@ -370,7 +371,7 @@ impl Inner {
 
     /// The error for a `pid` whose node is not connected: a later incarnation is known, the node is
     /// this node, or it is unreachable.
-    fn absent(&self, pid: &Pid) -> CallError {
+    fn not_connected_error(&self, pid: &Pid) -> CallError {
         let peers = self.transport.peers();
         let later =
             peers.iter().map(purlin_net::Peer::node).find(|node| node.supersedes(&pid.node));
@@ -396,7 +397,7 @@ impl Inner {
             SendError::Encode(reason) => CallError::Unencodable(reason),
             SendError::NotConnected { .. }
             | SendError::NotAPeer(_)
-            | SendError::UnknownChannel(_) => self.absent(pid),
+            | SendError::UnknownChannel(_) => self.not_connected_error(pid),
             // `SendError` is non-exhaustive. Every variant means that nothing was sent.
             _ => CallError::Unreachable(pid.node.clone()),
         }
@@ -413,25 +414,25 @@ impl Service for Receiver {
         }
     }
 
-    fn on_close(&self, path: &ReturnPath, was_open: bool, _cause: &Cause) {
+    fn on_refused(&self, path: &ReturnPath, report: ErrorReport<'_>) {
         if let Some(inner) = self.0.upgrade() {
-            inner.closed(path, was_open);
+            inner.calls.on_refused(path, report);
+        }
+    }
+
+    fn on_close(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.closed(path, was_open, cause);
         }
     }
 }
 
 impl Inner {
-    fn closed(&self, path: &ReturnPath, was_open: bool) {
+    fn closed(&self, path: &ReturnPath, was_open: bool, cause: &Cause) {
         let connection = path.connection();
         self.routes.write().retain(|(id, _)| *id != connection);
         let node = path.node();
-        self.pending.fail_all(connection, || {
-            if was_open {
-                CallError::Disconnected(node.clone())
-            } else {
-                CallError::Unreachable(node.clone())
-            }
-        });
+        self.calls.on_close(path, was_open, cause);
         // If the control connection never opened, its monitor requests were not sent. Fire the
         // monitors here, because the transport emits no second `Down` for a node that was already
         // down.
@@ -446,27 +447,21 @@ impl Inner {
     }
 }
 
-impl Swept for Inner {
-    fn sweep(&self, now: purlin_core::Instant) -> bool {
-        self.pending.sweep(now)
-    }
-}
-
 /// Follows peer events: resends monitors when a node connects, and fires them when it goes down.
-async fn follow(mut events: broadcast::Receiver<PeerEvent>, inner: Weak<Inner>) {
+async fn follow_peer_events(mut events: broadcast::Receiver<PeerEvent>, inner: Weak<Inner>) {
     loop {
         let event = events.recv().await;
         let Some(inner) = inner.upgrade() else { return };
         match event {
-            Ok(PeerEvent::Up { peer }) => inner.watch_again(&peer),
+            Ok(PeerEvent::Up { peer }) => inner.resend_monitors(&peer),
             Ok(PeerEvent::ChannelUp { peer, channel: ChannelId::CONTROL }) => {
                 if let Some(peer) = inner.transport.peer(&peer) {
-                    inner.watch_again(&peer);
+                    inner.resend_monitors(&peer);
                 }
             }
             Ok(PeerEvent::Down { peer, .. }) => inner.node_down(&peer),
             Ok(_) => {}
-            Err(broadcast::error::RecvError::Lagged(_)) => inner.look_around(),
+            Err(broadcast::error::RecvError::Lagged(_)) => inner.reconcile_monitors(),
             Err(broadcast::error::RecvError::Closed) => return,
         }
     }

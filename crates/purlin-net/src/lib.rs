@@ -16,7 +16,7 @@
 //! let config = TransportConfig::new(cluster, node, "127.0.0.1:7400".parse()?, tls, keys);
 //! let transport = Transport::bind(config, Arc::new(SystemClock::new()), Rng::from_os()).await?;
 //!
-//! // Who listens at a seed address? Then make it a peer: `control` is kept up from now on.
+//! // Identify the node at a seed address and add it as a peer, which keeps `control` connected.
 //! let deadline = Deadline::after(transport.clock().now(), std::time::Duration::from_secs(1));
 //! let seed = transport.contact(addr, deadline).await?;
 //! let peer = transport.add_peer(seed.node, seed.advertise)?;
@@ -31,7 +31,7 @@
 //! struct Greeter;
 //! impl Service for Greeter {
 //!     fn on_frame(&self, frame: Incoming<'_>) {
-//!         println!("{} says {:?}", frame.peer().node(), frame.payload());
+//!         println!("{} sent {:?}", frame.peer().node(), frame.payload());
 //!     }
 //! }
 //! transport.register(GREETER, Arc::new(Greeter));
@@ -41,39 +41,48 @@
 //! ```
 //!
 //! # In reading order
-//! - [`transport`]: [`Transport`], its configuration, its listener
-//! - [`channel`], [`peer`], [`service`]: sending and receiving
+//! - [`transport`]: [`Transport`] and its listener; `config`, `state`: its settings and peer table
+//! - [`channel`], [`peer`], [`service`]: sending and receiving; `peer_owner` links peers to
+//!   services
 //! - [`rpc`]: named, typed calls with deadlines
 //! - [`network`]: the socket abstraction
 //! - [`datagram`]: small encrypted messages that bypass the channel queues
 //! - [`handshake`], `link`, `dial`: connection setup and the tie-break for simultaneous dials
 //! - [`frame`], `outbox`, `connection`, `reader`, [`reassembly`]: the send and receive paths
-//! - [`tls`], [`certs`], `credentials`: authentication and certificate expiry
+//! - [`tls`], [`certs`], `credentials`, `expiry`: authentication, reloading and certificate expiry
 //! - [`fault`]: fault injection
 
 mod backoff;
 pub mod certs;
 pub mod channel;
+mod config;
 mod connection;
 mod credentials;
 pub mod datagram;
+mod deprecated;
 mod dial;
+mod environment;
 pub mod error;
 pub mod event;
+mod expiry;
 pub mod fault;
+mod fingerprint;
 pub mod frame;
 pub mod handshake;
+mod handshake_io;
 mod link;
+mod log_once;
 pub mod network;
 mod outbox;
 mod payload;
 pub mod peer;
+mod peer_owner;
 mod reader;
 pub mod reassembly;
-mod reports;
+mod return_path;
 pub mod rpc;
 pub mod service;
-mod shaking;
+mod state;
 pub mod stats;
 pub mod tls;
 pub mod transport;
@@ -81,11 +90,11 @@ pub mod transport;
 pub use backoff::Reconnect;
 pub use certs::{Authority, CertError, CertificateSummary, IssuedCertificate};
 pub use channel::{ChannelId, ChannelName, ChannelSpec, PartitionKey, Priority};
-pub use credentials::Validity;
 pub use datagram::{DATAGRAM_PAYLOAD_BYTES_MAX, DatagramError, Datagrams, GossipKeys};
 pub use dial::Contact;
 pub use error::{Bound, Cause, SendError};
 pub use event::PeerEvent;
+pub use expiry::Validity;
 pub use fault::{Direction, Effect, FaultId, FaultRule, Faults, Lane};
 pub use frame::ServiceId;
 pub use handshake::{Capabilities, Refusal, RefusalCode};

@@ -3,14 +3,21 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use purlin_net::{ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency};
+use purlin_net::{
+    ChannelId, Incoming, PartitionKey, Peer, ReturnPath, SendError, Urgency,
+    rpc::{
+        self,
+        span::CallSpan,
+        table::{CallId, Waiter},
+    },
+};
 use purlin_process::{
     Answer, AnyProcess, CallError, ConsumeRoute, Consumed, Inbound, MessageKind, Pid, ProcessId,
     ReplyRoute, ReplySlot, ReplyTo, Target,
@@ -18,7 +25,9 @@ use purlin_process::{
 use tokio::sync::oneshot;
 
 use super::{
-    Inner, SERVICE, count,
+    Inner, SERVICE,
+    caller::Caller,
+    count,
     wire::{Failure, Message, RETURN_EVERY},
 };
 
@@ -26,19 +35,21 @@ use super::{
 pub(crate) struct Route {
     path: ReturnPath,
     remote: std::sync::Weak<Inner>,
-    inlets: Mutex<Inlets>,
+    recipients: Mutex<RecipientCache>,
     unanswered: Arc<AtomicUsize>,
+    /// The spans of unanswered calls. Created with the first span, so untraced calls take no lock.
+    spans: OnceLock<Mutex<BTreeMap<u64, CallSpan>>>,
 }
 
 /// A cache of the processes that a connection recently sent to, which saves a lookup per message.
 #[derive(Default)]
-struct Inlets {
-    by_process: BTreeMap<ProcessId, Inlet>,
+struct RecipientCache {
+    by_process: BTreeMap<ProcessId, Recipient>,
     /// The cache size at which exited processes are evicted.
-    tidy_at: usize,
+    evict_at: usize,
 }
 
-struct Inlet {
+struct Recipient {
     process: AnyProcess,
     window: Arc<WindowReturn>,
 }
@@ -47,26 +58,27 @@ struct Inlet {
 struct WindowReturn {
     path: ReturnPath,
     process: ProcessId,
-    untold: AtomicU32,
+    unreported: AtomicU32,
 }
 
 impl ConsumeRoute for WindowReturn {
     fn consumed(&self, amount: u64) {
         let amount = u32::try_from(amount).unwrap_or(u32::MAX);
-        let untold = self.untold.fetch_add(amount, Ordering::AcqRel).saturating_add(amount);
-        if untold < RETURN_EVERY {
+        let unreported = self.unreported.fetch_add(amount, Ordering::AcqRel).saturating_add(amount);
+        if unreported < RETURN_EVERY {
             return;
         }
-        let count = self.untold.swap(0, Ordering::AcqRel);
+        let count = self.unreported.swap(0, Ordering::AcqRel);
         if count == 0 {
             return;
         }
-        let told = Message::Consumed { process: self.process, count };
-        let sent =
-            self.path.send(SERVICE, Urgency::Batch, |payload| told.write(|part| payload.put(part)));
+        let report = Message::Consumed { process: self.process, count };
+        let sent = self
+            .path
+            .send(SERVICE, Urgency::Batch, |payload| report.write(|part| payload.put(part)));
         if matches!(sent, Err(SendError::Full { .. })) {
             // The backlog is full; include this count in the next report.
-            self.untold.fetch_add(count, Ordering::AcqRel);
+            self.unreported.fetch_add(count, Ordering::AcqRel);
         }
         // After any other error the connection has closed, which resets the sender's window.
     }
@@ -75,6 +87,7 @@ impl ConsumeRoute for WindowReturn {
 impl ReplyRoute for Route {
     fn answer(&self, request: u64, answer: Answer<'_>) {
         self.send_answer(request, answer);
+        let _span = self.spans.get().and_then(|spans| spans.lock().remove(&request));
         // Decrement after queuing the reply: at zero, a drain next checks for unwritten replies.
         self.unanswered.fetch_sub(1, Ordering::SeqCst);
     }
@@ -106,7 +119,7 @@ impl Route {
         })
     }
 
-    fn tell_gone(&self, process: ProcessId) {
+    fn send_no_process(&self, process: ProcessId) {
         let gone = Message::Gone { process };
         // If the send fails, the next cast triggers another attempt.
         drop(
@@ -116,24 +129,25 @@ impl Route {
 
     /// Calls `deliver` with the cache entry for `process`; returns `None` if there is no such
     /// process. Holds this connection's cache lock, which only its own reader task takes.
-    fn with_inlet<T>(
+    fn with_recipient<T>(
         &self,
         remote: &Inner,
         process: ProcessId,
-        deliver: impl FnOnce(&Inlet) -> T,
+        deliver: impl FnOnce(&Recipient) -> T,
     ) -> Option<T> {
-        let mut inlets = self.inlets.lock();
-        if let Some(inlet) = inlets.by_process.get(&process) {
-            return Some(deliver(inlet));
+        let mut recipients = self.recipients.lock();
+        if let Some(recipient) = recipients.by_process.get(&process) {
+            return Some(deliver(recipient));
         }
         let found = remote.processes.get(process)?;
-        if inlets.by_process.len() >= inlets.tidy_at {
-            inlets.by_process.retain(|_, inlet| inlet.process.is_alive());
-            inlets.tidy_at = 2 * inlets.by_process.len() + 64;
+        if recipients.by_process.len() >= recipients.evict_at {
+            recipients.by_process.retain(|_, recipient| recipient.process.is_alive());
+            recipients.evict_at = 2 * recipients.by_process.len() + 64;
         }
-        let window = WindowReturn { path: self.path.clone(), process, untold: AtomicU32::new(0) };
-        let inlet = Inlet { process: found, window: Arc::new(window) };
-        Some(deliver(inlets.by_process.entry(process).or_insert(inlet)))
+        let window =
+            WindowReturn { path: self.path.clone(), process, unreported: AtomicU32::new(0) };
+        let recipient = Recipient { process: found, window: Arc::new(window) };
+        Some(deliver(recipients.by_process.entry(process).or_insert(recipient)))
     }
 }
 
@@ -142,12 +156,17 @@ impl Inner {
     pub(crate) fn receive(&self, frame: Incoming<'_>) {
         let Some(message) = Message::read(frame.payload()) else {
             count(&self.counts.malformed);
-            tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "a message about processes makes no sense");
+            tracing::debug!(peer = %frame.peer().node(), bytes = frame.payload().len(), "malformed process message");
             return;
         };
         match message {
             Message::Call { request, process, kind, remaining, trace, body } => {
                 let route = self.route(frame.path());
+                let span =
+                    CallSpan::callee(frame.peer().node(), trace.as_ref(), &|| kind.to_string());
+                if span.is_enabled() {
+                    route.spans.get_or_init(Mutex::default).lock().insert(request, span);
+                }
                 // Each `ReplyTo` answers exactly once, dropped or not.
                 self.unanswered.fetch_add(1, Ordering::SeqCst);
                 let reply = ReplyTo::new(Arc::clone(&route) as Arc<dyn ReplyRoute>, request);
@@ -164,17 +183,17 @@ impl Inner {
                 if let Err(error) = delivered {
                     count(&self.counts.casts_refused);
                     if matches!(error, CallError::NoProcess(_)) {
-                        route.tell_gone(process);
+                        route.send_no_process(process);
                     }
                     tracing::debug!(peer = %frame.peer().node(), %process, %error, "a cast was refused");
                 }
             }
             Message::Reply { request, body } => {
-                if !self.pending.end(request, |_| Ok(body)) {
-                    count(&self.counts.answers_late);
-                }
+                self.calls.on_response(CallId(request), Ok(body.into()));
             }
-            Message::Failure { request, failure } => self.failed(request, failure),
+            Message::Failure { request, failure } => {
+                self.calls.on_failure(CallId(request), |caller| caller.fail_encoded(failure));
+            }
             Message::Consumed { process, count } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
                 let target = self.targets.lock().get(&pid).and_then(std::sync::Weak::upgrade);
@@ -191,12 +210,12 @@ impl Inner {
             }
             Message::Whereis { request, name } => self.answer_whereis(frame.path(), request, name),
             Message::Monitor { monitor, process } => {
-                self.watched_by(frame.peer(), monitor, process);
+                self.on_monitor(frame.peer(), monitor, process);
             }
-            Message::Demonitor { monitor } => self.unwatched_by(frame.peer(), monitor),
+            Message::Demonitor { monitor } => self.on_demonitor(frame.peer(), monitor),
             Message::Down { monitor, process, reason } => {
                 let pid = Pid { node: frame.peer().node().clone(), process };
-                self.ended(monitor, &pid, reason);
+                self.on_down(monitor, &pid, reason);
             }
         }
     }
@@ -210,34 +229,20 @@ impl Inner {
         inbound: Inbound,
     ) -> Result<(), CallError> {
         let mut inbound = Some(inbound);
-        let mut take = || inbound.take().expect("it is delivered once");
-        let delivered = route.with_inlet(self, process, |inlet| {
+        let mut take = || inbound.take().expect("a message is delivered once");
+        let delivered = route.with_recipient(self, process, |recipient| {
             let mut inbound = take();
             if inbound.reply.is_none() {
-                let window = Arc::clone(&inlet.window) as Arc<dyn ConsumeRoute>;
+                let window = Arc::clone(&recipient.window) as Arc<dyn ConsumeRoute>;
                 inbound.consumed = Some(Consumed::new(window, 1));
             }
-            self.processes.deliver_to(&inlet.process, kind, body, inbound)
+            self.processes.deliver_to(&recipient.process, kind, body, inbound)
         });
         delivered.unwrap_or_else(|| {
             // No such process: let `Processes::deliver` refuse and count the message.
             let incarnation = self.processes.node().incarnation;
             self.processes.deliver(incarnation, Target::Id(process), kind, body, take())
         })
-    }
-
-    fn failed(&self, request: u64, failure: &[u8]) {
-        let failure = postcard::from_bytes::<Failure>(failure);
-        let ended = self.pending.end(request, |within| {
-            Err(match failure {
-                Ok(failure) => failure.into_error(within),
-                // A later release may send failure variants that this release cannot decode.
-                Err(error) => CallError::ReplyUndecodable(error.to_string()),
-            })
-        });
-        if !ended {
-            count(&self.counts.answers_late);
-        }
     }
 
     fn route(&self, path: &ReturnPath) -> Arc<Route> {
@@ -256,8 +261,9 @@ impl Inner {
         let route = Arc::new(Route {
             path: path.clone(),
             remote: std::sync::Weak::clone(&self.me),
-            inlets: Mutex::new(Inlets { tidy_at: 64, ..Inlets::default() }),
+            recipients: Mutex::new(RecipientCache { evict_at: 64, ..RecipientCache::default() }),
             unanswered: Arc::clone(&self.unanswered),
+            spans: OnceLock::new(),
         });
         // Remove the routes of closed connections; `on_close` is not called for them again.
         routes.retain(|(_, route)| !route.path.is_closed());
@@ -279,48 +285,46 @@ impl Inner {
     }
 
     /// Looks up a process name on another node.
-    pub(crate) async fn ask_whereis(
+    pub(crate) async fn remote_whereis(
         &self,
         peer: &Peer,
         name: &str,
         within: Duration,
     ) -> Result<Option<(ProcessId, String)>, CallError> {
-        type Asker = oneshot::Sender<Result<Vec<u8>, CallError>>;
-        struct Asked(Mutex<Option<Asker>>);
-        impl ReplySlot for Asked {
+        type ReplySender = oneshot::Sender<Result<Vec<u8>, CallError>>;
+        struct LookupSlot(Mutex<Option<ReplySender>>);
+        impl ReplySlot for LookupSlot {
             fn complete(&self, answer: Result<&[u8], CallError>) {
-                if let Some(asker) = self.0.lock().take() {
+                if let Some(sender) = self.0.lock().take() {
                     // The caller may have stopped waiting.
-                    drop(asker.send(answer.map(<[u8]>::to_vec)));
+                    drop(sender.send(answer.map(<[u8]>::to_vec)));
                 }
             }
         }
-        struct Forget<'a>(&'a Inner, u64);
-        impl Drop for Forget<'_> {
+        struct CancelOnDrop<'a>(&'a Inner, CallId);
+        impl Drop for CancelOnDrop<'_> {
             fn drop(&mut self) {
-                self.0.pending.forget(self.1);
+                self.0.calls.cancel(self.1);
             }
         }
         let node = Pid { node: peer.node().clone(), process: ProcessId(0) };
         let path = peer.path(ChannelId::RPC, PartitionKey::ZERO);
         let path = path.map_err(|error| self.unsent(error, &node))?;
-        let (tell, told) = oneshot::channel();
-        let slot = Arc::new(Asked(Mutex::new(Some(tell))));
-        let now = self.transport.clock().now();
-        let begun = self.pending.begin(slot, path.connection(), now, within);
-        let begun = begun.ok_or_else(|| CallError::Full(node.node.clone()))?;
-        let forget = Forget(self, begun.request);
-        if begun.watch
-            && let Some(me) = self.me.upgrade()
-        {
-            self.processes.watch_deadlines(me);
-        }
-        path.send(SERVICE, Urgency::Now, |payload| {
-            Message::Whereis { request: begun.request, name }.write(|part| payload.put(part));
-        })
-        .map_err(|error| self.unsent(error, &node))?;
-        let answer = told.await.unwrap_or_else(|_| Err(CallError::Disconnected(node.node.clone())));
-        drop(forget);
+        let (sender, reply) = oneshot::channel();
+        let slot = Arc::new(LookupSlot(Mutex::new(Some(sender))));
+        let span = CallSpan::caller(peer.node(), None, &|| "whereis".to_owned());
+        let waiter = Waiter::Callback(Caller { slot, within });
+        let sent = self.calls.send(&path, within, waiter, span, |call, payload| {
+            Message::Whereis { request: call.0, name }.write(|part| payload.put(part));
+        });
+        let call = sent.map_err(|error| match error {
+            rpc::CallError::NotSent(error) => self.unsent(error, &node),
+            _table_full => CallError::Full(node.node.clone()),
+        })?;
+        let guard = CancelOnDrop(self, call);
+        let answer =
+            reply.await.unwrap_or_else(|_| Err(CallError::Disconnected(node.node.clone())));
+        drop(guard);
         postcard::from_bytes(&answer?)
             .map_err(|error| CallError::ReplyUndecodable(error.to_string()))
     }

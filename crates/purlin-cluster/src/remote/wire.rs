@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use purlin_core::{NodeId, TraceContext};
+use purlin_net::rpc::codec::{CAST, FAILURE, REPLY, REQUEST, flags, number, put_trace, trace};
 use purlin_process::{CallError, Callee, ExitReason, MessageKind, MonitorId, ProcessId};
 use serde::{Deserialize, Serialize};
 
@@ -29,18 +30,12 @@ use serde::{Deserialize, Serialize};
 /// must be larger than this value, because up to this many consumed casts stay unreported.
 pub const RETURN_EVERY: u32 = 64;
 
-const CALL: u8 = 1;
-const CAST: u8 = 2;
-const REPLY: u8 = 3;
-const FAILURE: u8 = 4;
 const CONSUMED: u8 = 5;
 const WHEREIS: u8 = 6;
 const MONITOR: u8 = 7;
 const DEMONITOR: u8 = 8;
 const DOWN: u8 = 9;
 const GONE: u8 = 10;
-
-const FLAG_TRACE: u8 = 1;
 
 /// One message, borrowed from the bytes it came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +128,7 @@ impl<'a> Message<'a> {
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (&tag, bytes) = bytes.split_first()?;
         Some(match tag {
-            CALL => {
+            REQUEST => {
                 let (&flags, bytes) = bytes.split_first()?;
                 let (request, bytes) = number(bytes)?;
                 let (process, bytes) = number(bytes)?;
@@ -203,7 +198,7 @@ impl<'a> Message<'a> {
     pub fn write(&self, mut put: impl FnMut(&[u8])) {
         match *self {
             Self::Call { request, process, kind, remaining, trace, body } => {
-                put(&[CALL, flags(trace.as_ref())]);
+                put(&[REQUEST, flags(trace.as_ref())]);
                 put(&request.to_le_bytes());
                 put(&process.0.to_le_bytes());
                 put(&kind.0.to_le_bytes());
@@ -260,34 +255,6 @@ impl<'a> Message<'a> {
             }
         }
     }
-}
-
-fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (number, rest) = bytes.split_first_chunk()?;
-    Some((u64::from_le_bytes(*number), rest))
-}
-
-fn flags(trace: Option<&TraceContext>) -> u8 {
-    if trace.is_some() { FLAG_TRACE } else { 0 }
-}
-
-fn put_trace(put: &mut impl FnMut(&[u8]), trace: Option<&TraceContext>) {
-    if let Some(trace) = trace {
-        put(&trace.trace_id);
-        put(&trace.parent_id);
-        put(&[trace.flags]);
-    }
-}
-
-/// Flags this release does not know are ignored, so that a later one may add some.
-fn trace(flags: u8, bytes: &[u8]) -> Option<(Option<TraceContext>, &[u8])> {
-    if flags & FLAG_TRACE == 0 {
-        return Some((None, bytes));
-    }
-    let (trace_id, bytes) = bytes.split_first_chunk()?;
-    let (parent_id, bytes) = bytes.split_first_chunk()?;
-    let (&flags, bytes) = bytes.split_first()?;
-    Some((Some(TraceContext { trace_id: *trace_id, parent_id: *parent_id, flags }), bytes))
 }
 
 /// An exit reason on the wire.
@@ -439,7 +406,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(
+        fn every_message_round_trips(
             a: u64,
             b: u64,
             c: u64,
@@ -468,14 +435,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_nothing_and_never_a_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             if let Some(message) = Message::read(&bytes) {
                 drop(written(&message));
             }
         }
 
         #[test]
-        fn a_message_cut_short_is_never_read_as_another_kind(process: u64, cut in 0_usize..17) {
+        fn a_truncated_message_is_rejected(process: u64, cut in 0_usize..17) {
             let message = Message::Monitor { monitor: MonitorId(1), process: ProcessId(process) };
             let bytes = written(&message);
             prop_assert_eq!(Message::read(&bytes[..cut]), None);
@@ -483,7 +450,26 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_reaches_the_caller_as_what_it_was() {
+    fn call_messages_have_the_released_layout() {
+        let (request, process, kind, body) = (7, ProcessId(8), MessageKind(9), &b"x"[..]);
+        let [seven, eight, nine] = [7, 8, 9].map(u64::to_le_bytes);
+        let remaining = Duration::from_millis(10);
+        let call = Message::Call { request, process, kind, remaining, trace: None, body };
+        assert_eq!(
+            written(&call),
+            [&[1, 0][..], &seven, &eight, &nine, &[10, 0, 0, 0], body].concat()
+        );
+        let cast = Message::Cast { process, kind, trace: None, body };
+        assert_eq!(written(&cast), [&[2, 0][..], &eight, &nine, body].concat());
+        assert_eq!(written(&Message::Reply { request, body }), [&[3][..], &seven, body].concat());
+        assert_eq!(
+            written(&Message::Failure { request, failure: body }),
+            [&[4][..], &seven, body].concat()
+        );
+    }
+
+    #[test]
+    fn every_failure_round_trips() {
         let within = Duration::from_secs(5);
         for error in [
             CallError::NoProcess(Callee::Id(ProcessId(7))),

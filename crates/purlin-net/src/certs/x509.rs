@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use purlin_core::WallTime;
 use rcgen::{PublicKeyData as _, SigningKey as _};
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls::pki_types::{
+    CertificateDer,
+    pem::{self, PemObject as _},
+};
 use x509_cert::{
     certificate::{CertificateInner, Raw},
     der::{
@@ -20,8 +23,6 @@ use x509_cert::{
     name::Name,
     time::Time,
 };
-
-use super::pem_fault;
 
 /// A certificate parsed without profile checks, such as the length of the serial number. Every
 /// certificate that rustls accepts must be readable here too.
@@ -51,7 +52,7 @@ impl CertificateSummary {
     /// A message that describes why the certificate cannot be parsed.
     pub fn of_pem(pem: &str) -> Result<Self, String> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes())
-            .map_err(|error| pem_fault(&error).to_owned())?;
+            .map_err(|error| describe_pem_error(&error).to_owned())?;
         Self::of_der(&der)
     }
 
@@ -112,7 +113,7 @@ impl AuthorityName {
     pub(super) fn of_pem(pem: &str, key: &rcgen::KeyPair) -> Result<Self, String> {
         let mut found = 0;
         for der in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-            let certificate = parse(&der.map_err(|error| pem_fault(&error).to_owned())?)?;
+            let certificate = parse(&der.map_err(|error| describe_pem_error(&error).to_owned())?)?;
             let certificate = certificate.tbs_certificate();
             found += 1;
             let public_key = &certificate.subject_public_key_info().subject_public_key;
@@ -127,7 +128,7 @@ impl AuthorityName {
             });
         }
         Err(match found {
-            0 => "it holds no certificate in PEM form".to_owned(),
+            0 => "the file contains no PEM certificate".to_owned(),
             _ => "none of its certificates belongs to the authority's key".to_owned(),
         })
     }
@@ -151,7 +152,7 @@ impl AuthorityName {
     ) -> Result<String, String> {
         let read = |pem: &str| {
             CertificateDer::from_pem_slice(pem.as_bytes())
-                .map_err(|error| pem_fault(&error).to_owned())
+                .map_err(|error| describe_pem_error(&error).to_owned())
         };
         let owner = parse(&read(owner)?)?;
         let public_key = owner.tbs_certificate().subject_public_key_info().to_der();
@@ -188,6 +189,22 @@ pub(super) fn sign_with(
     certificate[2] = signature.and_then(|der| Any::from_der(&der)).map_err(faulty)?;
     let certificate = certificate.to_der().map_err(faulty)?;
     pem_text("CERTIFICATE", LineEnding::LF, &certificate).map_err(|error| error.to_string())
+}
+
+/// Describes a PEM error with a fixed text. The parser's own errors quote input lines, and a line
+/// of a private key must not reach a log.
+pub(crate) fn describe_pem_error(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::IllegalSectionStart { .. } => {
+            "`-----BEGIN ...-----` is not on a separate line: the file has lost its line breaks"
+        }
+        pem::Error::MissingSectionEnd { .. } => {
+            "the line `-----END ...-----` is missing: the file is truncated or has lost its line breaks"
+        }
+        pem::Error::Base64Decode(_) => "the text between BEGIN and END is not valid base64",
+        pem::Error::NoItemsFound => "the file has no PEM section of the expected type",
+        _ => "the file is not in PEM format",
+    }
 }
 
 fn parse(der: &CertificateDer<'_>) -> Result<Certificate, String> {
@@ -230,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn dates_are_formatted_in_utc() {
         let at = |seconds: u64| date(WallTime::from_millis(seconds * 1000));
         assert_eq!(at(951_782_400), "2000-02-29 00:00:00Z");
         assert_eq!(at(1_763_617_920), "2025-11-20 05:52:00Z");

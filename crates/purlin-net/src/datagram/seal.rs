@@ -22,6 +22,9 @@ use ring::{
     digest, hkdf,
 };
 
+/// The maximum datagram size on the wire: the minimum IPv6 MTU (1280) less a margin for tunnels.
+pub const DATAGRAM_BYTES_MAX: usize = 1200;
+
 const VERSION: u8 = 1;
 const TAG_BYTES: usize = 16;
 const FIXED_BYTES: usize = 30;
@@ -175,13 +178,13 @@ impl Sealer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsealError {
     /// Too short, too long, another version, or no valid name.
-    #[error("not a datagram of this version")]
+    #[error("malformed datagram or unsupported version")]
     Malformed,
     /// The packet is sealed under a key that this node does not have.
-    #[error("sealed under an unknown key")]
+    #[error("datagram is encrypted with an unknown key")]
     UnknownKey,
     /// Authentication failed: the packet is forged, corrupt, or for another cluster or receiver.
-    #[error("the seal is broken")]
+    #[error("datagram authentication failed")]
     Forged,
 }
 
@@ -230,7 +233,7 @@ impl Opener {
     /// # Errors
     /// [`UnsealError`].
     pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<Opened<'a>, UnsealError> {
-        if packet.len() > super::DATAGRAM_BYTES_MAX {
+        if packet.len() > DATAGRAM_BYTES_MAX {
             return Err(UnsealError::Malformed);
         }
         let header = Header::decode(packet).ok_or(UnsealError::Malformed)?;
@@ -326,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens_at_its_receiver() {
+    fn the_receiver_decrypts_a_sealed_datagram() {
         let mut packet = sealed(b"ping");
         let mut opener = opener(vec![key(1)]);
         let opened = opener.open(&mut packet).unwrap();
@@ -337,13 +340,17 @@ mod tests {
     }
 
     #[test]
-    fn any_of_several_keys_opens_and_a_missing_one_is_named() {
+    fn any_configured_key_decrypts() {
         assert!(opener(vec![key(2), key(1)]).open(&mut sealed(b"x")).is_ok());
+    }
+
+    #[test]
+    fn an_unknown_key_is_reported() {
         assert_eq!(opener(vec![key(2)]).open(&mut sealed(b"x")), Err(UnsealError::UnknownKey));
     }
 
     #[test]
-    fn another_cluster_receiver_or_life_does_not_open_it() {
+    fn only_the_addressed_incarnation_can_decrypt() {
         for (name, receiver) in
             [("bank", node("n2", 6)), ("shop", node("n3", 6)), ("shop", node("n2", 7))]
         {
@@ -353,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_bit_breaks_the_seal() {
+    fn every_changed_bit_fails_authentication() {
         let good = sealed(b"payload");
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
@@ -381,7 +388,7 @@ mod tests {
             0,
             &payload,
         );
-        assert_eq!(packet.len(), super::super::DATAGRAM_BYTES_MAX);
+        assert_eq!(packet.len(), DATAGRAM_BYTES_MAX);
     }
 
     proptest! {

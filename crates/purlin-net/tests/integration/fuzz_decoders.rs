@@ -3,9 +3,6 @@
 //! Runs for `PURLIN_FUZZ_SECONDS` seconds (3 unless set) from a seed that it prints;
 //! `PURLIN_FUZZ_SEED` replays a run. Inputs are random, or valid messages that were corrupted,
 //! truncated, repeated and concatenated, because random bytes alone rarely get past a header.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::time::Duration;
 
@@ -17,11 +14,12 @@ use purlin_net::{
         seal::{GossipKey, Opener, Sealer},
     },
     frame::{self, ErrorReport, FLAG_FIRST, FLAG_LAST, Frame, Kind},
-    handshake::{Answer, Confirm, Hello, Prologue, Refusal},
+    handshake::{Confirm, Hello, HelloReply, Prologue, Refusal},
     reassembly::Reassembly,
     rpc::wire::Message,
 };
-use world::{hello, node};
+
+use crate::fixture::{hello, node};
 
 const FRAME_MAX: u32 = 4096;
 const PAYLOAD_MAX: usize = 64 << 10;
@@ -90,7 +88,7 @@ impl Decoders {
             0 => message = hello(node("n1", 1)).encode(),
             1 => {
                 let refusal = Refusal { code: RefusalCode::Cluster, detail: "x".repeat(40) };
-                message = Answer::Refused(refusal).encode((1, 1));
+                message = HelloReply::Refused(refusal).encode((1, 1));
             }
             2 => message = Confirm::Go.encode((1, 1)),
             3 => message = self.sealer.seal(&node("n2", 1), rng.next_u64(), &bytes(rng, 100)),
@@ -132,7 +130,7 @@ impl Decoders {
             drop(prologue.agree((1, 2)));
             let body = input.get(12..).unwrap_or_default();
             drop(Hello::decode(prologue, body));
-            drop(Answer::decode(body));
+            drop(HelloReply::decode(body));
             drop(Confirm::decode(body));
         }
         let mut packet = input.to_vec();

@@ -1,7 +1,4 @@
 //! Tests that a peer detects a process killed by `SIGKILL` within milliseconds.
-#![expect(clippy::unwrap_used, reason = "a test that unwraps fails, as it should")]
-
-mod world;
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -10,7 +7,8 @@ use std::{
 };
 
 use purlin_net::{CallError, Cause, Method, PeerEvent, Rpc, TlsIdentity};
-use world::*;
+
+use crate::fixture::*;
 
 const HANG: Method<(), ()> = Method::new("test.hang");
 
@@ -41,9 +39,9 @@ async fn child_node() {
     std::future::pending::<()>().await;
 }
 
-struct Victim(Child);
+struct ChildGuard(Child);
 
-impl Drop for Victim {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -51,7 +49,7 @@ impl Drop for Victim {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
+async fn a_killed_process_is_detected_by_its_refused_port() {
     let dir = tempfile::tempdir().unwrap();
     let authority = authority("shop");
     authority.store(dir.path()).unwrap();
@@ -60,13 +58,13 @@ async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
         issued(&authority, node).store(&path("pem"), &path("key")).unwrap();
     }
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["child_node", "--exact", "--ignored", "--nocapture"])
+        .args(["killed::child_node", "--exact", "--ignored", "--nocapture"])
         .env(DIR, dir.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let stdout = BufReader::new(child.stdout.take().unwrap());
-    let mut victim = Victim(child);
+    let mut guard = ChildGuard(child);
     // The test harness may print on the same line, in front.
     let addr = stdout
         .lines()
@@ -89,7 +87,7 @@ async fn a_killed_process_is_down_as_refused_and_its_calls_are_unknown() {
     })
     .await;
 
-    victim.0.kill().unwrap();
+    guard.0.kill().unwrap();
     let cause = event(&mut events, "it is down", |event| match event {
         PeerEvent::Down { cause, .. } => Some(cause),
         _ => None,
