@@ -5,7 +5,12 @@ use std::fmt;
 use purlin_core::Dot;
 use serde::{Deserialize, Serialize};
 
-use crate::{CausalContext, DotMap, DotStore, Lattice, Replica, context::Dots, store::Scope};
+use crate::{
+    CausalContext, DotMap, DotStore, Lattice, Replica,
+    context::Dots,
+    mutator::Effect,
+    store::{Scope, dots_of},
+};
 
 /// A replica's full state: its dot store and its causal context.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,33 +70,22 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
         &self.context
     }
 
-    /// Applies a write as `replica` and returns the delta. `change` receives the current store and
-    /// a fresh dot, and returns the new items and the items that they replace.
-    pub(crate) fn write(
+    /// Runs a [mutator](crate::mutator) with a fresh dot of `replica` and returns the delta.
+    pub fn mutate(
         &mut self,
         replica: &R,
-        change: impl FnOnce(&S, Dot<R>) -> Change<S>,
-    ) -> Delta<R, S>
-    where
-        R: Replica,
-    {
+        mutator: impl FnOnce(&mut S, Dot<R>) -> Effect<R, S>,
+    ) -> Delta<R, S> {
         let dot = self.context.next_dot(replica);
-        let Change { store, replaced } = change(&self.store, dot.clone());
-        self.apply(store, replaced, std::iter::once(dot).collect())
+        let (store, mut context) = mutator(&mut self.store, dot.clone());
+        context.insert(dot);
+        Delta { store, context }
     }
 
-    /// Removes the items that `change` returns as replaced, without using a new dot.
-    pub(crate) fn withdraw(&mut self, change: impl FnOnce(&S) -> Change<S>) -> Delta<R, S> {
-        let Change { store, replaced } = change(&self.store);
-        self.apply(store, replaced, Dots::default())
-    }
-
-    fn apply(&mut self, store: S, replaced: S, mut context: Dots<R>) -> Delta<R, S> {
-        replaced.dots(&mut |dot| context.insert(dot.clone()));
-        let delta = Delta { store, context };
-        // The fresh dot is in our context but not yet in our store. Join with an empty context, or
-        // the dot would look deleted.
-        self.store.join(&Dots::default(), &delta.store, &delta.context, Scope::Named);
+    /// Removes `observed`, a part of the store, and returns the delta.
+    pub fn remove_observed(&mut self, observed: &S) -> Delta<R, S> {
+        let delta = Delta::removing(observed);
+        self.store.join(&self.context, &delta.store, &delta.context, Scope::Named);
         delta
     }
 
@@ -125,12 +119,6 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
     }
 }
 
-/// The items that a write adds, and the items that it replaces.
-pub(crate) struct Change<S> {
-    pub(crate) store: S,
-    pub(crate) replaced: S,
-}
-
 impl<R: Replica, S: DotStore<R>> Lattice for Causal<R, S> {
     fn join(&mut self, other: &Self) {
         self.store.join(&self.context, &other.store, &other.context, Scope::Whole);
@@ -152,6 +140,11 @@ impl<R: Replica, S: DotStore<R>> Delta<R, S> {
     /// `store` must list the keys of those dots.
     pub fn new(store: S, context: Dots<R>) -> Self {
         Self { store, context }
+    }
+
+    /// Creates the delta that removes the items of `observed`. Concurrent writes survive it.
+    pub fn removing(observed: &S) -> Self {
+        Self { store: observed.emptied(), context: dots_of(observed) }
     }
 
     /// Splits the delta into its store and its causal context.

@@ -6,7 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Causal, Delta, DotSet, DotStore, Lattice, Replica, causal::Change};
+use crate::{
+    Causal, Delta, DotSet, DotStore, Lattice, Replica,
+    mutator::{self, Switch},
+};
 
 /// A flag in which enabling wins over concurrent disabling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +19,7 @@ pub struct EwFlag<R: Replica>(Causal<R, DotSet<R>>);
 /// A flag in which disabling wins over concurrent enabling.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(serialize = "R: Serialize", deserialize = "R: Deserialize<'de>"))]
-pub struct DwFlag<R: Replica>(Causal<R, (DotSet<R>, DotSet<R>)>);
+pub struct DwFlag<R: Replica>(Causal<R, Switch<R>>);
 
 impl<R: Replica> Default for EwFlag<R> {
     fn default() -> Self {
@@ -33,15 +36,12 @@ impl<R: Replica> Default for DwFlag<R> {
 impl<R: Replica> EwFlag<R> {
     /// Enables the flag as `replica`.
     pub fn enable(&mut self, replica: &R) -> Delta<R, DotSet<R>> {
-        self.0.write(replica, |present, dot| Change {
-            store: DotSet::one(dot),
-            replaced: present.clone(),
-        })
+        self.0.mutate(replica, mutator::enable)
     }
 
     /// Disables the flag by removing the enables that this replica has seen.
     pub fn disable(&mut self) -> Delta<R, DotSet<R>> {
-        self.0.withdraw(|present| Change { store: DotSet::default(), replaced: present.clone() })
+        self.0.remove_observed(&self.0.store().clone())
     }
 
     /// Whether the flag is enabled.
@@ -58,30 +58,23 @@ impl<R: Replica> EwFlag<R> {
 
 impl<R: Replica> DwFlag<R> {
     /// Enables the flag as `replica`, replacing every change that this replica has seen.
-    pub fn enable(&mut self, replica: &R) -> Delta<R, (DotSet<R>, DotSet<R>)> {
-        self.0.write(replica, |present, dot| Change {
-            store: (DotSet::one(dot), DotSet::default()),
-            replaced: present.clone(),
-        })
+    pub fn enable(&mut self, replica: &R) -> Delta<R, Switch<R>> {
+        self.0.mutate(replica, |flag, dot| mutator::switch(flag, dot, true))
     }
 
     /// Disables the flag as `replica`. This wins over concurrent enables.
-    pub fn disable(&mut self, replica: &R) -> Delta<R, (DotSet<R>, DotSet<R>)> {
-        self.0.write(replica, |present, dot| Change {
-            store: (DotSet::default(), DotSet::one(dot)),
-            replaced: present.clone(),
-        })
+    pub fn disable(&mut self, replica: &R) -> Delta<R, Switch<R>> {
+        self.0.mutate(replica, |flag, dot| mutator::switch(flag, dot, false))
     }
 
     /// Whether the flag is enabled.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        let (enables, disables) = self.0.store();
-        !enables.is_empty() && disables.is_empty()
+        mutator::is_on(self.0.store())
     }
 
     /// Joins a delta into the flag.
-    pub fn join_delta(&mut self, delta: &Delta<R, (DotSet<R>, DotSet<R>)>) {
+    pub fn join_delta(&mut self, delta: &Delta<R, Switch<R>>) {
         self.0.join_delta(delta);
     }
 }

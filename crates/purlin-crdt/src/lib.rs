@@ -9,6 +9,7 @@
 //! - [`context`]: [`CausalContext`], exactly which updates were seen
 //! - `tree`: a copy-on-write B-tree
 //! - [`store`]: the dot stores [`DotSet`], [`DotFun`] and [`DotMap`], and their join rule
+//! - [`mutator`]: the write operations, shared by the types below and by replica sets
 //! - [`causal`]: [`Causal`] states and their [`Delta`]s
 //! - [`counter`]: [`GCounter`], [`PnCounter`], [`ResettableCounter`]
 //! - [`set`]: [`GSet`], add-wins [`OrSet`], remove-wins [`RwSet`]
@@ -31,6 +32,7 @@ pub mod context;
 pub mod counter;
 pub mod flag;
 pub mod map;
+pub mod mutator;
 pub mod register;
 pub mod set;
 pub mod store;

@@ -8,7 +8,11 @@ use std::borrow::Borrow;
 
 use purlin_core::{Dot, HlcTimestamp};
 
-use crate::{Causal, Delta, DotFun, DotMap, DotStore, Replica, causal::Change};
+use crate::{
+    Causal, Delta, DotFun, DotMap, DotStore, Dots, Replica,
+    mutator::{assign, under_key},
+    store::{Scope, dots_of},
+};
 
 /// A map from keys to any dot store, in which an update wins over a concurrent removal of its key.
 ///
@@ -24,10 +28,14 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
         key: K,
         change: impl FnOnce(&S, Dot<R>) -> (S, S),
     ) -> Delta<R, DotMap<K, S>> {
-        self.write(replica, |map, dot| {
-            let nothing = S::default();
-            let (store, replaced) = change(map.get(&key).unwrap_or(&nothing), dot);
-            Change { store: DotMap::one(key.clone(), store), replaced: DotMap::one(key, replaced) }
+        self.mutate(replica, |map, dot| {
+            let empty = S::default();
+            let (written, replaced) = change(map.get(&key).unwrap_or(&empty), dot);
+            let replaced = dots_of(&replaced);
+            // The fresh dot is already in our context. Join with an empty context, or the dot would
+            // look deleted.
+            map.join_key(&key, &Dots::default(), &written, &replaced, Scope::Named);
+            (DotMap::one(key, written), replaced)
         })
     }
 
@@ -39,15 +47,12 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
 
     /// Removes `seen`, a part of the store under `key`, such as one field of a nested map.
     pub fn remove_within(&mut self, key: K, seen: S) -> Delta<R, DotMap<K, S>> {
-        self.withdraw(|_| Change {
-            store: DotMap::one(key.clone(), seen.emptied()),
-            replaced: DotMap::one(key, seen),
-        })
+        self.remove_observed(&DotMap::one(key, seen))
     }
 
     /// Removes everything that this replica has seen, under every key.
     pub fn clear(&mut self) -> Delta<R, DotMap<K, S>> {
-        self.withdraw(|map| Change { store: map.emptied(), replaced: map.clone() })
+        self.remove_observed(&self.store().clone())
     }
 
     /// Drops the entries for which `gone` returns true, without producing a delta.
@@ -87,7 +92,9 @@ impl<R: Replica, K: Ord + Clone, V: Clone + Ord> AwLwwMap<R, K, V> {
         key: K,
         value: V,
     ) -> AwLwwDelta<R, K, V> {
-        self.0.update(replica, key, |present, dot| (DotFun::one(dot, (at, value)), present.clone()))
+        self.0.mutate(replica, |map, dot| {
+            under_key(map, key, |values| assign(values, dot, (at, value)))
+        })
     }
 
     /// Removes every value that this replica has seen under `key`.

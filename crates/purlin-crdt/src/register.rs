@@ -6,7 +6,7 @@
 use purlin_core::HlcTimestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{Causal, Delta, DotFun, Lattice, Replica, causal::Change};
+use crate::{Causal, Delta, DotFun, Lattice, Replica, mutator};
 
 /// A register in which the write with the later hybrid timestamp wins.
 ///
@@ -62,15 +62,12 @@ pub type MvRegister<R, V> = Causal<R, DotFun<R, V>>;
 impl<R: Replica, V: Clone> MvRegister<R, V> {
     /// Writes `value` as `replica`, replacing every value that this replica has seen.
     pub fn set(&mut self, replica: &R, value: V) -> Delta<R, DotFun<R, V>> {
-        self.write(replica, |present, dot| Change {
-            store: DotFun::one(dot, value),
-            replaced: present.clone(),
-        })
+        self.mutate(replica, |register, dot| mutator::assign(register, dot, value))
     }
 
     /// Removes every value that this replica has seen.
     pub fn clear(&mut self) -> Delta<R, DotFun<R, V>> {
-        self.withdraw(|present| Change { store: DotFun::default(), replaced: present.clone() })
+        self.remove_observed(&self.store().clone())
     }
 
     /// Returns the current values: none before the first write, several after concurrent writes.

@@ -9,7 +9,8 @@ use std::{borrow::Borrow, collections::BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Causal, CausalContext, Delta, DotMap, DotSet, DotStore, Knows, Lattice, Replica, causal::Change,
+    Causal, CausalContext, Delta, DotMap, DotSet, DotStore, Knows, Lattice, Replica,
+    mutator::{self, Switch, is_on, under_key},
 };
 
 /// A set that only grows.
@@ -59,10 +60,7 @@ pub type OrSet<R, E> = Causal<R, DotMap<E, DotSet<R>>>;
 impl<R: Replica, E: Ord + Clone> OrSet<R, E> {
     /// Adds `element` as `replica`.
     pub fn insert(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, DotSet<R>>> {
-        self.write(replica, |set, dot| Change {
-            replaced: DotMap::one(element.clone(), set.get(&element).cloned().unwrap_or_default()),
-            store: DotMap::one(element, DotSet::one(dot)),
-        })
+        self.mutate(replica, |set, dot| under_key(set, element, |adds| mutator::enable(adds, dot)))
     }
 
     /// Removes every add of `element` that this replica has seen. Concurrent adds survive.
@@ -84,9 +82,6 @@ impl<R: Replica, E: Ord + Clone> OrSet<R, E> {
     }
 }
 
-/// The state of a remove-wins element: the dots of its adds and the dots of its removes.
-type AddsRemoves<R> = (DotSet<R>, DotSet<R>);
-
 /// A set in which a remove wins over a concurrent add.
 ///
 /// This requires a tombstone of one dot per removed element. [`RwSet::prune`] drops it once every
@@ -96,7 +91,7 @@ type AddsRemoves<R> = (DotSet<R>, DotSet<R>);
     serialize = "R: Serialize, E: Serialize",
     deserialize = "R: Deserialize<'de>, E: Deserialize<'de>"
 ))]
-pub struct RwSet<R: Replica, E: Ord>(Causal<R, DotMap<E, AddsRemoves<R>>>);
+pub struct RwSet<R: Replica, E: Ord>(Causal<R, DotMap<E, Switch<R>>>);
 
 impl<R: Replica, E: Ord> Default for RwSet<R, E> {
     fn default() -> Self {
@@ -106,24 +101,18 @@ impl<R: Replica, E: Ord> Default for RwSet<R, E> {
 
 impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
     /// Adds `element` as `replica`.
-    pub fn insert(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, AddsRemoves<R>>> {
-        self.mark(replica, element, |dot| (dot, DotSet::default()))
+    pub fn insert(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, Switch<R>>> {
+        self.mark(replica, element, true)
     }
 
     /// Removes `element` as `replica`. The removal wins over concurrent adds.
-    pub fn remove(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, AddsRemoves<R>>> {
-        self.mark(replica, element, |dot| (DotSet::default(), dot))
+    pub fn remove(&mut self, replica: &R, element: E) -> Delta<R, DotMap<E, Switch<R>>> {
+        self.mark(replica, element, false)
     }
 
-    fn mark(
-        &mut self,
-        replica: &R,
-        element: E,
-        marks: impl FnOnce(DotSet<R>) -> AddsRemoves<R>,
-    ) -> Delta<R, DotMap<E, AddsRemoves<R>>> {
-        self.0.write(replica, |set, dot| Change {
-            replaced: DotMap::one(element.clone(), set.get(&element).cloned().unwrap_or_default()),
-            store: DotMap::one(element, marks(DotSet::one(dot))),
+    fn mark(&mut self, replica: &R, element: E, is_added: bool) -> Delta<R, DotMap<E, Switch<R>>> {
+        self.0.mutate(replica, |set, dot| {
+            under_key(set, element, |marks| mutator::switch(marks, dot, is_added))
         })
     }
 
@@ -132,16 +121,16 @@ impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
     where
         E: Borrow<Q>,
     {
-        self.0.store().get(element).is_some_and(is_in)
+        self.0.store().get(element).is_some_and(is_on)
     }
 
     /// The elements, in order.
     pub fn iter(&self) -> impl Iterator<Item = &E> {
-        self.0.store().iter().filter(|(_, marks)| is_in(marks)).map(|(element, _)| element)
+        self.0.store().iter().filter(|(_, marks)| is_on(marks)).map(|(element, _)| element)
     }
 
     /// Joins a delta into the set.
-    pub fn join_delta(&mut self, delta: &Delta<R, DotMap<E, AddsRemoves<R>>>) {
+    pub fn join_delta(&mut self, delta: &Delta<R, DotMap<E, Switch<R>>>) {
         self.0.join_delta(delta);
     }
 
@@ -158,10 +147,6 @@ impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
     pub fn context(&self) -> &CausalContext<R> {
         self.0.context()
     }
-}
-
-fn is_in<R: Replica>((adds, removes): &AddsRemoves<R>) -> bool {
-    !adds.is_empty() && removes.is_empty()
 }
 
 impl<R: Replica, E: Ord + Clone> Lattice for RwSet<R, E> {

@@ -76,7 +76,8 @@ pub trait DotStore<R: Replica>: Default + Clone {
     fn emptied(&self) -> Self;
 }
 
-fn dots_of<R: Replica>(store: &impl DotStore<R>) -> Dots<R> {
+/// Returns all dots in `store`.
+pub fn dots_of<R: Replica>(store: &impl DotStore<R>) -> Dots<R> {
     let mut dots = Dots::default();
     store.dots(&mut |dot| dots.insert(dot.clone()));
     dots

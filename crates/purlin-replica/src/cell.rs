@@ -5,8 +5,13 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 use bytes::Bytes;
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{
-    DotFun, DotMap, DotSet, DotStore, Dots, Knows, TextStore,
-    store::{Moved, Scope, Sum},
+    DotFun, DotMap, DotSet, DotStore, Knows, TextStore,
+    mutator::{
+        self, Switch,
+        counter::{self, Accounts},
+        nested::NestedMap,
+    },
+    store::{Moved, Scope, Sum, dots_of},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -204,7 +209,7 @@ kinds! {
     /// A grow-only counter.
     GrowCounter = "grow_counter", grow_counter: DotFun<NodeTag, u64>;
     /// A counter that can be reset to zero. Concurrent increments survive the reset.
-    ResettableCounter = "resettable_counter", resettable_counter: DotMap<Account, Tallies>;
+    ResettableCounter = "resettable_counter", resettable_counter: Accounts<NodeTag>;
     /// A grow-only set. Each element is stored under its own key.
     GrowSet = "grow_set";
     /// A set in which a remove wins over a concurrent add. Each element is stored under its own
@@ -213,9 +218,9 @@ kinds! {
     /// A switch in which enabling wins over concurrent disabling.
     EnableWins = "enable_wins", enable_wins: DotSet<NodeTag>;
     /// A switch in which disabling wins over concurrent enabling.
-    DisableWins = "disable_wins", disable_wins: (DotSet<NodeTag>, DotSet<NodeTag>);
+    DisableWins = "disable_wins", disable_wins: Switch<NodeTag>;
     /// Nested maps. An update wins over a concurrent remove of any enclosing map.
-    NestedMap = "nested_map", nested_map: DotMap<Path, DotFun<NodeTag, Written>>;
+    NestedMap = "nested_map", nested_map: NestedMap<NodeTag, Bytes, Written>;
     /// Text that can be edited concurrently.
     Text = "text", text: TextStore<NodeTag>;
 }
@@ -262,17 +267,6 @@ impl Wins {
 
 /// The location of a value in a nested map, starting with the key in the outermost map.
 pub type Path = Vec<Bytes>;
-
-/// Identifies one incarnation's contribution to a resettable counter by its first dot. After its
-/// contribution is removed, an incarnation starts a new account, which resets of the old account
-/// cannot affect.
-pub(crate) type Account = (NodeTag, u64);
-
-/// An account's totals, and the totals that a reset has observed. Both only grow.
-pub(crate) type Tallies = (DotFun<NodeTag, Tally>, DotFun<NodeTag, Tally>);
-
-/// The sum of increments and the sum of decrements.
-pub(crate) type Tally = (u64, u64);
 
 impl Parts {
     /// Converts the parts to a cell in canonical form.
@@ -497,11 +491,7 @@ impl Cell {
     /// The counter's value; wide enough not to overflow.
     #[must_use]
     pub fn count(&self) -> i128 {
-        self.counts().map(i128::from).sum()
-    }
-
-    fn counts(&self) -> impl Iterator<Item = i64> {
-        self.parts().into_iter().flat_map(|parts| latest_of_each(&parts.counter)).copied()
+        self.parts().map_or(0, |parts| counter::counts(&parts.counter).map(i128::from).sum())
     }
 
     /// The set's elements, in order.
@@ -531,30 +521,22 @@ impl Cell {
     /// Returns the value of the grow-only counter.
     #[must_use]
     pub fn grown(&self) -> u128 {
-        let counts = self.parts().into_iter().flat_map(|parts| latest_of_each(&parts.grow_counter));
-        counts.map(|&count| u128::from(count)).sum()
+        self.parts().map_or(0, |parts| counter::counts(&parts.grow_counter).map(u128::from).sum())
     }
 
     /// The value of the resettable counter: what was added since the last reset, net.
     #[must_use]
     pub fn since_reset(&self) -> i128 {
-        let accounts = self.parts().into_iter().flat_map(|parts| parts.resettable_counter.iter());
-        accounts
-            .map(|(_, tallies)| {
-                let (total, seen) = totals(tallies);
-                i128::from(total.0 - seen.0) - i128::from(total.1 - seen.1)
-            })
-            .sum()
+        self.parts().map_or(0, |parts| counter::since_reset(&parts.resettable_counter))
     }
 
     /// Whether the switch of that kind is on. A switch that was never written is off.
     #[must_use]
     pub fn is_on(&self, wins: Wins) -> bool {
         let Some(parts) = self.parts() else { return false };
-        let (enables, disables) = &parts.disable_wins;
         match wins {
             Wins::Enabling => !DotStore::is_empty(&parts.enable_wins),
-            Wins::Disabling => !DotStore::is_empty(enables) && DotStore::is_empty(disables),
+            Wins::Disabling => mutator::is_on(&parts.disable_wins),
         }
     }
 
@@ -672,12 +654,6 @@ impl Cell {
     }
 }
 
-fn dots_of(parts: &Parts) -> Dots<NodeTag> {
-    let mut dots = Dots::default();
-    parts.dots(&mut |dot| dots.insert(*dot));
-    dots
-}
-
 type Values<K> = DotMap<K, DotFun<NodeTag, Written>>;
 
 fn changed_in<K: Ord + Clone>(before: &Values<K>, now: &Values<K>) -> Vec<(K, Option<Written>)> {
@@ -704,28 +680,4 @@ fn sums(parts: &Parts) -> [Sum; 2] {
         parts.map.sum(|field, written| sum(field.len(), written)),
         parts.nested_map.sum(|path, written| sum(path.iter().map(Bytes::len).sum(), written)),
     ]
-}
-
-/// Returns each incarnation's latest count, which includes its earlier counts. An earlier count can
-/// still be present if the latest arrived by another route, ahead of the writes between the two.
-fn latest_of_each<V>(numbers: &DotFun<NodeTag, V>) -> impl Iterator<Item = &V> {
-    let mut numbers = numbers.iter().peekable();
-    std::iter::from_fn(move || {
-        loop {
-            let (dot, number) = numbers.next()?;
-            if numbers.peek().is_none_or(|(next, _)| next.node != dot.node) {
-                return Some(number);
-            }
-        }
-    })
-}
-
-/// Returns an account's total and the part of it that a reset has observed. If a reset arrives
-/// before the increments that it observed, the total is raised to match it.
-pub(crate) fn totals((total, seen): &Tallies) -> (Tally, Tally) {
-    let most = |of: &DotFun<NodeTag, Tally>| {
-        of.values().fold((0, 0), |most: Tally, &(up, down)| (most.0.max(up), most.1.max(down)))
-    };
-    let (total, seen) = (most(total), most(seen));
-    ((total.0.max(seen.0), total.1.max(seen.1)), seen)
 }

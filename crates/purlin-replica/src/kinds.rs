@@ -3,21 +3,22 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use purlin_core::{HlcTimestamp, hlc::NodeTag};
-use purlin_crdt::{DotFun, DotMap, DotSet, DotStore, Dots, Lattice as _, TextStore};
+use purlin_core::HlcTimestamp;
+use purlin_crdt::{
+    Dots, Lattice as _, TextStore,
+    mutator::{
+        self,
+        counter::{self, Accounts, Addition},
+        nested,
+    },
+};
 
 use crate::{
-    cell::{Account, Cell, Kind, Parts, Path, Tallies, Tally, Wins, Written, totals},
+    cell::{Cell, Kind, Parts, Path, Wins, Written},
     replica::{ReplicaSet, StateError},
     slot::{KEY_BYTES_MAX, Slot},
     store::{PATH_KEYS_MAX, Store, Update, VALUE_BYTES_MAX, WriteError},
 };
-
-fn dots_of(store: &impl DotStore<NodeTag>) -> Dots<NodeTag> {
-    let mut dots = Dots::default();
-    store.dots(&mut |dot| dots.insert(*dot));
-    dots
-}
 
 fn overflow(count: u64, by: i64) -> WriteError {
     WriteError::Overflow { count: i64::try_from(count).unwrap_or(i64::MAX), by }
@@ -31,18 +32,17 @@ impl Store {
     pub fn grow(&mut self, slot: Slot, by: u64) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::GrowCounter, 0)?;
         let me = self.me();
-        let counts = self.get(&slot).and_then(Cell::parts).map(|parts| &parts.grow_counter);
-        let own = counts.and_then(|counts| counts.iter().find(|(dot, _)| dot.node == me));
-        let count = own.map_or(0, |(_, &count)| count);
+        let count =
+            self.parts(&slot).map_or(0, |parts| counter::own_count(&parts.grow_counter, &me));
         // Limit each incarnation's count to `i64`, so that sums have the same range as other
         // counters.
         let sum = count.checked_add(by).filter(|&sum| i64::try_from(sum).is_ok());
         let sum = sum.ok_or_else(|| overflow(count, i64::try_from(by).unwrap_or(i64::MAX)))?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| it.grow_counter.replace_own(dot, sum));
-            let grow_counter = DotFun::one(dot, sum);
-            (Cell::of(Parts { grow_counter, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.grow_counter,
+            |counts, dot| counter::set_count(counts, dot, sum),
+        ))
     }
 
     /// Adds to a counter that can be reset.
@@ -51,24 +51,14 @@ impl Store {
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn add_resettable(&mut self, slot: Slot, by: i64) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::ResettableCounter, 0)?;
-        let me = self.me();
-        let accounts = self.get(&slot).and_then(Cell::parts).map(|parts| &parts.resettable_counter);
-        let own = accounts.and_then(|accounts| {
-            accounts.iter().find(|(account, it)| account.0 == me && !DotStore::is_empty(&it.0))
-        });
-        let account = own.map(|(account, _)| *account);
-        let (mut total, _) = own.map_or_else(Default::default, |(_, it)| totals(it));
-        let side = if by < 0 { &mut total.1 } else { &mut total.0 };
-        let sum = side.checked_add(by.unsigned_abs()).filter(|&sum| i64::try_from(sum).is_ok());
-        *side = sum.ok_or_else(|| overflow(*side, by))?;
-        Ok(self.write(slot, |present, dot| {
-            let account: Account = account.unwrap_or((me, dot.counter));
-            let replaced =
-                present.edit(|it| it.resettable_counter.entry(account).0.replace(dot, total));
-            let tallies: Tallies = (DotFun::one(dot, total), DotFun::default());
-            let resettable_counter = DotMap::one(account, tallies);
-            (Cell::of(Parts { resettable_counter, ..Parts::default() }), replaced)
-        }))
+        let empty = Accounts::default();
+        let accounts = self.parts(&slot).map_or(&empty, |parts| &parts.resettable_counter);
+        let addition = Addition::new(accounts, &self.me(), by).map_err(|sum| overflow(sum, by))?;
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.resettable_counter,
+            |accounts, dot| addition.apply(accounts, dot),
+        ))
     }
 
     /// Resets a counter by cancelling the changes observed on this replica. Concurrent changes
@@ -78,27 +68,11 @@ impl Store {
     /// [`WriteError::WrongKind`].
     pub fn reset(&mut self, slot: Slot) -> Result<Option<Update>, WriteError> {
         self.writable(&slot, Kind::ResettableCounter, 0)?;
-        let seen: Vec<(Account, Tally)> = match self.get(&slot).and_then(Cell::parts) {
-            None => return Ok(None),
-            Some(parts) => {
-                let accounts = parts.resettable_counter.iter();
-                accounts.map(|(account, it)| (*account, totals(it).0)).collect()
-            }
-        };
-        Ok(Some(self.write(slot, |present, dot| {
-            let mut replaced = Dots::default();
-            present.edit(|it| {
-                for &(account, total) in &seen {
-                    let (_, baseline) = it.resettable_counter.entry(account);
-                    replaced.join(&baseline.replace(dot, total));
-                }
-            });
-            let baseline = |(account, total): (Account, Tally)| {
-                (account, (DotFun::default(), DotFun::one(dot, total)))
-            };
-            let resettable_counter = seen.into_iter().map(baseline).collect();
-            (Cell::of(Parts { resettable_counter, ..Parts::default() }), replaced)
-        })))
+        if self.parts(&slot).is_none() {
+            return Ok(None);
+        }
+        let reset = |accounts: &mut _, dot| counter::reset(accounts, &dot);
+        Ok(Some(self.mutate(slot, |parts| &mut parts.resettable_counter, reset)))
     }
 
     /// Turns a switch on or off. Returns `None` when disabling an enable-wins switch that is
@@ -113,21 +87,12 @@ impl Store {
         on: bool,
     ) -> Result<Option<Update>, WriteError> {
         self.writable(&slot, wins.kind(), 0)?;
-        let mut parts = Parts::default();
-        match wins {
-            Wins::Enabling if !on => self.remove_kind(&slot, Kind::EnableWins),
-            Wins::Enabling => Ok(Some(self.write(slot, |present, dot| {
-                parts.enable_wins = DotSet::one(dot);
-                (Cell::of(parts), present.edit(|it| it.enable_wins.replace(dot)))
-            }))),
-            Wins::Disabling => Ok(Some(self.write(slot, |present, dot| {
-                let (it, nothing) = (DotSet::one(dot), DotSet::default());
-                parts.disable_wins = if on { (it, nothing) } else { (nothing, it) };
-                let now = parts.disable_wins.clone();
-                let replaced = present.edit(|it| std::mem::replace(&mut it.disable_wins, now));
-                (Cell::of(parts), dots_of(&replaced))
-            }))),
-        }
+        let switch = |switch: &mut _, dot| mutator::switch(switch, dot, on);
+        Ok(Some(match wins {
+            Wins::Enabling if !on => return self.remove_kind(&slot, Kind::EnableWins),
+            Wins::Enabling => self.mutate(slot, |parts| &mut parts.enable_wins, mutator::enable),
+            Wins::Disabling => self.mutate(slot, |parts| &mut parts.disable_wins, switch),
+        }))
     }
 
     /// Writes the value at `path` of a nested map. Replaces the observed value or map at `path` and
@@ -149,28 +114,18 @@ impl Store {
             && let Some(parts) = self.get(&slot).and_then(Cell::parts)
         {
             // Replaced values do not count towards the limit.
-            let mut nested_map = seen_on(&parts.nested_map, &path, true);
+            let mut nested_map = nested::displaced_by(&parts.nested_map, &path);
             if let Some(present) = parts.nested_map.get(&path) {
                 nested_map.set(path.clone(), present.clone());
             }
             bytes -= Cell::of(Parts { nested_map, ..Parts::default() }).bytes();
         }
         self.writable(&slot, Kind::NestedMap, bytes)?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| {
-                let replaced = seen_on(&it.nested_map, &path, true);
-                let mut dots = dots_of(&replaced);
-                for (at, _) in replaced.iter() {
-                    it.nested_map.remove(at);
-                }
-                dots.join(&it.nested_map.entry(path.clone()).replace(dot, written.clone()));
-                (dots, replaced)
-            });
-            let (dots, replaced) = replaced;
-            let mut nested_map: DotMap<Path, _> = DotStore::<NodeTag>::emptied(&replaced);
-            nested_map.set(path, DotFun::one(dot, written));
-            (Cell::of(Parts { nested_map, ..Parts::default() }), dots)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.nested_map,
+            |map, dot| nested::put(map, dot, path, written),
+        ))
     }
 
     /// Removes the observed value or map at `path` of a nested map. Returns `None` if there is
@@ -182,7 +137,7 @@ impl Store {
         check_path(path)?;
         self.writable(slot, Kind::NestedMap, 0)?;
         let Some(parts) = self.get(slot).and_then(Cell::parts) else { return Ok(None) };
-        let nested_map = seen_on(&parts.nested_map, path, false);
+        let nested_map = nested::subtree(&parts.nested_map, path);
         if nested_map.is_empty() {
             return Ok(None);
         }
@@ -266,7 +221,7 @@ impl Splice {
     }
 }
 
-fn check_path(path: &Path) -> Result<(), WriteError> {
+pub(crate) fn check_path(path: &Path) -> Result<(), WriteError> {
     let (keys, bytes) = (path.len(), path.iter().map(Bytes::len).sum());
     let fits = (1..=PATH_KEYS_MAX).contains(&keys) && bytes <= KEY_BYTES_MAX;
     if fits && !path.iter().any(Bytes::is_empty) {
@@ -274,21 +229,6 @@ fn check_path(path: &Path) -> Result<(), WriteError> {
     } else {
         Err(WriteError::Path { keys, bytes })
     }
-}
-
-type Nested = DotMap<Path, DotFun<NodeTag, Written>>;
-
-/// Returns the values at and below `path`. With `on_the_way`, also includes values at ancestors of
-/// `path`, but excludes the value at `path` itself, which the caller replaces.
-fn seen_on(map: &Nested, path: &Path, on_the_way: bool) -> Nested {
-    let below = map.range(std::ops::Bound::Included(path), std::ops::Bound::Unbounded);
-    let below = below.take_while(|(at, _)| at.starts_with(path));
-    let below = below.filter(|(at, _)| !on_the_way || at.len() > path.len());
-    let above = (1..path.len()).filter(|_| on_the_way).filter_map(|keys| {
-        let at: Path = path[..keys].to_vec();
-        map.get(&at).map(|kept| (at, kept.clone()))
-    });
-    above.chain(below.map(|(at, kept)| (at.clone(), kept.clone()))).collect()
 }
 
 /// Kinds beyond registers, sets and maps.

@@ -12,6 +12,7 @@
 //! - [`log`], [`digest`], [`wire`], [`sync`]: the replication protocol, without I/O
 //! - [`journal`]: the records that a durable replica persists
 //! - [`replica`]: [`ReplicaSet`], the I/O shell: channels, time, disk, readers
+//! - [`follower`]: keeps derived state up to date; [`ExportedEntry`]: backups
 //! - [`index`]: a hash index with lock-free reads
 //! - [`collection`]: named maps and sets of any size, and a catalogue of names
 //! - [`flag`], [`flags`]: feature flag definitions and their replicated storage
@@ -20,8 +21,10 @@ pub mod cell;
 pub mod collection;
 pub mod digest;
 mod expiry;
+mod export;
 pub mod flag;
 pub mod flags;
+pub mod follower;
 pub mod index;
 pub mod interest;
 pub mod journal;
@@ -39,7 +42,9 @@ pub mod wire;
 
 pub use cell::{Cell, Kind, Path, UnknownKind, Wins, Written};
 pub use collection::{Map, NamedState, Set};
-pub use flags::Flags;
+pub use export::ExportedEntry;
+pub use flag::{Asker, Evaluation, Flag, FlagError, Rollout, Rule};
+pub use flags::{Flags, FlagsError, Reason};
 pub use interest::{Interest, InterestError};
 pub use journal::JournalConfig;
 pub use kinds::Splice;

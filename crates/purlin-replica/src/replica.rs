@@ -409,6 +409,27 @@ impl ReplicaSet {
         self.inner.view.scan(prefix, after, limit, self.inner.clock.wall())
     }
 
+    /// Iterates over all entries whose keys begin with `prefix`, in key order. It reads one page of
+    /// [`ReplicaSet::scan`] at a time.
+    pub fn entries<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (Bytes, Cell)> + 'a {
+        const PAGE: usize = 256;
+        let pages = std::iter::successors(Some(self.scan(prefix, None, PAGE)), move |page| {
+            let (last, _) = page.get(PAGE - 1)?;
+            Some(self.scan(prefix, Some(last), PAGE))
+        });
+        pages.flatten()
+    }
+
+    /// Returns all entries at one point in time, including expired ones that are not yet removed.
+    pub(crate) fn snapshot(&self) -> Vec<(Slot, Cell)> {
+        let sync = self.inner.sync.lock();
+        sync.store().iter().map(|(slot, cell)| (slot.clone(), cell.clone())).collect()
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        &*self.inner.clock
+    }
+
     /// Whether the set is persisted to disk.
     #[must_use]
     pub fn is_durable(&self) -> bool {
@@ -1246,7 +1267,7 @@ async fn keep_time(inner: Weak<Inner>) {
     }
 }
 
-fn nanos(at: Instant) -> u64 {
+pub(crate) fn nanos(at: Instant) -> u64 {
     u64::try_from(at.since_start().as_nanos()).unwrap_or(u64::MAX)
 }
 

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{
-    CausalContext, Delta, DotFun, DotMap, DotSet, DotStore, Dots, Knows, TextError,
-    store::{Moved, Scope},
+    CausalContext, Delta, DotMap, DotStore, Dots, Knows, TextError,
+    mutator::{self, Effect, assign, counter, under_key},
+    store::{Moved, Scope, dots_of},
 };
 use purlin_ring::key_hash;
 
@@ -65,8 +66,7 @@ pub struct Put {
 
 impl From<Put> for Update {
     fn from(put: Put) -> Self {
-        let mut context = Dots::default();
-        put.replaced.dots(&mut |dot| context.insert(*dot));
+        let mut context = dots_of(&put.replaced);
         context.insert(put.dot);
         Self::new(Entries::one(put.slot, put.cell), context)
     }
@@ -329,17 +329,28 @@ impl Store {
         }
     }
 
-    /// Changes the entry in place. `change` returns the delta's cell and the dots that it replaced.
-    pub(crate) fn write(
-        &mut self,
-        slot: Slot,
-        change: impl FnOnce(&mut Cell, Dot<NodeTag>) -> (Cell, Dots<NodeTag>),
-    ) -> Update {
-        self.write_with(1, slot, change)
+    /// Returns the parts of the cell under `slot`, unless it is empty or a single register write.
+    pub(crate) fn parts(&self, slot: &Slot) -> Option<&Parts> {
+        self.get(slot)?.parts()
     }
 
-    /// Like [`Store::write`], for a change that needs `count` consecutive dots. `change` receives
-    /// the first and must store all of them.
+    /// Runs `mutator` on one part of the entry under `slot`, without checking the entry's kind.
+    pub(crate) fn mutate<S>(
+        &mut self,
+        slot: Slot,
+        part: impl Fn(&mut Parts) -> &mut S,
+        mutator: impl FnOnce(&mut S, Dot<NodeTag>) -> Effect<NodeTag, S>,
+    ) -> Update {
+        self.write_with(1, slot, |cell, dot| {
+            let (written, replaced) = cell.edit(|parts| mutator(part(parts), dot));
+            let mut delta = Parts::default();
+            *part(&mut delta) = written;
+            (Cell::of(delta), replaced)
+        })
+    }
+
+    /// Changes the entry in place with `count` consecutive dots. `change` receives the first dot,
+    /// must store all of them, and returns the delta's cell and the replaced dots.
     pub(crate) fn write_with(
         &mut self,
         count: u64,
@@ -459,11 +470,11 @@ impl Store {
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn set_value(&mut self, slot: Slot, value: Bytes) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::MultiValue, value.len())?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| it.multi_value.replace(dot, value.clone()));
-            let multi_value = DotFun::one(dot, value);
-            (Cell::of(Parts { multi_value, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.multi_value,
+            |values, dot| assign(values, dot, value),
+        ))
     }
 
     /// Adds to a counter.
@@ -472,16 +483,14 @@ impl Store {
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn add(&mut self, slot: Slot, by: i64) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::Counter, 0)?;
-        let me = self.me;
-        let count = self.get(&slot).map_or(0, |cell| own_count(cell, me));
+        let count =
+            self.parts(&slot).map_or(0, |parts| counter::own_count(&parts.counter, &self.me));
         let sum = count.checked_add(by).ok_or(WriteError::Overflow { count, by })?;
-        Ok(self.write(slot, |present, dot| {
-            // One dot per incarnation is enough, because the new count includes its earlier
-            // increments.
-            let replaced = present.edit(|it| it.counter.replace_own(dot, sum));
-            let counter = DotFun::one(dot, sum);
-            (Cell::of(Parts { counter, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.counter,
+            |counts, dot| counter::set_count(counts, dot, sum),
+        ))
     }
 
     /// Adds an element to a set.
@@ -490,11 +499,11 @@ impl Store {
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn insert(&mut self, slot: Slot, element: Bytes) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::Set, element.len())?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| it.set.entry(element.clone()).replace(dot));
-            let set = DotMap::one(element, DotSet::one(dot));
-            (Cell::of(Parts { set, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.set,
+            |set, dot| under_key(set, element, |adds| mutator::enable(adds, dot)),
+        ))
     }
 
     /// Writes a field of a map.
@@ -508,12 +517,11 @@ impl Store {
         written: Written,
     ) -> Result<Update, WriteError> {
         self.writable(&slot, Kind::Map, field.len().max(written.value.len()))?;
-        Ok(self.write(slot, |present, dot| {
-            let put = written.clone();
-            let replaced = present.edit(|it| it.map.entry(field.clone()).replace(dot, put));
-            let map = DotMap::one(field, DotFun::one(dot, written));
-            (Cell::of(Parts { map, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.map,
+            |map, dot| under_key(map, field, |values| assign(values, dot, written)),
+        ))
     }
 
     /// Removes everything seen under `slot`, whatever its kind. `None` when there is nothing.
@@ -576,9 +584,8 @@ impl Store {
     }
 
     pub(crate) fn withdraw(&mut self, slot: &Slot, seen: Cell) -> Update {
-        let mut dots = Dots::default();
-        seen.dots(&mut |dot| dots.insert(*dot));
-        let update = Update::new(Entries::one(slot.clone(), seen.emptied()), dots);
+        let (emptied, dots) = Delta::removing(&seen).into_inner();
+        let update = Update::new(Entries::one(slot.clone(), emptied), dots);
         drop(self.join(&update));
         update
     }
@@ -739,9 +746,7 @@ fn each_dot_once(cell: &Cell, mut visit: impl FnMut(&Dot<NodeTag>)) {
     if let Some((dot, _)) = cell.as_one() {
         visit(&dot);
     } else {
-        let mut dots = Dots::default();
-        cell.dots(&mut |dot| dots.insert(*dot));
-        dots.iter().for_each(|dot| visit(&dot));
+        dots_of(cell).iter().for_each(|dot| visit(&dot));
     }
 }
 
@@ -752,9 +757,4 @@ fn forget_dot(alive: &mut BTreeMap<NodeTag, u64>, life: NodeTag) {
             alive.remove(&life);
         }
     }
-}
-
-fn own_count(cell: &Cell, me: NodeTag) -> i64 {
-    let counts = cell.parts().into_iter().flat_map(|parts| parts.counter.iter());
-    counts.into_iter().find(|(dot, _)| dot.node == me).map_or(0, |(_, &count)| count)
 }

@@ -1,0 +1,213 @@
+//! Export and import of a replica's contents, for backups.
+//!
+//! An export holds values, not dots. An import therefore consists of ordinary local writes, and
+//! works in a new cluster even if its nodes reuse the old names and incarnations.
+
+use bytes::Bytes;
+use purlin_core::{HlcTimestamp, WallTime};
+use purlin_crdt::{
+    DotFun, DotStore as _, Dots, TextError,
+    mutator::{
+        self, assign,
+        counter::{Accounts, Addition, set_count},
+        under_key,
+    },
+    store::Scope,
+    text::TEXT_BYTES_MAX,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    cell::{Cell, Kind, Path, Wins, Written},
+    kinds::check_path,
+    replica::{ReplicaSet, StateError},
+    slot::Slot,
+    store::{Store, Update, VALUE_BYTES_MAX, WriteError},
+};
+
+/// The value of one key, in a form that any cluster can import.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedEntry {
+    /// The key.
+    pub key: Bytes,
+    items: Vec<Item>,
+}
+
+/// One write of an import. Backups store this type, so only append variants.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Item {
+    Text(String),
+    Register(Bytes, Option<WallTime>),
+    MultiValue(Bytes),
+    Counter(i128),
+    Element(Bytes),
+    Field(Bytes, Bytes),
+    GrowCounter(u128),
+    ResettableCounter(i128),
+    EnableWins,
+    DisableWins(bool),
+    Nested(Path, Bytes),
+}
+
+impl ReplicaSet {
+    /// Returns all unexpired entries of this replica at one point in time, in key order.
+    ///
+    /// Writers wait while the entries are listed. Readers do not.
+    #[must_use]
+    pub fn export(&self) -> Vec<ExportedEntry> {
+        let now = self.clock().wall();
+        let entries = self.snapshot().into_iter().map(|(slot, cell)| ExportedEntry {
+            key: Bytes::copy_from_slice(slot.key()),
+            items: items_of(&cell),
+        });
+        let mut entries: Vec<_> = entries.filter(|entry| !entry.is_expired(now)).collect();
+        entries.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        entries
+    }
+
+    /// Replaces the value of the entry's key. Returns `false` and changes nothing if the entry has
+    /// expired. Values get new versions and keep their expiry times.
+    ///
+    /// # Errors
+    /// [`StateError`]. A value that one node could not have written, such as a counter beyond 64
+    /// bits or a text beyond 1 MiB, is refused without a change. After other errors the key may be
+    /// partly imported. Repeating the import on the same node is safe.
+    pub fn import(&self, entry: &ExportedEntry) -> Result<bool, StateError> {
+        if entry.is_expired(self.clock().wall()) {
+            return Ok(false);
+        }
+        entry.items.iter().try_for_each(Item::check)?;
+        let at = self.stamp(Bytes::new(), None)?.at;
+        // A register replaces another in one write, so readers never find the key missing.
+        if !matches!(entry.items[..], [Item::Register(..)])
+            || self.kinds(&entry.key) != [Kind::Register]
+        {
+            self.remove(entry.key.clone())?;
+        }
+        for item in &entry.items {
+            self.write(entry.key.clone(), |store, slot| item.clone().write(store, slot, at))?;
+        }
+        Ok(true)
+    }
+}
+
+impl ExportedEntry {
+    fn is_expired(&self, now: WallTime) -> bool {
+        self.items.iter().any(|item| matches!(item, Item::Register(_, Some(at)) if *at <= now))
+    }
+}
+
+fn items_of(cell: &Cell) -> Vec<Item> {
+    let mut items = Vec::new();
+    for kind in cell.kinds() {
+        match kind {
+            // Text is imported first, because its write refuses a key that holds another kind.
+            Kind::Text => items
+                .insert(0, Item::Text(cell.text().map(ToString::to_string).unwrap_or_default())),
+            Kind::Register => {
+                items.extend(cell.register().map(|it| Item::Register(it.value.clone(), it.expires)))
+            }
+            Kind::MultiValue => items.extend(cell.values().cloned().map(Item::MultiValue)),
+            Kind::Counter => items.push(Item::Counter(cell.count())),
+            Kind::Set => items.extend(cell.elements().cloned().map(Item::Element)),
+            Kind::Map => items.extend(
+                cell.fields().map(|(field, it)| Item::Field(field.clone(), it.value.clone())),
+            ),
+            Kind::GrowCounter => items.push(Item::GrowCounter(cell.grown())),
+            Kind::ResettableCounter => items.push(Item::ResettableCounter(cell.since_reset())),
+            Kind::EnableWins => items.push(Item::EnableWins),
+            Kind::DisableWins => items.push(Item::DisableWins(cell.is_on(Wins::Disabling))),
+            Kind::NestedMap => items.extend(
+                cell.leaves().map(|(path, it)| Item::Nested(path.clone(), it.value.clone())),
+            ),
+            // Each element of these sets is a register or a switch under its own key.
+            Kind::GrowSet | Kind::RemoveWinsSet => {}
+        }
+    }
+    items
+}
+
+/// The error for a total that exceeds one node's share of a counter.
+const OVERFLOW: WriteError = WriteError::Overflow { count: i64::MAX, by: 1 };
+
+fn own_share(total: impl TryInto<i64>) -> Result<i64, WriteError> {
+    total.try_into().or(Err(OVERFLOW))
+}
+
+fn first_addition(total: i128) -> Result<Addition, WriteError> {
+    Addition::new(&Accounts::default(), &(), own_share(total)?).or(Err(OVERFLOW))
+}
+
+impl Item {
+    fn check(&self) -> Result<(), WriteError> {
+        let fits = |value: &Bytes| match value.len() {
+            0..=VALUE_BYTES_MAX => Ok(()),
+            bytes => Err(WriteError::TooLarge { bytes }),
+        };
+        match self {
+            Self::Text(text) if text.len() > TEXT_BYTES_MAX => {
+                Err(TextError::TooLong { bytes: text.len() }.into())
+            }
+            Self::Register(value, _) | Self::MultiValue(value) | Self::Element(value) => {
+                fits(value)
+            }
+            Self::Field(field, value) => fits(field).and_then(|()| fits(value)),
+            Self::Nested(path, value) => check_path(path).and_then(|()| fits(value)),
+            Self::Counter(total) => own_share(*total).map(drop),
+            Self::GrowCounter(total) => own_share(*total).map(drop),
+            Self::ResettableCounter(total) => first_addition(*total).map(drop),
+            Self::Text(_) | Self::EnableWins | Self::DisableWins(_) => Ok(()),
+        }
+    }
+
+    /// Adds the item beside the entry's other items, which may stem from concurrent writes.
+    fn write(
+        self,
+        store: &mut Store,
+        slot: Slot,
+        at: HlcTimestamp,
+    ) -> Result<Option<Update>, WriteError> {
+        let stamped = |value| Written { at, expires: None, value };
+        macro_rules! mutate {
+            ($part:ident, $mutator:expr) => {
+                store.mutate(slot, |parts| &mut parts.$part, $mutator)
+            };
+        }
+        Ok(Some(match self {
+            Self::Text(text) => return store.replace_text(&slot, &text),
+            Self::Register(value, expires) => {
+                mutate!(register, |values, dot| assign(values, dot, Written { at, expires, value }))
+            }
+            Self::MultiValue(value) => mutate!(multi_value, |values, dot| {
+                let (written, none) = (DotFun::one(dot, value), Dots::default());
+                values.join(&none, &written, &none, Scope::Named);
+                (written, none)
+            }),
+            Self::Counter(total) => {
+                let count = own_share(total)?;
+                mutate!(counter, |counts, dot| set_count(counts, dot, count))
+            }
+            Self::GrowCounter(total) => {
+                let count = own_share(total)?.unsigned_abs();
+                mutate!(grow_counter, |counts, dot| set_count(counts, dot, count))
+            }
+            Self::ResettableCounter(total) => {
+                let addition = first_addition(total)?;
+                mutate!(resettable_counter, |accounts, dot| addition.apply(accounts, dot))
+            }
+            Self::Element(element) => mutate!(set, |set, dot| {
+                under_key(set, element, |adds| mutator::enable(adds, dot))
+            }),
+            Self::Field(field, value) => mutate!(map, |map, dot| {
+                under_key(map, field, |values| assign(values, dot, stamped(value)))
+            }),
+            Self::Nested(path, value) => mutate!(nested_map, |map, dot| {
+                under_key(map, path, |values| assign(values, dot, stamped(value)))
+            }),
+            Self::EnableWins => mutate!(enable_wins, mutator::enable),
+            Self::DisableWins(on) => {
+                mutate!(disable_wins, |switch, dot| mutator::switch(switch, dot, on))
+            }
+        }))
+    }
+}
