@@ -143,6 +143,12 @@ pub enum LoadError {
 }
 
 impl LoadError {
+    /// Always returns "not done", because a failed load leaves the cache unchanged.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        Outcome::NotDone
+    }
+
     /// Wraps the error that a loader returned.
     pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         // Pass a `LoadError` from a nested cache through instead of wrapping it again.

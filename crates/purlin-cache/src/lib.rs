@@ -23,13 +23,15 @@
 //! - [`entry`], [`store`]: entries, and their storage within the byte budget
 //! - [`flight`]: one load per key at a time
 //! - [`placement`], [`coherence`], [`invalidation`]: the protocol logic, without I/O
-//! - `partitioned`, `copies`, `near`, `replicated`: the I/O shells; [`wire`]: their messages
+//! - `backend`: one type per kind; `registry`: the open caches; `node`, `invalidator`: their
+//!   shared services
+//! - `service`, `poll`, `rebalance`: request handlers and background tasks; [`wire`]: messages
 
+mod backend;
 pub mod cache;
 pub mod caches;
 pub mod coherence;
 pub mod config;
-mod copies;
 pub mod decorate;
 pub mod entry;
 pub mod error;
@@ -37,15 +39,18 @@ pub mod events;
 pub mod flight;
 pub mod heat;
 pub mod invalidation;
-mod near;
-mod partitioned;
+mod invalidator;
+mod node;
 pub mod placement;
-mod replicated;
+mod poll;
+mod rebalance;
+mod registry;
+mod service;
 pub mod stats;
 pub mod store;
 pub mod wire;
 
-pub use cache::{Cache, RawCache};
+pub use cache::{Cache, RawCache, Ttl};
 pub use caches::Caches;
 pub use config::{CacheConfig, ConfigError, Kind};
 pub use error::{CacheError, LoadError};

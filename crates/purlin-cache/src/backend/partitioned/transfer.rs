@@ -1,0 +1,133 @@
+//! Transfers the entries of one cache to their new owners.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+use bytes::Bytes;
+use purlin_cluster::MemberCallError;
+use purlin_core::{HlcTimestamp, NodeName};
+use purlin_net::{CallOptions, ChannelId};
+
+use super::{BATCH_WITHIN, Partitioned};
+use crate::{
+    placement::Transfer,
+    wire::{How, OFFER, STORE},
+};
+
+/// The limits of a rebalancing batch: keys per offer, and bytes per transfer.
+const BATCH_KEYS: usize = 256;
+const BATCH_BYTES: usize = 512 << 10;
+
+/// Why rebalancing stopped early.
+pub(crate) enum Stop {
+    /// The membership changed again, so the plan is stale.
+    Replan,
+    /// Entries could not be sent.
+    Failed(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Limited,
+    Full,
+}
+
+impl Partitioned {
+    /// Offers this node's entries to their new owners and sends the ones that they lack.
+    pub(crate) async fn send_transfers(
+        &self,
+        pace: Pace,
+        turn: u64,
+        may_end: bool,
+    ) -> Result<(), Stop> {
+        let store = &self.store;
+        let (replicas, rate) = {
+            let config = self.state.config.read();
+            (config.replicas, config.move_bytes_per_second)
+        };
+        let transfers: Vec<Transfer<Bytes>> = {
+            let mut keys: Vec<Bytes> = store.iter().map(|(key, _)| key).collect();
+            keys.sort_unstable();
+            self.state.node.placement().transfers(keys, replicas)
+        };
+        let mut by_target: BTreeMap<NodeName, Vec<Bytes>> = BTreeMap::new();
+        let mut strays = Vec::new();
+        for transfer in transfers {
+            if transfer.is_stray {
+                strays.push(transfer.key.clone());
+            }
+            for to in transfer.to {
+                by_target.entry(to).or_default().push(transfer.key.clone());
+            }
+        }
+        let versions: Vec<_> = strays
+            .iter()
+            .filter_map(|key| Some((key, store.get(key, self.state.node.now())?.version)))
+            .collect();
+        for (to, keys) in &by_target {
+            for batch in keys.chunks(BATCH_KEYS) {
+                if self.state.node.placement().turn() != turn {
+                    return Err(Stop::Replan);
+                }
+                let sent = self.send_batch(to, batch).await.map_err(|error| {
+                    Stop::Failed(format!("cache {}: {to}: {error}", self.state.name))
+                })?;
+                if pace == Pace::Limited && sent > 0 {
+                    let micros = (sent as u64).saturating_mul(1_000_000) / rate.max(1);
+                    tokio::time::sleep(Duration::from_micros(micros)).await;
+                }
+            }
+        }
+        if may_end {
+            for (key, version) in versions {
+                store.forget(key, version);
+            }
+        }
+        Ok(())
+    }
+
+    /// Offers a batch and sends the requested entries. Returns the number of bytes sent.
+    async fn send_batch(&self, to: &NodeName, keys: &[Bytes]) -> Result<usize, MemberCallError> {
+        let store = &self.store;
+        let now = self.state.node.now();
+        let entries: Vec<_> =
+            keys.iter().filter_map(|key| Some((key.clone(), store.get(key, now)?))).collect();
+        let offered: Vec<_> = entries.iter().map(|(k, e)| (k.clone(), e.version)).collect();
+        let options = CallOptions { channel: ChannelId::BULK, ..BATCH_WITHIN.into() };
+        let rpc = self.state.node.rpc();
+        let wanted = rpc.call(to, OFFER, &(self.spec(), offered), options).await?;
+        let mut wanted = wanted
+            .into_iter()
+            .filter_map(|place| entries.get(usize::try_from(place).ok()?))
+            .peekable();
+        let mut sent = 0;
+        while wanted.peek().is_some() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while bytes < BATCH_BYTES
+                && let Some((key, entry)) = wanted.next()
+            {
+                let packed = entry.pack(now);
+                bytes += key.len() + packed.value_bytes();
+                batch.push((key.clone(), packed));
+            }
+            let count = batch.len() as u64;
+            rpc.call(to, STORE, &(self.spec(), batch, How::Copy), options).await?;
+            self.state.counts.moved.fetch_add(count, Ordering::Relaxed);
+            sent += bytes;
+        }
+        Ok(sent)
+    }
+
+    /// Returns the indexes of the offered entries that are missing or older on this node.
+    pub(crate) fn wanted(&self, offered: &[(Bytes, HlcTimestamp)]) -> Vec<u32> {
+        let now = self.state.node.now();
+        let store = &self.store;
+        let lacks = |key: &Bytes, version: HlcTimestamp| {
+            store.get(key, now).is_none_or(|there| there.version < version)
+        };
+        (0_u32..)
+            .zip(offered)
+            .filter(|(_, (key, version))| lacks(key, *version))
+            .map(|(place, _)| place)
+            .collect()
+    }
+}

@@ -1,0 +1,310 @@
+//! Writes to a key's owners, and their handling on each owner.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use purlin_cluster::{MemberCallError, Selector};
+use purlin_core::{Deadline, HlcTimestamp, NodeName, Outcome};
+use purlin_net::rpc::{CallError, Rejection};
+use purlin_ring::key_hash;
+
+use super::{Partitioned, RETRY_EVERY, call_options};
+use crate::{
+    config::KEY_BYTES_MAX,
+    entry::{Answer, Change, Entry, Packed},
+    error::CacheError,
+    stats::count,
+    wire::{CHANGE, CLEAR, How, STORE, Spec},
+};
+
+/// How a write handles an owner that already has a later version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LaterOne {
+    /// The stored entry arrived first, so this write is actually later. It retries with a newer
+    /// version.
+    IsReplaced,
+    /// The stored entry was decided after this write and includes or supersedes it, so it is kept.
+    Stays,
+}
+
+impl Partitioned {
+    /// Writes to all owners, retrying until all confirm or the deadline passes. Storing the same
+    /// version again has no effect, so retries are safe.
+    pub(crate) async fn spread(
+        &self,
+        key: &Bytes,
+        mut entry: Entry,
+        later_one: LaterOne,
+    ) -> Result<(), CacheError> {
+        let node = &*self.state.node;
+        let (within, replicas) = {
+            let config = self.state.config.read();
+            (config.within, config.replicas)
+        };
+        self.drop_copy(key);
+        let deadline = Deadline::after(node.now(), within);
+        let attempt_within = (within / 4).max(Duration::from_millis(100));
+        let mut confirmed: Vec<NodeName> = Vec::new();
+        let mut may_be_elsewhere = false;
+        let mut why = String::from("no member holds entries");
+        loop {
+            let rehoused = node.rehoused.notified();
+            let owners = node.placement().owners(key_hash(key), replicas);
+            let packed = entry.pack(node.now());
+            let missing: Vec<_> =
+                owners.iter().filter(|owner| !confirmed.contains(owner)).cloned().collect();
+            let left = deadline.remaining(node.now()).unwrap_or_default().min(attempt_within);
+            let sent = missing.iter().map(|to| self.store_at(to, key, &packed, How::IfLater, left));
+            let mut later: Option<HlcTimestamp> = None;
+            for (name, end) in missing.iter().zip(join_all(sent).await) {
+                match end {
+                    Ok(None) => confirmed.push(name.clone()),
+                    Ok(_) if later_one == LaterOne::Stays => confirmed.push(name.clone()),
+                    Ok(version) => later = later.max(version),
+                    Err(error) => {
+                        may_be_elsewhere |= error.outcome() == Outcome::Unknown;
+                        why = format!("{name}: {error}");
+                    }
+                }
+            }
+            if let Some(version) = later {
+                node.hlc.observe(version, node.clock.wall())?;
+                entry.version = node.stamp()?;
+                may_be_elsewhere |= !confirmed.is_empty();
+                confirmed.clear();
+            }
+            let present = node.placement().owners(key_hash(key), replicas);
+            if !present.is_empty() && present.iter().all(|owner| confirmed.contains(owner)) {
+                // Drop any copy that was fetched while the write was in flight.
+                self.drop_copy(key);
+                return Ok(());
+            }
+            if deadline.is_past(node.now()) {
+                count(&self.state.counts.writes_incomplete);
+                return Err(if confirmed.is_empty() && !may_be_elsewhere {
+                    CacheError::Unreachable(why)
+                } else {
+                    let copies = present.iter().filter(|o| confirmed.contains(o)).count();
+                    CacheError::Unknown { copies, wanted: present.len(), why }
+                });
+            }
+            if later.is_none() {
+                drop(tokio::time::timeout(RETRY_EVERY, rehoused).await);
+            }
+        }
+    }
+
+    /// Sends a loaded entry to all owners. Best effort, because the next load repeats it.
+    pub(crate) async fn fill_owners(&self, key: &Bytes, entry: &Entry, how: How) {
+        let (within, replicas) = {
+            let config = self.state.config.read();
+            (config.within, config.replicas)
+        };
+        let owners = self.state.node.placement().owners(key_hash(key), replicas);
+        let packed = entry.pack(self.state.node.now());
+        let sent = owners.iter().map(|to| self.store_at(to, key, &packed, how, within));
+        if join_all(sent).await.iter().any(Result::is_err) {
+            count(&self.state.counts.writes_incomplete);
+        }
+    }
+
+    async fn store_at(
+        &self,
+        name: &NodeName,
+        key: &Bytes,
+        packed: &Packed,
+        how: How,
+        within: Duration,
+    ) -> Result<Option<HlcTimestamp>, MemberCallError> {
+        let message = (self.spec(), vec![(key.clone(), packed.clone())], how);
+        if name == &self.state.node.me().name {
+            return self.take_in(message.1, how).map_err(|refusal| {
+                let text = refusal.text().to_owned();
+                MemberCallError::Call(CallError::Rejected { text, elsewhere: true })
+            });
+        }
+        let options = call_options(packed.value_bytes(), within);
+        self.state.node.rpc().call(name, STORE, &message, options).await
+    }
+
+    /// Runs a conditional change on the key's first owner. Retries only if the outcome is "not
+    /// done".
+    pub(crate) async fn change_at_owner(
+        &self,
+        key: &Bytes,
+        change: Change,
+    ) -> Result<Answer, CacheError> {
+        let node = &*self.state.node;
+        let (within, replicas) = {
+            let config = self.state.config.read();
+            (config.within, config.replicas)
+        };
+        let deadline = Deadline::after(node.now(), within);
+        let mut why = String::from("no member holds entries");
+        while let Some(left) = deadline.remaining(node.now()) {
+            let rehoused = node.rehoused.notified();
+            let first = node.placement().owners(key_hash(key), replicas).into_iter().next();
+            match first {
+                Some(name) if name == node.me().name => return self.decide(key, change).await,
+                Some(name) => {
+                    let message = (self.spec(), key.clone(), change.clone());
+                    match node.rpc().call(&name, CHANGE, &message, left).await {
+                        Ok(Some(answer)) => return Ok(answer),
+                        Ok(None) => {
+                            let (copies, wanted) = (1, replicas.get());
+                            let why = format!("{name} heard not from all others");
+                            return Err(CacheError::Unknown { copies, wanted, why });
+                        }
+                        Err(error) if error.outcome() == Outcome::Unknown => {
+                            let wanted = replicas.get();
+                            let why = format!("{name}: {error}");
+                            return Err(CacheError::Unknown { copies: 0, wanted, why });
+                        }
+                        Err(error) => why = format!("{name}: {error}"),
+                    }
+                }
+                None => {}
+            }
+            drop(tokio::time::timeout(RETRY_EVERY, rehoused).await);
+        }
+        Err(CacheError::Unreachable(why))
+    }
+
+    /// Applies a conditional change as the first owner and replicates the result to the other
+    /// owners.
+    async fn decide(&self, key: &Bytes, change: Change) -> Result<Answer, CacheError> {
+        let store = &self.store;
+        if store.get(key, self.state.node.now()).is_none() {
+            // This node may have just become the owner, so the entry may still be on other nodes.
+            let _found = self.get_remote(key).await?;
+        }
+        let now = self.state.node.now();
+        let (changed, answer) =
+            store.update(key.clone(), |existing| self.state.decide_now(&change, existing, now))?;
+        if let Some(entry) = changed {
+            self.spread(key, entry, LaterOne::Stays).await?;
+        }
+        Ok(answer)
+    }
+
+    /// Handles another node's conditional change. Returns `None` if it was applied but not confirmed by
+    /// all owners.
+    pub(crate) async fn change_asked(
+        &self,
+        key: Bytes,
+        change: Change,
+    ) -> Result<Option<Answer>, Rejection> {
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            return Err(Rejection::new(CacheError::Key(key.len()).to_string()));
+        }
+        match self.decide(&key, change).await {
+            Err(error) if error.outcome() == Outcome::NotDone => {
+                Err(Rejection::here(error.to_string()))
+            }
+            Err(error) => {
+                tracing::debug!(%error, cache = %self.state.name, "change not confirmed by all");
+                Ok(None)
+            }
+            Ok(answer) => Ok(Some(answer)),
+        }
+    }
+
+    /// Stores received entries. Returns the highest local version that superseded one of them, if any.
+    pub(crate) fn take_in(
+        &self,
+        entries: Vec<(Bytes, Packed)>,
+        how: How,
+    ) -> Result<Option<HlcTimestamp>, Rejection> {
+        let store = &self.store;
+        let max = self.state.config.read().value_bytes_max;
+        let now = self.state.node.now();
+        let mut later = None;
+        for (key, packed) in entries {
+            if key.is_empty() || key.len() > KEY_BYTES_MAX {
+                return Err(Rejection::new(CacheError::Key(key.len()).to_string()));
+            }
+            if packed.value_bytes() > max {
+                count(&self.state.counts.refused_too_large);
+                let bytes = packed.value_bytes();
+                return Err(Rejection::new(CacheError::TooLarge { bytes, max }.to_string()));
+            }
+            self.state.node.observe(packed.version())?;
+            let entry = packed.unpack(now);
+            let version = entry.version;
+            // A near copy may remain from before this node owned the key.
+            self.drop_copy(&key);
+            let key_told = key.clone();
+            let refused = |error: CacheError| Rejection::here(error.to_string());
+            match how {
+                How::Copy => later = later.max(store.merge(key, entry).err()),
+                How::IfLater => {
+                    let merged = self.write_telling(Some(&key_told), version, || {
+                        let end = store.merge(key, entry);
+                        (end, end.is_ok())
+                    });
+                    later = later.max(merged.map_err(refused)?.err());
+                }
+                How::IfStill { seen, began } => {
+                    let filled = self.write_telling(Some(&key_told), version, || {
+                        ((), store.fill_from_elsewhere(key, entry, seen, began))
+                    });
+                    filled.map_err(refused)?;
+                }
+            }
+        }
+        Ok(later)
+    }
+
+    pub(super) async fn clear_everywhere(&self) -> Result<(), CacheError> {
+        self.clear_here()?;
+        let Some(peers) = self.state.node.peers() else { return Ok(()) };
+        let (spec, within) = {
+            let config = self.state.config.read();
+            (Spec::of(&self.state.name, &config), config.within)
+        };
+        let message = (spec, self.state.node.stamp()?);
+        let ends = peers.rpc.multi_call(&Selector::all(), CLEAR, &message, within).await;
+        let wanted = ends.len() + 1;
+        let failed: Vec<String> = ends
+            .iter()
+            .filter_map(|(node, end)| end.as_ref().err().map(|error| format!("{node}: {error}")))
+            .collect();
+        if failed.is_empty() {
+            return Ok(());
+        }
+        count(&self.state.counts.writes_incomplete);
+        let (copies, why) = (wanted - failed.len(), failed.join("; "));
+        Err(CacheError::Unknown { copies, wanted, why })
+    }
+
+    /// Clears this node's entries and near copies.
+    pub(crate) fn clear_here(&self) -> Result<(), CacheError> {
+        let version = self.state.node.stamp()?;
+        if let Some(copies) = self.copies.get() {
+            copies.change_all();
+        }
+        self.write_telling(None, version, || (self.store.clear(version), true))
+    }
+
+    /// Runs `change` on this node's part of a partitioned cache. If it reports a modification and
+    /// any node keeps near copies, sends an invalidation.
+    pub(crate) fn write_telling<R>(
+        &self,
+        key: Option<&Bytes>,
+        version: HlcTimestamp,
+        change: impl FnOnce() -> (R, bool),
+    ) -> Result<R, CacheError> {
+        if !self.is_copied.load(Ordering::Relaxed) {
+            return Ok(change().0);
+        }
+        self.state.node.write_and_tell(self.state.invalidation(key, version), change)
+    }
+
+    /// Invalidates the local near copy when a write to `key` passes through this node.
+    fn drop_copy(&self, key: &Bytes) {
+        if let Some(copies) = self.copies.get() {
+            copies.change(key);
+        }
+    }
+}

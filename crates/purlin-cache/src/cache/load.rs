@@ -1,0 +1,158 @@
+//! Read-through loading.
+
+use std::error::Error;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::{Found, RawCache, Ttl};
+use crate::{
+    backend::LoadStart,
+    entry::{Entry, Held},
+    error::{CacheError, LoadError},
+    flight::{Landed, Ticket},
+    stats::count,
+};
+
+/// A load that has not started. It is boxed, so that the code that runs it is compiled only once.
+type Load = BoxFuture<'static, Landed>;
+
+fn boxed<Fut, E>(load: impl FnOnce() -> Fut + Send + 'static) -> Load
+where
+    Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
+    E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
+{
+    Box::pin(async move { load().await.map_err(LoadError::failed) })
+}
+
+impl RawCache {
+    /// Returns the value under `key`. On a miss, calls `load` and caches its result.
+    ///
+    /// Each node runs at most one load per key at a time, in a separate task. Concurrent callers
+    /// wait for it and get the same result, including an error or a panic. A value past its TTL but
+    /// within [`crate::CacheConfig::stale_for`] is returned immediately and reloaded in the background.
+    ///
+    /// # Units and limits
+    /// A load times out after [`crate::CacheConfig::load_within`]. If the loaded value exceeds the size
+    /// limit, all waiting callers get an error.
+    ///
+    /// # Errors
+    /// [`LoadError`]. An unreachable cache is not an error: the read counts as a miss and the value
+    /// is loaded.
+    ///
+    /// # Guarantees
+    /// A loaded value never overwrites a write or removal made during the load.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the load. Other callers still get its result.
+    pub async fn get_or_load<F, Fut, E>(
+        &self,
+        key: impl AsRef<[u8]>,
+        load: F,
+    ) -> Result<Option<Bytes>, LoadError>
+    where
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
+    {
+        self.decoded_or_loaded(Self::key(key.as_ref())?, Some, load).await
+    }
+
+    /// Implements [`RawCache::get_or_load`]. A value that `decode` rejects is removed and reloaded.
+    pub(super) async fn decoded_or_loaded<V, F, Fut, E>(
+        &self,
+        key: Bytes,
+        decode: impl Fn(Bytes) -> Option<V>,
+        load: F,
+    ) -> Result<Option<V>, LoadError>
+    where
+        F: FnOnce() -> Fut + Send + 'static,
+        Fut: Future<Output = Result<Option<Bytes>, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
+    {
+        let miss = |error: CacheError| {
+            tracing::debug!(%error, cache = %self.state().name, "not readable; loading");
+            None
+        };
+        let mut entry = self.look(&key).await.unwrap_or_else(miss);
+        let counts = &self.state().counts;
+        let found = self.judge(entry.as_deref());
+        let is_stale = matches!(found, Found::Stale(_));
+        match found {
+            Found::Fresh(None) => {
+                self.saw(&key, true);
+                return Ok(None);
+            }
+            Found::Fresh(Some(value)) | Found::Stale(value) => {
+                if let Some(value) = decode(value) {
+                    if is_stale {
+                        count(&counts.stale_hits);
+                        drop(self.fly(&key, entry.as_deref(), boxed(load)));
+                    } else {
+                        self.saw(&key, true);
+                    }
+                    return Ok(Some(value));
+                }
+                // If the removal fails, the next call repeats it.
+                self.remove(&key).await.ok();
+                entry = self.look(&key).await.unwrap_or_else(miss);
+            }
+            Found::Nothing => {}
+        }
+        self.saw(&key, false);
+        let ticket = self.fly(&key, entry.as_deref(), boxed(load));
+        if !ticket.is_first {
+            count(&counts.loads_shared);
+        }
+        Ok(ticket.wait().await?.and_then(decode))
+    }
+
+    /// Joins the running load of `key`, or starts `load`.
+    fn fly(&self, key: &Bytes, seen: Option<&Entry>, load: Load) -> Ticket {
+        let seen = seen.map(|entry| entry.version);
+        self.state().flights.join(key, |spoiled| {
+            let (cache, key) = (self.clone(), key.clone());
+            // Capture these before the loader starts, so that any later change wins over its
+            // result.
+            let known_at = cache.registry.node.now();
+            let local = cache.backend.get_local(&key);
+            let began = cache.registry.node.stamp();
+            async move {
+                // Another load may have finished between our lookup and the start of this one.
+                if let Found::Fresh(value) = cache.judge(local.as_deref()) {
+                    return Ok(value);
+                }
+                let state = cache.state();
+                count(&state.counts.loads);
+                let found =
+                    cache.run(load).await.inspect_err(|_| count(&state.counts.load_failures))?;
+                let (held, ttl) = match (&found, state.config.read().absent_for) {
+                    (Some(value), _) => (Held::Value(value.clone()), Ttl::Usual),
+                    (None, Some(absent_for)) => (Held::Absent, Ttl::For(absent_for)),
+                    (None, None) => return Ok(None),
+                };
+                let (Ok(began), Ok(version)) = (began, state.node.stamp()) else {
+                    return Ok(found);
+                };
+                let entry = Entry {
+                    known_at,
+                    ..Entry::new(version, held, state.node.now(), cache.life(ttl))
+                };
+                let start =
+                    LoadStart { seen, local: local.map(|entry| entry.version), began, spoiled };
+                if let Err(error) = cache.backend.fill(key, entry, start).await {
+                    tracing::debug!(%error, cache = %state.name, "loaded value was not cached");
+                }
+                Ok(found)
+            }
+        })
+    }
+
+    async fn run(&self, load: Load) -> Landed {
+        let within = self.state().config.read().load_within;
+        let found = tokio::time::timeout(within, load).await;
+        let found = found.map_err(|_elapsed| LoadError::Deadline(within))??;
+        found.iter().try_for_each(|value| self.check_size(value))?;
+        Ok(found)
+    }
+}
