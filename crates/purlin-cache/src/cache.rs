@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use purlin_replica::WatchStream;
 use tokio::sync::broadcast::Receiver;
 
 pub use self::typed::Cache;
@@ -190,6 +191,12 @@ impl RawCache {
     #[must_use]
     pub fn watch(&self) -> Receiver<CacheEvent> {
         self.state().counts.events.watch()
+    }
+
+    /// Like [`RawCache::watch`], as a stream. It ends when the node's [`crate::Caches`] and all
+    /// cache handles are dropped.
+    pub fn event_stream(&self) -> WatchStream<CacheEvent> {
+        WatchStream::new(self.watch(), std::future::pending())
     }
 
     /// Reads several keys concurrently with [`RawCache::get`] and returns the values in the order

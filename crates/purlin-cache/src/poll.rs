@@ -1,6 +1,9 @@
 //! The background task that polls other writers for missed invalidations.
 
-use std::{sync::Weak, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use purlin_core::NodeId;
 
@@ -19,7 +22,9 @@ pub(crate) async fn keep_asking(inner: Weak<Registry>) {
         let Some(strong) = inner.upgrade() else { return };
         let Some(lease) = strong.node.neighbours.shortest_lease() else {
             // Wait at most a second, so that the task exits soon after the last handle is dropped.
-            let opened = strong.node.neighbours.opened.notified();
+            let node = Arc::clone(&strong.node);
+            drop(strong);
+            let opened = node.neighbours.opened.notified();
             drop(tokio::time::timeout(Duration::from_secs(1), opened).await);
             continue;
         };

@@ -72,12 +72,11 @@ pub(crate) trait Digests {
 
     /// Returns the hash of `branch`.
     fn branch(&self, branch: u8) -> u64 {
-        // Mix in the position, so that swapping the contents of two leaves changes the hash.
         self.leaves(branch).map_or(0, |leaves| {
             (0_u64..)
                 .zip(leaves)
                 .filter(|&(_, hash)| hash != 0)
-                .fold(0, |all, (at, hash)| all ^ mix(hash ^ mix(at + 1)))
+                .fold(0, |all, (at, hash)| all ^ leaf_term(at, hash))
         })
     }
 
@@ -118,4 +117,10 @@ impl Digests for DigestTree {
 /// Returns the digest of one dot under `slot`. XOR both adds it to a leaf and removes it.
 pub(crate) fn digest(slot: &Slot, dot: &Dot<NodeTag>) -> u64 {
     mix(slot.hash() ^ mix(dot.node.0 ^ mix(dot.counter)))
+}
+
+/// Returns what the non-zero `hash` of the leaf at `index` contributes to its branch. It mixes in
+/// the index, so that swapping the contents of two leaves changes the branch's hash.
+pub(crate) fn leaf_term(index: u64, hash: u64) -> u64 {
+    mix(hash ^ mix(index + 1))
 }

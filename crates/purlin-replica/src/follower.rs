@@ -26,7 +26,8 @@ use tokio::sync::{
     mpsc, oneshot,
 };
 
-use crate::replica::{Change, Origin, ReplicaSet, nanos};
+pub use crate::replica::watchers::{ChangedKey, Origins};
+use crate::replica::{ReplicaSet, nanos};
 
 /// The maximum number of keys per call of [`Follower::apply`].
 const BATCH_KEYS: usize = 256;
@@ -61,24 +62,6 @@ pub trait Follower: Send + Sync + 'static {
     fn has_retries(&self) -> bool {
         false
     }
-}
-
-/// A key that a [`Follower`] must reread.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangedKey {
-    /// The key.
-    pub key: Bytes,
-    /// Whether another node may have changed it. Always true during a scan.
-    pub is_remote: bool,
-}
-
-/// Selects the changes that a [`Follower`] receives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origins {
-    /// The changes of [`ReplicaSet::watch`].
-    All,
-    /// The changes of [`ReplicaSet::watch_others`].
-    Remote,
 }
 
 /// Wakes a [`FollowerTask`] or waits for it. Cheap to clone.
@@ -119,7 +102,7 @@ impl FollowerHandle {
 /// The background task that drives one [`Follower`].
 pub struct FollowerTask {
     set: ReplicaSet,
-    changes: Receiver<Change>,
+    changes: Receiver<ChangedKey>,
     views: Watch,
     barriers: mpsc::Receiver<oneshot::Sender<()>>,
     signals: Arc<Signals>,
@@ -143,10 +126,7 @@ impl FollowerTask {
     /// Subscribes to `set` and `cluster`, so that no later change is missed.
     #[must_use]
     pub fn new(set: &ReplicaSet, cluster: &Cluster, origins: Origins) -> Self {
-        let changes = match origins {
-            Origins::All => set.watch(),
-            Origins::Remote => set.watch_others(),
-        };
+        let changes = set.watch_keys(origins);
         let (sender, barriers) = mpsc::channel(BARRIERS_MAX);
         let (wake, sleeps_until) = (Notify::new(), AtomicU64::new(0));
         let signals = Arc::new(Signals { wake, sleeps_until, barriers: sender });
@@ -224,7 +204,7 @@ fn apply_in_batches(follower: &dyn Follower, keys: impl Iterator<Item = Bytes>) 
 }
 
 /// Waits for a change and batches it with any others that are ready. Cancel safe.
-async fn next_batch(changes: &mut Receiver<Change>) -> Option<Event> {
+async fn next_batch(changes: &mut Receiver<ChangedKey>) -> Option<Event> {
     let mut keys = BTreeMap::<Bytes, bool>::new();
     let mut next = match changes.recv().await {
         Ok(change) => Ok(change),
@@ -233,9 +213,7 @@ async fn next_batch(changes: &mut Receiver<Change>) -> Option<Event> {
     };
     for received in 1.. {
         match next {
-            Ok(Change { key, origin, .. }) => {
-                *keys.entry(key).or_default() |= matches!(origin, Origin::Told(_));
-            }
+            Ok(ChangedKey { key, is_remote }) => *keys.entry(key).or_default() |= is_remote,
             Err(TryRecvError::Lagged(_)) => {
                 // The scan covers the queued changes too.
                 *changes = changes.resubscribe();

@@ -14,7 +14,7 @@ use crate::{
     digest::Leaf,
     interest::Interest,
     knowledge::{Claims, Knowledge},
-    store::{Entries, Store, Update},
+    store::{Entries, Store, Update, cell_weight},
     sync::KnownLives,
     wire::Piece,
 };
@@ -158,7 +158,7 @@ impl Store {
             }
             Record::Absorb(theirs, author) => self.absorb(theirs, *author),
             Record::Known(known) => self.set_known(known.clone()),
-            Record::Part(part) => self.restore(part),
+            Record::Part(part) => self.restore(part.from, part.to, &part.entries),
             Record::Widened(keys) => {
                 self.known_mut().widen(keys.clone());
             }
@@ -185,7 +185,7 @@ impl Store {
             if held > bytes && last != Some(leaf) {
                 return Part { from, to: Some(leaf), entries };
             }
-            held += crate::sync::cell_weight(slot, cell);
+            held += cell_weight(slot, cell);
             last = Some(leaf);
             entries.set(slot.clone(), cell.clone());
         }

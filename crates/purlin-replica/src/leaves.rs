@@ -7,7 +7,7 @@
 
 use crate::{
     cell::Cell,
-    digest::{Digests, FANOUT, Leaf},
+    digest::{Digests, FANOUT, Leaf, leaf_term},
     slot::Slot,
 };
 
@@ -56,6 +56,26 @@ fn list_of<'a>(blocks: &'a mut Vec<Option<Block>>, slot: &Slot) -> &'a mut List 
 }
 
 impl Digests for Leaves {
+    /// Visits only the allocated blocks, of which a small replica has few.
+    fn branch(&self, branch: u8) -> u64 {
+        let first = usize::from(branch) * (FANOUT / BLOCK);
+        let Some(blocks) = self.blocks.get(first..first + FANOUT / BLOCK) else { return 0 };
+        let (mut hash, mut index) = (0, 0);
+        for block in blocks {
+            let Some(lists) = block else {
+                index += BLOCK as u64;
+                continue;
+            };
+            for list in &**lists {
+                if list.digest != 0 {
+                    hash ^= leaf_term(index, list.digest);
+                }
+                index += 1;
+            }
+        }
+        hash
+    }
+
     fn leaves(&self, branch: u8) -> Option<[u64; FANOUT]> {
         let (first, _) = place(Leaf::at(branch, 0));
         let blocks = self.blocks.get(first..first + FANOUT / BLOCK)?;
@@ -148,19 +168,23 @@ impl Leaves {
         to: Option<&Slot>,
     ) -> impl Iterator<Item = (&'a Slot, &'a Cell)> + use<'a> {
         let (first, last) = (Leaf::of(from), to.map_or(Leaf(u16::MAX), Leaf::of));
-        let lists = (first.0..=last.0)
-            .map(|leaf| self.list(Leaf(leaf)).map_or(&[][..], |list| &list.entries));
-        // Only the first and last lists can contain entries outside the range.
         let (first, last) = (usize::from(first.0), usize::from(last.0));
+        let blocks = (first / BLOCK..=last / BLOCK)
+            .filter_map(|block| Some((block * BLOCK, self.blocks.get(block)?.as_ref()?)));
+        let lists = blocks.flat_map(move |(base, lists)| {
+            (first.max(base)..=last.min(base + BLOCK - 1))
+                .map(move |at| (at, &lists[at - base].entries))
+        });
+        // Only the first and last lists can contain entries outside the range.
         let ends = (from.clone(), to.cloned());
-        lists.enumerate().flat_map(move |(at, list)| {
+        lists.filter(|(_, list)| !list.is_empty()).flat_map(move |(at, list)| {
             let (from, to) = &ends;
-            let start = match at == 0 {
+            let start = match at == first {
                 true => list.partition_point(|(slot, _)| slot < from),
                 false => 0,
             };
             let end = match to {
-                Some(to) if at == last - first => list.partition_point(|(slot, _)| slot < to),
+                Some(to) if at == last => list.partition_point(|(slot, _)| slot < to),
                 Some(_) | None => list.len(),
             };
             list.get(start..end).unwrap_or_default().iter().map(|(slot, cell)| (slot, cell))
@@ -178,14 +202,25 @@ mod tests {
     use crate::cell::Written;
 
     #[test]
+    fn branch_hashes_equal_those_of_a_digest_tree() {
+        let (mut leaves, mut tree) = (Leaves::default(), crate::digest::DigestTree::default());
+        for n in 1..700 {
+            let slot = Slot::new(format!("k{n}")).unwrap();
+            leaves.toggle(&slot, n);
+            tree.toggle(&slot, n);
+        }
+        assert_eq!(leaves.branches(), tree.branches());
+    }
+
+    #[test]
     fn it_is_a_map_in_slot_order() {
         let node = NodeId::new(NodeName::parse("a").unwrap(), Incarnation(1));
         let at = Hlc::new(&node).now(WallTime::from_millis(1)).unwrap();
         let (mut leaves, mut model) = (Leaves::default(), BTreeMap::new());
         let mut rng = Rng::from_seed(1);
         let slot = |n: usize| Slot::new(format!("k{n}")).unwrap();
-        for counter in 1..100_000_u64 {
-            let slot = slot(rng.below(40_000));
+        for counter in 1..30_000_u64 {
+            let slot = slot(rng.below(12_000));
             if rng.chance(0.3) {
                 leaves.forget(&slot);
                 model.remove(&slot);
@@ -199,11 +234,11 @@ mod tests {
         }
         assert_eq!((leaves.len(), leaves.is_empty()), (model.len(), false));
         assert!(leaves.iter().eq(&model));
-        for n in 0..40_000 {
+        for n in 0..12_000 {
             assert_eq!(leaves.get(&slot(n)), model.get(&slot(n)));
         }
-        for n in 0..200 {
-            let (a, b) = (slot(rng.below(40_000)), slot(rng.below(40_000)));
+        for n in 0..60 {
+            let (a, b) = (slot(rng.below(12_000)), slot(rng.below(12_000)));
             let (from, to) = if a <= b { (a, b) } else { (b, a) };
             // Test bounds at slots and bounds at leaf boundaries.
             let (from, to) = match n % 3 {

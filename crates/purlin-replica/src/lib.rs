@@ -38,6 +38,7 @@ pub mod slot;
 pub mod store;
 pub mod sync;
 mod view;
+mod watch_stream;
 pub mod wire;
 
 pub use cell::{Cell, Kind, Path, UnknownKind, Wins, Written};
@@ -53,3 +54,4 @@ pub use replica::{Change, LateWrites, Origin, ReplicaConfig, ReplicaSet, SetStat
 pub use slot::{KEY_BYTES_MAX, KeyError};
 pub use store::{PATH_KEYS_MAX, VALUE_BYTES_MAX, WriteError};
 pub use sync::{Counters, Lag, SyncConfig};
+pub use watch_stream::{Lagged, WatchStream};

@@ -16,7 +16,6 @@ use crate::{
     cell::{Cell, Kind, Parts, Written},
     digest::{DigestTree, Digests, Leaf, digest},
     interest::Interest,
-    journal::Part,
     knowledge::{self, Claim, Knowledge},
     leaves::Leaves,
     slot::{KEY_BYTES_MAX, KeyError, Slot},
@@ -661,14 +660,14 @@ impl Store {
     }
 
     /// Overwrites a range of leaves with a snapshot part.
-    pub(crate) fn restore(&mut self, part: &Part) {
-        let (start, _) = part.from.range();
-        let end = part.to.map(|leaf| leaf.range().0);
+    pub(crate) fn restore(&mut self, from: Leaf, to: Option<Leaf>, entries: &Entries) {
+        let (start, _) = from.range();
+        let end = to.map(|leaf| leaf.range().0);
         let here: Vec<Slot> =
             self.range(&start, end.as_ref()).map(|(slot, _)| slot.clone()).collect();
-        let gone = here.into_iter().filter(|slot| part.entries.get(slot).is_none());
+        let gone = here.into_iter().filter(|slot| entries.get(slot).is_none());
         let gone: Vec<_> = gone.map(|slot| (slot, None)).collect();
-        let kept = part.entries.iter().map(|(slot, cell)| (slot.clone(), Some(cell.clone())));
+        let kept = entries.iter().map(|(slot, cell)| (slot.clone(), Some(cell.clone())));
         for (slot, cell) in gone.into_iter().chain(kept.collect::<Vec<_>>()) {
             let before = self.entries.get(&slot).cloned();
             self.change(&slot, before.as_ref(), cell.as_ref());
@@ -757,4 +756,15 @@ fn forget_dot(alive: &mut BTreeMap<NodeTag, u64>, life: NodeTag) {
             alive.remove(&life);
         }
     }
+}
+
+/// Estimates the encoded size of one entry.
+pub(crate) fn cell_weight(slot: &Slot, cell: &Cell) -> usize {
+    let mut dots = 0;
+    // A text encodes its dots as runs.
+    let text = cell.text().map_or(0, purlin_crdt::TextStore::overhead);
+    if text == 0 {
+        cell.dots(&mut |_| dots += 1);
+    }
+    slot.key().len() + 12 * dots + text + cell.bytes() + 20 * cell.writes().count() + 8
 }

@@ -32,7 +32,6 @@ use std::{
 };
 
 use purlin_core::{Instant, NodeId, Rng, WallTime, hlc::NodeTag};
-use purlin_crdt::DotStore;
 
 use self::{arrival::Missed, compare::Pull, lives::Lives};
 pub use self::{
@@ -47,7 +46,7 @@ use crate::{
     knowledge::{Claim, Knowledge},
     log::{Log, Seq},
     slot::Slot,
-    store::{Changed, Entries, Made, Store, Update, WriteError},
+    store::{Changed, Entries, Made, Store, Update, WriteError, cell_weight},
     wire::{Message, MessageError, Versions},
 };
 
@@ -719,14 +718,4 @@ fn millis(of: Duration) -> u64 {
 /// Estimates the encoded size of `entries`: their contents plus 12 bytes per dot.
 fn weight(entries: &Entries) -> usize {
     entries.iter().map(|(slot, cell)| cell_weight(slot, cell)).sum::<usize>() + 16
-}
-
-pub(crate) fn cell_weight(slot: &Slot, cell: &Cell) -> usize {
-    let mut dots = 0;
-    // A text encodes its dots as runs.
-    let text = cell.text().map_or(0, purlin_crdt::TextStore::overhead);
-    if text == 0 {
-        cell.dots(&mut |_| dots += 1);
-    }
-    slot.key().len() + 12 * dots + text + cell.bytes() + 20 * cell.writes().count() + 8
 }

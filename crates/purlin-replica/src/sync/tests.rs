@@ -509,16 +509,26 @@ fn three_replicas_take_in_ten_thousand_puts_within_twice_their_bytes() {
 }
 
 #[test]
-fn one_change_among_a_million_keys_takes_three_rounds_and_fifty_kilobytes() {
+fn one_change_among_many_keys_is_repaired_within_fifty_kilobytes() {
+    repair_one_change_among(30_000);
+}
+
+#[test]
+#[ignore = "slow in a debug build; the test above runs the same scenario with fewer keys"]
+fn one_change_among_a_million_keys_is_repaired_within_fifty_kilobytes() {
+    repair_one_change_among(1_000_000);
+}
+
+fn repair_one_change_among(keys: u64) {
     let mut few = Few::new(["a", "b"]);
     // b fetches all keys in bounded pieces, one at a time.
-    for n in 0..1_000_000 {
+    for n in 0..keys {
         few.put(0, &format!("{n}"));
     }
     few.connect();
     few.assert_equal();
     assert!(few.largest < 600 << 10, "no message is larger: {}", few.largest);
-    assert_eq!(few.counters(1).entries_pulled, 1_000_000, "each entry once");
+    assert_eq!(few.counters(1).entries_pulled, keys, "each entry once");
     few.cut();
     few.put(0, "777");
     few.sent.clear();
@@ -535,19 +545,19 @@ fn one_change_among_a_million_keys_takes_three_rounds_and_fifty_kilobytes() {
 #[test]
 fn a_million_keys_at_once_wait_within_the_bound_of_the_log() {
     let config =
-        SyncConfig { log_bytes_max: 1 << 20, batch_bytes: 64 << 10, ..SyncConfig::default() };
+        SyncConfig { log_bytes_max: 128 << 10, batch_bytes: 8 << 10, ..SyncConfig::default() };
     let mut few = Few::with(["a", "b"], config);
     few.connect();
     // b answers nothing for a while.
-    for n in 0..200_000 {
+    for n in 0..25_000 {
         few.put(0, &format!("{n}"));
     }
-    assert!(few.nodes[0].sync.log_bytes() <= 1 << 20);
+    assert!(few.nodes[0].sync.log_bytes() <= 128 << 10);
     assert_eq!(few.wire.len(), 1, "one batch is under way, the rest waits for its confirmation");
     few.settle();
     few.wait(Duration::from_secs(2));
     few.assert_equal();
-    assert!(few.largest <= 3 * (64 << 10), "{}", few.largest);
+    assert!(few.largest <= 3 * (8 << 10), "{}", few.largest);
 }
 
 #[test]

@@ -1,0 +1,80 @@
+//! Connects a set to the transport and the membership.
+
+use std::sync::{Weak, atomic::Ordering};
+
+use purlin_cluster::view::Watch;
+use purlin_core::NodeId;
+use purlin_net::{ChannelId, Incoming, PartitionKey, PeerEvent, Service, Urgency};
+use tokio::sync::broadcast;
+
+use super::Inner;
+use crate::{
+    sync::{Input, Membership},
+    wire::Message,
+};
+
+/// The transport service that receives messages from other replicas.
+pub(super) struct Ear(pub(super) Weak<Inner>);
+
+impl Service for Ear {
+    fn on_frame(&self, frame: Incoming<'_>) {
+        let Some(inner) = self.0.upgrade() else { return };
+        let from = frame.peer().node().clone();
+        match Message::decode(frame.payload()) {
+            Ok(message) => inner.step(Input::Heard(from, message)),
+            Err(error) => {
+                tracing::warn!(set = inner.config.name, %from, %error, "message dropped");
+                inner.step(Input::Malformed(from, error));
+            }
+        }
+    }
+}
+
+impl Inner {
+    pub(super) fn send(&self, to: &NodeId, message: &Message) {
+        let bytes = message.encode();
+        let sent = self.transport.peer(to).is_some_and(|peer| {
+            let put = |payload: &mut purlin_net::PayloadBuf<'_>| payload.put(&bytes);
+            let service = self.config.service;
+            peer.send(ChannelId::STREAM, service, PartitionKey::ZERO, Urgency::Batch, put).is_ok()
+        });
+        if !sent {
+            self.unsent.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Receiver<PeerEvent>) {
+    let known = |inner: &Inner| {
+        for peer in inner.transport.peers() {
+            if peer.is_up() {
+                inner.step(Input::Up(peer.node().clone()));
+            }
+        }
+    };
+    if let Some(inner) = inner.upgrade() {
+        known(&inner);
+    }
+    loop {
+        let event = events.recv().await;
+        let Some(inner) = inner.upgrade() else { return };
+        match event {
+            Ok(PeerEvent::Up { peer }) => inner.step(Input::Up(peer.node().clone())),
+            Ok(PeerEvent::Down { peer, .. }) => inner.step(Input::Down(peer)),
+            Ok(_) => continue,
+            // An extra Up is harmless: it costs a comparison.
+            Err(broadcast::error::RecvError::Lagged(_)) => known(&inner),
+            Err(broadcast::error::RecvError::Closed) => return,
+        }
+    }
+}
+
+pub(super) async fn follow_members(inner: Weak<Inner>, mut members: Watch) {
+    let mut view = members.view();
+    loop {
+        let Some(inner) = inner.upgrade() else { return };
+        inner.step(Input::Members(Membership::of(&view)));
+        drop(inner);
+        view = members.changed().await;
+    }
+}
