@@ -18,9 +18,9 @@ use purlin_core::{HlcTimestamp, Instant};
 
 use crate::{
     config::CacheConfig,
-    entry::{Answer, Change, Entry},
+    entry::{Change, ChangeResult, Entry},
     error::CacheError,
-    flight::{Flights, Spoiled},
+    flight::{Flights, StaleFlag},
     invalidation::Invalidation,
     node::Node,
     stats::{CacheStats, Counts},
@@ -67,7 +67,7 @@ pub(crate) trait Backend: Any + Send + Sync {
     }
 
     /// Applies a write that depends on the current value.
-    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, Answer>;
+    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult>;
 
     fn clear(&self) -> Operation<'_, ()>;
 
@@ -76,7 +76,7 @@ pub(crate) trait Backend: Any + Send + Sync {
 
     /// Refuses writes while this node is leaving, because they would reach no other node.
     fn check_open(&self) -> Result<(), CacheError> {
-        self.state().node.peers().map_or(Ok(()), |peers| Ok(peers.replica.check_open()?))
+        self.state().node.services().map_or(Ok(()), |services| Ok(services.replica.check_open()?))
     }
 
     /// Prepares for `config` when the cache is opened.
@@ -93,7 +93,7 @@ pub(crate) struct LoadStart {
     /// The version on this node.
     pub(crate) local: Option<HlcTimestamp>,
     pub(crate) began: HlcTimestamp,
-    pub(crate) spoiled: Spoiled,
+    pub(crate) stale: StaleFlag,
 }
 
 /// The state of one cache that does not depend on its kind.
@@ -104,11 +104,11 @@ pub(crate) struct CacheState {
     pub(crate) counts: Arc<Counts>,
     pub(crate) flights: Arc<Flights>,
     /// Whether local code opened the cache, as opposed to only a request from another node.
-    pub(crate) is_ours: AtomicBool,
+    pub(crate) is_opened_locally: AtomicBool,
 }
 
 /// The entry that a conditional change stored, if any, and the result for the caller.
-type Decision = (Option<Entry>, Answer);
+type Decision = (Option<Entry>, ChangeResult);
 
 impl CacheState {
     fn new_store(&self, bytes_max: u64) -> Store {
@@ -128,7 +128,7 @@ impl CacheState {
     /// Whether a copy is certain to reflect all writes older than the lease.
     fn trusts(&self, copy: &Entry, now: Instant) -> bool {
         let lease = self.config.read().lease;
-        self.node.neighbours.covers(copy.known_at, lease, now)
+        self.node.invalidator.covers(copy.known_at, lease, now)
     }
 
     fn invalidation(&self, key: Option<&Bytes>, version: HlcTimestamp) -> Invalidation {
@@ -138,7 +138,7 @@ impl CacheState {
     /// Applies `change` to `existing`. Returns the new entry for the store, and a copy of it with
     /// the caller's result. Call it with the key locked, so that versions follow the order of
     /// changes. Otherwise an earlier change could overwrite a later one on other nodes.
-    fn decide_now(
+    fn apply_change(
         &self,
         change: &Change,
         existing: Option<&Entry>,
@@ -146,8 +146,8 @@ impl CacheState {
     ) -> (Option<Entry>, Result<Decision, CacheError>) {
         match self.node.stamp() {
             Ok(version) => {
-                let (next, answer) = change.decide(existing, version, now);
-                (next.clone(), Ok((next, answer)))
+                let (next, result) = change.decide(existing, version, now);
+                (next.clone(), Ok((next, result)))
             }
             Err(error) => (None, Err(error)),
         }

@@ -18,7 +18,7 @@ pub use self::typed::Cache;
 use crate::{
     backend::{Backend, CacheState},
     config::{KEY_BYTES_MAX, Kind},
-    entry::{Answer, Change, Entry, Held, Life, number},
+    entry::{Change, ChangeResult, Content, Entry, Lifetime, number},
     error::CacheError,
     events::CacheEvent,
     registry::Registry,
@@ -64,10 +64,10 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// The result of a lookup.
-enum Found {
+enum Lookup {
     Fresh(Option<Bytes>),
     Stale(Bytes),
-    Nothing,
+    Miss,
 }
 
 impl RawCache {
@@ -104,7 +104,7 @@ impl RawCache {
         Ok(Bytes::copy_from_slice(key))
     }
 
-    fn life(&self, ttl: Ttl) -> Life {
+    fn lifetime(&self, ttl: Ttl) -> Lifetime {
         let config = self.state().config.read();
         let ttl = match ttl {
             Ttl::Usual => config.ttl.map(|ttl| {
@@ -114,7 +114,7 @@ impl RawCache {
             Ttl::For(ttl) => Some(ttl),
             Ttl::Unlimited => None,
         };
-        Life { ttl, stale_for: config.stale_for }
+        Lifetime { ttl, stale_for: config.stale_for }
     }
 
     fn check_size(&self, value: &[u8]) -> Result<(), CacheError> {
@@ -129,26 +129,31 @@ impl RawCache {
     fn entry(&self, value: Bytes, ttl: Ttl) -> Result<Entry, CacheError> {
         self.check_size(&value)?;
         self.backend.check_open()?;
-        let held = Held::Value(value);
-        Ok(Entry::new(self.registry.node.stamp()?, held, self.registry.node.now(), self.life(ttl)))
+        let held = Content::Value(value);
+        Ok(Entry::new(
+            self.registry.node.stamp()?,
+            held,
+            self.registry.node.now(),
+            self.lifetime(ttl),
+        ))
     }
 
     /// Looks up `key`, including stale entries, negative entries and tombstones.
-    async fn look(&self, key: &Bytes) -> Result<Option<Arc<Entry>>, CacheError> {
+    async fn lookup(&self, key: &Bytes) -> Result<Option<Arc<Entry>>, CacheError> {
         let found = self.backend.get(key).await?;
         Ok(found.filter(|entry| entry.is_live(self.registry.node.now())))
     }
 
-    fn judge(&self, entry: Option<&Entry>) -> Found {
+    fn classify(&self, entry: Option<&Entry>) -> Lookup {
         let now = self.registry.node.now();
         match entry {
             Some(entry) => match (&entry.held, entry.is_fresh(now)) {
-                (Held::Value(value), true) => Found::Fresh(Some(value.clone())),
-                (Held::Absent, true) => Found::Fresh(None),
-                (Held::Value(value), false) => Found::Stale(value.clone()),
-                (Held::Absent, false) | (Held::Removed, _) => Found::Nothing,
+                (Content::Value(value), true) => Lookup::Fresh(Some(value.clone())),
+                (Content::Absent, true) => Lookup::Fresh(None),
+                (Content::Value(value), false) => Lookup::Stale(value.clone()),
+                (Content::Absent, false) | (Content::Removed, _) => Lookup::Miss,
             },
-            None => Found::Nothing,
+            None => Lookup::Miss,
         }
     }
 
@@ -165,21 +170,21 @@ impl RawCache {
     /// Safe.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, CacheError> {
         let key = Self::key(key.as_ref())?;
-        let entry = self.look(&key).await?;
-        let value = match self.judge(entry.as_deref()) {
-            Found::Fresh(value) => value,
-            Found::Stale(_) | Found::Nothing => None,
+        let entry = self.lookup(&key).await?;
+        let value = match self.classify(entry.as_deref()) {
+            Lookup::Fresh(value) => value,
+            Lookup::Stale(_) | Lookup::Miss => None,
         };
-        self.saw(&key, value.is_some());
+        self.record_read(&key, value.is_some());
         Ok(value)
     }
 
     /// Counts a hit or miss and emits its event.
-    fn saw(&self, key: &Bytes, is_hit: bool) {
+    fn record_read(&self, key: &Bytes, is_hit: bool) {
         let counts = &self.state().counts;
         let counter = if is_hit { &counts.hits } else { &counts.misses };
-        counts.heat.note(counter.fetch_add(1, Ordering::Relaxed), key);
-        counts.events.tell(|| {
+        counts.hot_keys.record(counter.fetch_add(1, Ordering::Relaxed), key);
+        counts.events.emit(|| {
             let key = key.clone();
             if is_hit { CacheEvent::Hit(key) } else { CacheEvent::Miss(key) }
         });
@@ -223,7 +228,7 @@ impl RawCache {
     /// # Cancel safety
     /// Safe.
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Option<Duration>>, CacheError> {
-        let entry = self.look(&Self::key(key.as_ref())?).await?;
+        let entry = self.lookup(&Self::key(key.as_ref())?).await?;
         let now = self.registry.node.now();
         let present = entry.filter(|entry| entry.has_fresh_value(now));
         Ok(present.map(|entry| entry.stale_at.map(|at| at.saturating_since(now))))
@@ -317,8 +322,8 @@ impl RawCache {
         key: impl AsRef<[u8]>,
         ttl: impl Into<Ttl>,
     ) -> Result<bool, CacheError> {
-        let life = self.life(ttl.into());
-        let (ttl_ms, stale_ms) = (life.ttl.map(millis), millis(life.stale_for));
+        let lifetime = self.lifetime(ttl.into());
+        let (ttl_ms, stale_ms) = (lifetime.ttl.map(millis), millis(lifetime.stale_for));
         let change = Change::Touch { ttl_ms, stale_ms };
         Ok(self.change(key.as_ref(), change).await?.done)
     }
@@ -336,19 +341,19 @@ impl RawCache {
         by: i64,
         ttl: impl Into<Ttl>,
     ) -> Result<i64, CacheError> {
-        let life = self.life(ttl.into());
+        let lifetime = self.lifetime(ttl.into());
         count(&self.state().counts.writes);
-        let (ttl_ms, stale_ms) = (life.ttl.map(millis), millis(life.stale_for));
-        let answer = self.change(key.as_ref(), Change::Add { by, ttl_ms, stale_ms }).await?;
-        let value = answer.value.unwrap_or_default();
-        match (number(&value), answer.done) {
+        let (ttl_ms, stale_ms) = (lifetime.ttl.map(millis), millis(lifetime.stale_for));
+        let result = self.change(key.as_ref(), Change::Add { by, ttl_ms, stale_ms }).await?;
+        let value = result.value.unwrap_or_default();
+        match (number(&value), result.done) {
             (Some(sum), true) => Ok(sum),
             (Some(number), false) => Err(CacheError::Overflow { number, by }),
             (None, _) => Err(CacheError::NotANumber { bytes: value.len() }),
         }
     }
 
-    async fn change(&self, key: &[u8], change: Change) -> Result<Answer, CacheError> {
+    async fn change(&self, key: &[u8], change: Change) -> Result<ChangeResult, CacheError> {
         self.backend.change(&Self::key(key)?, change).await
     }
 

@@ -21,7 +21,7 @@ use crate::{
     cache::{Cache, RawCache},
     config::CacheConfig,
     error::CacheError,
-    node::{Node, Peers},
+    node::{ClusterServices, Node},
     poll, rebalance,
     registry::{Registry, check_name},
     service::serve,
@@ -67,14 +67,15 @@ impl Caches {
     ) -> Result<Self, ServeError> {
         let me = cluster.node().clone();
         let follower = FollowerTask::new(&state, &cluster, Origins::All);
-        let peers = Peers { cluster: cluster.clone(), rpc: rpc.clone(), replica: state };
-        let inner = Registry::new(Node::new(me, Some(peers), hlc, clock, rng));
+        let services =
+            ClusterServices { cluster: cluster.clone(), rpc: rpc.clone(), replica: state };
+        let inner = Registry::new(Node::new(me, Some(services), hlc, clock, rng));
         follower.start(&inner);
         serve(&inner, &rpc)?;
-        cluster.on_drain(Arc::new(HandOver(Arc::downgrade(&inner))));
-        cluster.on_drain(Arc::new(Farewell(Arc::downgrade(&inner))));
-        tokio::spawn(rebalance::keep_in_place(Arc::downgrade(&inner)));
-        tokio::spawn(poll::keep_asking(Arc::downgrade(&inner)));
+        cluster.on_drain(Arc::new(Handoff(Arc::downgrade(&inner))));
+        cluster.on_drain(Arc::new(FinishInvalidations(Arc::downgrade(&inner))));
+        tokio::spawn(rebalance::rebalance_on_change(Arc::downgrade(&inner)));
+        tokio::spawn(poll::poll_writers(Arc::downgrade(&inner)));
         Ok(Self { inner })
     }
 
@@ -146,9 +147,9 @@ impl Caches {
         within: Duration,
     ) -> Vec<(NodeId, Result<Vec<CacheStats>, MemberCallError>)> {
         let mut all = vec![(self.inner.node.me().clone(), Ok(self.stats()))];
-        if let Some(peers) = self.inner.node.peers() {
+        if let Some(services) = self.inner.node.services() {
             let reachable = Selector::all();
-            all.extend(peers.rpc.multi_call(&reachable, wire::STATS, &(), within).await);
+            all.extend(services.rpc.multi_call(&reachable, wire::STATS, &(), within).await);
         }
         all.sort_by(|(a, _), (b, _)| a.cmp(b));
         all
@@ -164,9 +165,9 @@ impl Caches {
 }
 
 /// The drain hook that hands off partitioned entries to their new owners.
-struct HandOver(Weak<Registry>);
+struct Handoff(Weak<Registry>);
 
-impl DrainHook for HandOver {
+impl DrainHook for Handoff {
     fn name(&self) -> &str {
         "cache entries"
     }
@@ -178,18 +179,18 @@ impl DrainHook for HandOver {
     fn run(&self, deadline: Deadline) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(inner) = self.0.upgrade() else { return Ok(()) };
-            if let Some(peers) = inner.node.peers() {
-                inner.node.look(&peers.cluster.view());
+            if let Some(services) = inner.node.services() {
+                inner.node.apply_view(&services.cluster.view());
             }
-            rebalance::hand_over(&inner, deadline).await
+            rebalance::hand_off(&inner, deadline).await
         })
     }
 }
 
 /// The drain hook that waits until readers have received this node's last invalidations.
-struct Farewell(Weak<Registry>);
+struct FinishInvalidations(Weak<Registry>);
 
-impl DrainHook for Farewell {
+impl DrainHook for FinishInvalidations {
     fn name(&self) -> &str {
         "near caches"
     }
@@ -201,7 +202,7 @@ impl DrainHook for Farewell {
     fn run(&self, deadline: Deadline) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some(inner) = self.0.upgrade() else { return Ok(()) };
-            inner.node.neighbours.say_farewell(&*inner.node.clock, deadline).await
+            inner.node.invalidator.finish(&*inner.node.clock, deadline).await
         })
     }
 }

@@ -27,7 +27,7 @@ pub struct Coherence {
 #[derive(Debug, Default)]
 struct Writer {
     applied: Option<Position>,
-    heard_at: Option<Instant>,
+    responded_at: Option<Instant>,
     /// The writer has stopped writing, and we have all its invalidations.
     is_final: bool,
 }
@@ -74,7 +74,7 @@ impl Coherence {
                 (node, known)
             })
             .collect();
-        if before.values().any(|gone| !gone.is_final) {
+        if before.values().any(|removed| !removed.is_final) {
             self.distrust_before(now);
         }
     }
@@ -84,13 +84,13 @@ impl Coherence {
     }
 
     /// Returns each writer to poll, with the last position applied from its log.
-    pub fn questions(&self) -> impl Iterator<Item = (&NodeId, Option<Position>)> {
+    pub fn positions(&self) -> impl Iterator<Item = (&NodeId, Option<Position>)> {
         self.writers.iter().map(|(node, writer)| (node, writer.applied))
     }
 
     /// Records a pushed invalidation, which the caller must always apply. The position advances
     /// only if it is the next in sequence, because otherwise earlier ones were missed.
-    pub fn told(&mut self, by: &NodeId, at: Position) {
+    pub fn record_push(&mut self, by: &NodeId, at: Position) {
         if let Some(writer) = self.writers.get_mut(by)
             && let Some(applied) = &mut writer.applied
             && applied.stream == at.stream
@@ -100,20 +100,20 @@ impl Coherence {
         }
     }
 
-    /// Handles a writer's response to the poll sent at `asked_at`. Returns the invalidations to
+    /// Handles a writer's response to the poll sent at `polled_at`. Returns the invalidations to
     /// apply.
-    pub fn answered(
+    pub fn record_response(
         &mut self,
         by: &NodeId,
-        asked_at: Instant,
+        polled_at: Instant,
         catchup: Catchup,
     ) -> Vec<Invalidation> {
         let Some(writer) = self.writers.get_mut(by) else { return Vec::new() };
         // The response to a later poll has already arrived, so keep the writer's state.
-        if writer.heard_at.is_some_and(|heard| heard > asked_at) {
+        if writer.responded_at.is_some_and(|responded| responded > polled_at) {
             return catchup.missed.unwrap_or_default();
         }
-        writer.heard_at = Some(asked_at);
+        writer.responded_at = Some(polled_at);
         writer.is_final = catchup.is_final;
         let is_ahead = writer
             .applied
@@ -124,7 +124,7 @@ impl Coherence {
         catchup.missed.unwrap_or_else(|| {
             // The writer discarded the missed invalidations, so any entry from before the poll may
             // be stale.
-            self.distrust_before(asked_at);
+            self.distrust_before(polled_at);
             Vec::new()
         })
     }
@@ -132,11 +132,11 @@ impl Coherence {
     /// Returns the summary that reads use to check entries.
     #[must_use]
     pub fn trust(&self) -> Trust {
-        let unheard = self.writers.values().any(|writer| writer.heard_at.is_none());
-        let oldest = self.writers.values().filter_map(|writer| writer.heard_at).min();
+        let any_pending = self.writers.values().any(|writer| writer.responded_at.is_none());
+        let oldest = self.writers.values().filter_map(|writer| writer.responded_at).min();
         Trust {
             distrusted_before: self.distrusted_before,
-            all_heard_at: oldest.filter(|_| !unheard),
+            all_heard_at: oldest.filter(|_| !any_pending),
             is_alone: self.writers.is_empty(),
         }
     }
@@ -159,8 +159,8 @@ mod tests {
         Instant::from_start(Duration::from_millis(ms))
     }
 
-    fn node(number: usize, life: u64) -> NodeId {
-        NodeId::new(NodeName::parse(&format!("n{number}")).unwrap(), Incarnation(life))
+    fn node(number: usize, incarnation: u64) -> NodeId {
+        NodeId::new(NodeName::parse(&format!("n{number}")).unwrap(), Incarnation(incarnation))
     }
 
     fn version(ms: u64) -> HlcTimestamp {
@@ -173,54 +173,57 @@ mod tests {
     }
 
     #[test]
-    fn what_a_short_cut_hid_is_told_after_it_and_nothing_else_is_forgotten() {
+    fn a_reader_catches_up_on_invalidations_after_a_short_partition() {
         let (mut log, mut reader) = (Log::new(1), Coherence::default());
         let writer = node(1, 1);
         reader.writers([writer.clone()], at(0));
-        assert!(reader.answered(&writer, at(1), log.since(None)).is_empty());
+        assert!(reader.record_response(&writer, at(1), log.since(None)).is_empty());
         log.record(write("a", 10));
         log.record(write("b", 11));
-        let (_, applied) = reader.questions().next().unwrap();
-        let missed = reader.answered(&writer, at(500), log.since(applied));
+        let (_, applied) = reader.positions().next().unwrap();
+        let missed = reader.record_response(&writer, at(500), log.since(applied));
         assert_eq!(missed, [write("a", 10), write("b", 11)]);
         assert!(reader.trust().covers(at(0), LEASE, at(550)), "old entries are trusted again");
     }
 
     #[test]
-    fn when_the_writer_has_forgotten_what_we_missed_everything_older_is_distrusted() {
+    fn a_truncated_invalidation_log_distrusts_all_older_entries() {
         let (mut log, mut reader) = (Log::new(1), Coherence::default());
         let writer = node(1, 1);
         reader.writers([writer.clone()], at(0));
-        reader.answered(&writer, at(1), log.since(None));
+        reader.record_response(&writer, at(1), log.since(None));
         let long = "k".repeat(1_000);
         for n in 0..2 * LOG_BYTES_MAX as u64 / 1_000 {
             log.record(write(&long, 10 + n));
         }
-        let (_, applied) = reader.questions().next().unwrap();
-        assert!(reader.answered(&writer, at(50), log.since(applied)).is_empty());
+        let (_, applied) = reader.positions().next().unwrap();
+        assert!(reader.record_response(&writer, at(50), log.since(applied)).is_empty());
         assert!(!reader.trust().covers(at(49), LEASE, at(51)));
         assert!(reader.trust().covers(at(50), LEASE, at(51)));
     }
 
     #[test]
-    fn a_new_writer_that_never_wrote_costs_no_entry() {
+    fn a_new_writer_without_writes_invalidates_no_entry() {
         let mut reader = Coherence::default();
         reader.writers([node(1, 1)], at(0));
-        reader.answered(&node(1, 1), at(1), Log::new(1).since(None));
+        reader.record_response(&node(1, 1), at(1), Log::new(1).since(None));
         reader.writers([node(1, 1), node(2, 1)], at(0));
-        assert!(!reader.trust().covers(at(0), LEASE, at(150)), "not heard yet");
-        reader.answered(&node(1, 1), at(140), Log::new(1).since(None));
-        reader.answered(&node(2, 1), at(140), Log::new(1).since(None));
+        assert!(
+            !reader.trust().covers(at(0), LEASE, at(150)),
+            "the new writer has not responded yet"
+        );
+        reader.record_response(&node(1, 1), at(140), Log::new(1).since(None));
+        reader.record_response(&node(2, 1), at(140), Log::new(1).since(None));
         assert!(reader.trust().covers(at(0), LEASE, at(150)));
     }
 
     #[test]
-    fn a_writer_that_said_farewell_costs_no_entry_and_one_that_crashed_all_of_them() {
+    fn entries_survive_the_removal_of_a_writer_only_if_it_finished_its_log() {
         for is_final in [true, false] {
             let mut reader = Coherence::default();
             reader.writers([node(1, 1)], at(0));
             let last = Catchup { is_final, ..Log::new(1).since(None) };
-            reader.answered(&node(1, 1), at(10), last);
+            reader.record_response(&node(1, 1), at(10), last);
             reader.writers([], at(20));
             assert_eq!(reader.trust().covers(at(5), LEASE, at(21)), is_final);
         }
@@ -230,7 +233,7 @@ mod tests {
     enum Event {
         Write { writer: usize, key: u8, push_arrives: bool },
         Load(u8),
-        Ask { writer: usize, lasts: u64, arrives: bool },
+        Poll { writer: usize, lasts: u64, arrives: bool },
         Restart(usize),
         Wait(u64),
     }
@@ -241,7 +244,7 @@ mod tests {
                 .prop_map(|(writer, key, push_arrives)| Event::Write { writer, key, push_arrives }),
             3 => (0..4_u8).prop_map(Event::Load),
             4 => (0..3_usize, 0..30_u64, any::<bool>())
-                .prop_map(|(writer, lasts, arrives)| Event::Ask { writer, lasts, arrives }),
+                .prop_map(|(writer, lasts, arrives)| Event::Poll { writer, lasts, arrives }),
             1 => (0..3_usize).prop_map(Event::Restart),
             3 => (1..80_u64).prop_map(Event::Wait),
         ]
@@ -255,11 +258,11 @@ mod tests {
             events in proptest::collection::vec(event(), 1..120),
         ) {
             let mut now = 1_000;
-            let mut lives = [1_u64; 3];
+            let mut incarnations = [1_u64; 3];
             let mut logs: Vec<Log> = (0..3).map(|_| Log::new(1)).collect();
             let mut reader = Coherence::default();
-            let ids = |lives: &[u64; 3]| (0..3).map(|n| node(n, lives[n])).collect::<Vec<_>>();
-            reader.writers(ids(&lives), at(now));
+            let ids = |incarnations: &[u64; 3]| (0..3).map(|n| node(n, incarnations[n])).collect::<Vec<_>>();
+            reader.writers(ids(&incarnations), at(now));
             // Per key: when our copy was loaded, and when the key was written.
             let mut copies: BTreeMap<u8, u64> = BTreeMap::new();
             let mut written: BTreeMap<u8, BTreeSet<u64>> = BTreeMap::new();
@@ -276,7 +279,7 @@ mod tests {
                         });
                         let position = position.unwrap();
                         if push_arrives {
-                            reader.told(&node(writer, lives[writer]), position);
+                            reader.record_push(&node(writer, incarnations[writer]), position);
                             copies.remove(&key);
                         }
                     }
@@ -284,14 +287,14 @@ mod tests {
                         now += 1;
                         copies.insert(key, now);
                     }
-                    Event::Ask { writer, lasts, arrives } => {
+                    Event::Poll { writer, lasts, arrives } => {
                         let asked = now;
                         now += lasts;
-                        let id = node(writer, lives[writer]);
-                        let applied = reader.questions().find(|(n, _)| **n == id).unwrap().1;
-                        let answer = logs[writer].since(applied);
+                        let id = node(writer, incarnations[writer]);
+                        let applied = reader.positions().find(|(n, _)| **n == id).unwrap().1;
+                        let result = logs[writer].since(applied);
                         if arrives {
-                            for write in reader.answered(&id, at(asked), answer) {
+                            for write in reader.record_response(&id, at(asked), result) {
                                 // Only copies older than the write are stale.
                                 let key = key_of(&write);
                                 let when = write.version.millis().as_millis();
@@ -300,9 +303,9 @@ mod tests {
                         }
                     }
                     Event::Restart(writer) => {
-                        lives[writer] += 1;
-                        logs[writer] = Log::new(lives[writer]);
-                        reader.writers(ids(&lives), at(now));
+                        incarnations[writer] += 1;
+                        logs[writer] = Log::new(incarnations[writer]);
+                        reader.writers(ids(&incarnations), at(now));
                     }
                     Event::Wait(ms) => now += ms,
                 }

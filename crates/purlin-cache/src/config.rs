@@ -172,12 +172,13 @@ impl CacheConfig {
             return refuse("value_bytes_max", format!("{got} is outside 1 to {VALUE_BYTES_LIMIT}"));
         }
         let least = self.value_bytes_max as u64 + 4_096;
-        let one_value = |bytes: u64| format!("{bytes} is below {least}: one value");
+        let one_value =
+            |bytes: u64| format!("{bytes} is below {least}, the size of the largest entry");
         if self.bytes_max < least {
             return refuse("bytes_max", one_value(self.bytes_max));
         }
         if self.near_bytes_max > 0 && self.kind != Kind::Partitioned {
-            return refuse("near_bytes_max", "is for partitioned caches".into());
+            return refuse("near_bytes_max", "applies only to partitioned caches".into());
         }
         if self.near_bytes_max > 0 && self.near_bytes_max < least {
             return refuse("near_bytes_max", one_value(self.near_bytes_max));
@@ -186,7 +187,7 @@ impl CacheConfig {
             return refuse("ttl_jitter_percent", format!("{} exceeds 90", self.ttl_jitter_percent));
         }
         if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
-            return refuse("ttl", "is 0: nothing would be kept".into());
+            return refuse("ttl", "must be greater than 0".into());
         }
         if self.load_within >= crate::entry::REMOVED_FOR {
             let most = crate::entry::REMOVED_FOR;

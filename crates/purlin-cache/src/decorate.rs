@@ -16,7 +16,7 @@ pub async fn put<V: Serialize + DeserializeOwned>(
     value: &V,
 ) {
     let Err(error) = cache.put(&key, value).await else { return };
-    tracing::warn!(cache = cache.raw().name(), %error, "what was written is not cached");
+    tracing::warn!(cache = cache.raw().name(), %error, "failed to cache the written value");
     evict(cache, key).await;
 }
 
@@ -26,7 +26,7 @@ pub async fn put<V: Serialize + DeserializeOwned>(
 /// As [`put`].
 pub async fn evict<V: Serialize + DeserializeOwned>(cache: &Cache<V>, key: impl AsRef<[u8]>) {
     if let Err(error) = cache.remove(key).await {
-        tracing::warn!(cache = cache.raw().name(), %error, "a value of the past may be served until its TTL ends");
+        tracing::warn!(cache = cache.raw().name(), %error, "eviction failed: a stale value may be served until it expires");
     }
 }
 
@@ -36,6 +36,6 @@ pub async fn evict<V: Serialize + DeserializeOwned>(cache: &Cache<V>, key: impl 
 /// As [`put`].
 pub async fn evict_all<V: Serialize + DeserializeOwned>(cache: &Cache<V>) {
     if let Err(error) = cache.clear().await {
-        tracing::warn!(cache = cache.raw().name(), %error, "values of the past may be served until their TTL ends");
+        tracing::warn!(cache = cache.raw().name(), %error, "clear failed: stale values may be served until they expire");
     }
 }

@@ -6,13 +6,17 @@ use bytes::Bytes;
 use purlin_core::{HlcTimestamp, Instant};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::{Answer, Held, Life};
+
 /// How long the tombstone of a removed key is kept. It stops a copy in flight or an earlier load
 /// from restoring the old value.
 pub const REMOVED_FOR: Duration = Duration::from_secs(300);
 
 /// The contents of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Held {
+pub enum Content {
     /// A value.
     Value(Bytes),
     /// A negative entry: a load found no value.
@@ -27,7 +31,7 @@ pub struct Entry {
     /// The entry's version. The later version wins on every node.
     pub version: HlcTimestamp,
     /// The entry's contents.
-    pub held: Held,
+    pub held: Content,
     /// When the entry was written on this node, or when its load began. It may not reflect later
     /// writes on other nodes.
     pub known_at: Instant,
@@ -39,7 +43,7 @@ pub struct Entry {
 
 /// The lifetime of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Life {
+pub struct Lifetime {
     /// The time until the entry becomes stale, or `None` if it never does.
     pub ttl: Option<Duration>,
     /// How long the entry is kept after it becomes stale.
@@ -51,7 +55,7 @@ pub struct Life {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packed {
     version: HlcTimestamp,
-    held: Held,
+    held: Content,
     stale_ms: Option<u64>,
     ends_ms: Option<u64>,
 }
@@ -67,8 +71,8 @@ impl Packed {
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         match &self.held {
-            Held::Value(value) => value.len(),
-            Held::Absent | Held::Removed => 0,
+            Content::Value(value) => value.len(),
+            Content::Absent | Content::Removed => 0,
         }
     }
 
@@ -89,19 +93,19 @@ impl Packed {
 }
 
 impl Entry {
-    /// Creates an entry whose lifetime `life` starts at `now`.
+    /// Creates an entry whose lifetime `lifetime` starts at `now`.
     #[must_use]
-    pub fn new(version: HlcTimestamp, held: Held, now: Instant, life: Life) -> Self {
-        let stale_at = life.ttl.map(|ttl| now + ttl);
-        let ends_at = stale_at.map(|at| at + life.stale_for);
+    pub fn new(version: HlcTimestamp, held: Content, now: Instant, lifetime: Lifetime) -> Self {
+        let stale_at = lifetime.ttl.map(|ttl| now + ttl);
+        let ends_at = stale_at.map(|at| at + lifetime.stale_for);
         Self { version, held, known_at: now, stale_at, ends_at }
     }
 
     /// Creates a tombstone.
     #[must_use]
     pub fn removed(version: HlcTimestamp, now: Instant) -> Self {
-        let life = Life { ttl: Some(REMOVED_FOR), stale_for: Duration::ZERO };
-        Self::new(version, Held::Removed, now, life)
+        let lifetime = Lifetime { ttl: Some(REMOVED_FOR), stale_for: Duration::ZERO };
+        Self::new(version, Content::Removed, now, lifetime)
     }
 
     /// Converts the entry to its wire form.
@@ -121,8 +125,8 @@ impl Entry {
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         match &self.held {
-            Held::Value(value) => Some(value),
-            Held::Absent | Held::Removed => None,
+            Content::Value(value) => Some(value),
+            Content::Absent | Content::Removed => None,
         }
     }
 
@@ -180,7 +184,7 @@ pub fn number(value: &[u8]) -> Option<i64> {
 
 /// The result of a [`Change`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ChangeResult {
     /// Whether the condition held and the change was made.
     pub done: bool,
     /// For `Take`, the removed value. For `Add`, the sum, or the existing value if the addition
@@ -197,11 +201,11 @@ impl Change {
         existing: Option<&Entry>,
         version: HlcTimestamp,
         now: Instant,
-    ) -> (Option<Entry>, Answer) {
+    ) -> (Option<Entry>, ChangeResult) {
         let present = existing.filter(|entry| entry.has_fresh_value(now));
-        let done = Answer { done: true, value: None };
-        let refused = (None, Answer { done: false, value: None });
-        let life = |ttl_ms: Option<u64>, stale_ms| Life {
+        let done = ChangeResult { done: true, value: None };
+        let refused = (None, ChangeResult { done: false, value: None });
+        let lifetime = |ttl_ms: Option<u64>, stale_ms| Lifetime {
             ttl: ttl_ms.map(Duration::from_millis),
             stale_for: Duration::from_millis(stale_ms),
         };
@@ -212,27 +216,27 @@ impl Change {
             }
             (Self::Take, Some(entry)) => {
                 let value = entry.value().cloned();
-                (Some(Entry::removed(version, now)), Answer { done: true, value })
+                (Some(Entry::removed(version, now)), ChangeResult { done: true, value })
             }
             (&Self::Touch { ttl_ms, stale_ms }, Some(entry)) => {
-                let life = life(ttl_ms, stale_ms);
-                let touched = Entry::new(version, entry.held.clone(), now, life);
+                let lifetime = lifetime(ttl_ms, stale_ms);
+                let touched = Entry::new(version, entry.held.clone(), now, lifetime);
                 (Some(Entry { known_at: entry.known_at, ..touched }), done)
             }
             (&Self::Add { by, ttl_ms, stale_ms }, present) => {
-                let there = present.and_then(Entry::value);
-                let before = there.map_or(Some(0), |value| number(value));
+                let stored = present.and_then(Entry::value);
+                let before = stored.map_or(Some(0), |value| number(value));
                 let Some(sum) = before.and_then(|before| before.checked_add(by)) else {
-                    return (None, Answer { done: false, value: there.cloned() });
+                    return (None, ChangeResult { done: false, value: stored.cloned() });
                 };
                 let value = Bytes::from(sum.to_string());
-                let held = Held::Value(value.clone());
+                let held = Content::Value(value.clone());
                 let counted = match present {
                     // An increment does not extend the TTL.
                     Some(entry) => Entry { version, held, ..entry.clone() },
-                    None => Entry::new(version, held, now, life(ttl_ms, stale_ms)),
+                    None => Entry::new(version, held, now, lifetime(ttl_ms, stale_ms)),
                 };
-                (Some(counted), Answer { done: true, value: Some(value) })
+                (Some(counted), ChangeResult { done: true, value: Some(value) })
             }
             (Self::PutNew(_), Some(_))
             | (Self::Replace(_) | Self::Take | Self::Touch { .. }, None) => refused,
@@ -255,31 +259,31 @@ mod tests {
         Hlc::new(&node).now(WallTime::from_millis(ms)).unwrap()
     }
 
-    fn added(existing: Option<&Entry>, by: i64, now: Instant) -> (Option<Entry>, Answer) {
+    fn added(existing: Option<&Entry>, by: i64, now: Instant) -> (Option<Entry>, ChangeResult) {
         let add = Change::Add { by, ttl_ms: Some(100), stale_ms: 0 };
         add.decide(existing, version(9), now)
     }
 
     #[test]
-    fn an_addition_begins_at_nothing_and_keeps_the_end_that_was_set() {
-        let (first, answer) = added(None, 5, at(0));
-        assert_eq!((answer.done, answer.value), (true, Some("5".into())));
-        let (second, answer) = added(first.as_ref(), -7, at(60));
-        assert_eq!(answer.value.unwrap(), "-2");
+    fn an_increment_keeps_the_existing_ttl() {
+        let (first, result) = added(None, 5, at(0));
+        assert_eq!((result.done, result.value), (true, Some("5".into())));
+        let (second, result) = added(first.as_ref(), -7, at(60));
+        assert_eq!(result.value.unwrap(), "-2");
         assert_eq!(second.as_ref().unwrap().stale_at, Some(at(100)));
-        let (third, answer) = added(second.as_ref(), 1, at(100));
-        assert_eq!(answer.value.unwrap(), "1", "what has ended counts as nothing");
+        let (third, result) = added(second.as_ref(), 1, at(100));
+        assert_eq!(result.value.unwrap(), "1", "an expired value counts as 0");
         assert_eq!(third.unwrap().stale_at, Some(at(200)));
     }
 
     #[test]
-    fn what_is_no_number_and_what_overflows_stays_as_it_is() {
-        for (there, by) in [("apples", 1), ("9223372036854775807", 1), ("", 1), ("1.5", 1)] {
-            let held = Held::Value(Bytes::from(there));
-            let entry = Entry::new(version(1), held, at(0), Life::default());
-            let (next, answer) = added(Some(&entry), by, at(1));
+    fn a_failed_increment_leaves_the_value_unchanged() {
+        for (stored, by) in [("apples", 1), ("9223372036854775807", 1), ("", 1), ("1.5", 1)] {
+            let held = Content::Value(Bytes::from(stored));
+            let entry = Entry::new(version(1), held, at(0), Lifetime::default());
+            let (next, result) = added(Some(&entry), by, at(1));
             assert_eq!(next, None);
-            assert_eq!((answer.done, answer.value), (false, Some(Bytes::from(there))));
+            assert_eq!((result.done, result.value), (false, Some(Bytes::from(stored))));
         }
     }
 }

@@ -16,7 +16,7 @@ pub enum CacheError {
     Key(usize),
     /// The cache's name is empty, too long, or has other characters than letters, digits, `.`,
     /// `_` and `-`. Nothing was done.
-    #[error("{0:?} cannot name a cache: 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-'")]
+    #[error("invalid cache name {0:?}: use 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-'")]
     Name(String),
     /// The value exceeds [`crate::CacheConfig::value_bytes_max`]. Nothing was written, and the
     /// refusal is counted in the statistics.
@@ -31,10 +31,10 @@ pub enum CacheError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A cache with this name is already open with a different configuration. Nothing was opened.
-    #[error("cache {0} is open already with another configuration")]
+    #[error("cache {0} is already open with a different configuration")]
     Differs(String),
     /// This node has reached its limit of caches. Nothing was opened.
-    #[error("{caches} caches reach limit {max}")]
+    #[error("too many caches: {caches} are open, limit {max}")]
     TooManyCaches {
         /// The number of open caches.
         caches: usize,
@@ -42,7 +42,7 @@ pub enum CacheError {
         max: usize,
     },
     /// The value under the key is not a decimal number. Nothing was done.
-    #[error("the value of {bytes} bytes is no decimal number of 64 bits")]
+    #[error("value of {bytes} bytes is not a 64-bit decimal integer")]
     NotANumber {
         /// The value's size in bytes.
         bytes: usize,
@@ -62,11 +62,11 @@ pub enum CacheError {
     #[error("value cannot be encoded: {0}")]
     Encode(String),
     /// None of the key's owners could be reached, or this node is draining. Nothing was done.
-    #[error("nothing done: {0}")]
+    #[error("cache operation not done: {0}")]
     Unreachable(String),
     /// The write may have reached some of the nodes that should hold it. Writing again is safe,
     /// because the later write wins everywhere.
-    #[error("on {copies} of {wanted} nodes for certain: {why}")]
+    #[error("outcome unknown: {copies} of {wanted} nodes confirmed the write: {why}")]
     Unknown {
         /// The number of nodes that confirmed the write.
         copies: usize,
@@ -135,7 +135,7 @@ pub enum LoadError {
     #[error("load took longer than {0:?}")]
     Deadline(std::time::Duration),
     /// The node stopped before the load finished.
-    #[error("the node ended before the load did")]
+    #[error("the node stopped before the load finished")]
     Abandoned,
     /// The key or the loaded value is out of bounds.
     #[error(transparent)]

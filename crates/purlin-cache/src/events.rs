@@ -33,7 +33,7 @@ impl Events {
         self.0.get_or_init(|| broadcast::channel(EVENTS_KEPT).0).subscribe()
     }
 
-    pub(crate) fn tell(&self, event: impl FnOnce() -> CacheEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> CacheEvent) {
         if let Some(watchers) = self.0.get()
             && watchers.receiver_count() > 0
         {

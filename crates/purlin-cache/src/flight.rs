@@ -22,8 +22,12 @@ use purlin_core::watch;
 
 use crate::error::LoadError;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::{Landed, Spoiled, Ticket};
+
 /// The result of a load: a value, no value, or an error.
-pub type Landed = Result<Option<Bytes>, LoadError>;
+pub type LoadResult = Result<Option<Bytes>, LoadError>;
 
 /// The loads of one cache that are under way.
 #[derive(Debug, Default)]
@@ -33,40 +37,40 @@ pub struct Flights {
 
 #[derive(Debug)]
 struct Flight {
-    landed: watch::Receiver<Option<Landed>>,
-    spoiled: Spoiled,
+    result: watch::Receiver<Option<LoadResult>>,
+    stale: StaleFlag,
 }
 
 /// A flag that is set if the key is written or removed during its load. The result may then be
 /// stale, so it is returned to the waiters but not cached.
 #[derive(Debug, Clone, Default)]
-pub struct Spoiled(Arc<AtomicBool>);
+pub struct StaleFlag(Arc<AtomicBool>);
 
-impl Spoiled {
+impl StaleFlag {
     /// Whether the key was written or removed during the load.
     #[must_use]
-    pub fn is_spoiled(&self) -> bool {
+    pub fn is_stale(&self) -> bool {
         self.0.load(Ordering::SeqCst)
     }
 }
 
 /// A caller's handle for waiting on a load.
 #[derive(Debug)]
-pub struct Ticket {
-    landed: watch::Receiver<Option<Landed>>,
+pub struct LoadHandle {
+    result: watch::Receiver<Option<LoadResult>>,
     /// Whether this caller started the load.
     pub is_first: bool,
 }
 
-impl Ticket {
+impl LoadHandle {
     /// Waits for the load to end.
     ///
     /// # Cancel safety
     /// Cancel safe. The load continues.
-    pub async fn wait(mut self) -> Landed {
-        let landed = self.landed.wait_for(Option::is_some).await;
-        match landed {
-            Ok(landed) => landed.clone().unwrap_or(Err(LoadError::Abandoned)),
+    pub async fn wait(mut self) -> LoadResult {
+        let result = self.result.wait_for(Option::is_some).await;
+        match result {
+            Ok(result) => result.clone().unwrap_or(Err(LoadError::Abandoned)),
             // The load's task was dropped, which means that the runtime is shutting down.
             Err(_closed) => Err(LoadError::Abandoned),
         }
@@ -75,42 +79,43 @@ impl Ticket {
 
 impl Flights {
     /// Joins the load of `key` that is under way, or spawns `load` as its load.
-    pub fn join<F>(self: &Arc<Self>, key: &Bytes, load: impl FnOnce(Spoiled) -> F) -> Ticket
+    pub fn join<F>(self: &Arc<Self>, key: &Bytes, load: impl FnOnce(StaleFlag) -> F) -> LoadHandle
     where
-        F: Future<Output = Landed> + Send + 'static,
+        F: Future<Output = LoadResult> + Send + 'static,
     {
         let mut running = self.running.lock();
         if let Some(flight) = running.get(key) {
-            return Ticket { landed: flight.landed.clone(), is_first: false };
+            return LoadHandle { result: flight.result.clone(), is_first: false };
         }
-        let (land, landed) = watch::channel(None);
-        let spoiled = Spoiled::default();
-        let load = AssertUnwindSafe(load(spoiled.clone())).catch_unwind();
-        running.insert(key.clone(), Flight { landed: landed.clone(), spoiled });
+        let (sender, result) = watch::channel(None);
+        let stale = StaleFlag::default();
+        let load = AssertUnwindSafe(load(stale.clone())).catch_unwind();
+        running.insert(key.clone(), Flight { result: result.clone(), stale });
         drop(running);
         let (flights, key) = (Arc::clone(self), key.clone());
         tokio::spawn(async move {
-            let end = load.await.unwrap_or_else(|panic| Err(LoadError::Panicked(text_of(&*panic))));
+            let outcome =
+                load.await.unwrap_or_else(|panic| Err(LoadError::Panicked(panic_message(&*panic))));
             // Unregister before publishing, so that new callers read the cache instead of joining
             // this load.
             flights.running.lock().remove(&key);
-            land.send_replace(Some(end));
+            sender.send_replace(Some(outcome));
         });
-        Ticket { landed, is_first: true }
+        LoadHandle { result, is_first: true }
     }
 
     /// Keeps a load of `key` that is under way from being cached.
-    pub fn spoil(&self, key: &[u8]) {
+    pub fn mark_stale(&self, key: &[u8]) {
         if let Some(flight) = self.running.lock().get(key) {
-            flight.spoiled.0.store(true, Ordering::SeqCst);
+            flight.stale.0.store(true, Ordering::SeqCst);
         }
     }
 
     /// Keeps all loads under way from being cached.
-    pub fn spoil_all(&self) {
-        #[expect(clippy::iter_over_hash_type, reason = "the order of flags does not show")]
+    pub fn mark_all_stale(&self) {
+        #[expect(clippy::iter_over_hash_type, reason = "the iteration order has no effect")]
         for flight in self.running.lock().values() {
-            flight.spoiled.0.store(true, Ordering::SeqCst);
+            flight.stale.0.store(true, Ordering::SeqCst);
         }
     }
 
@@ -127,8 +132,8 @@ impl Flights {
     }
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> Arc<str> {
+fn panic_message(panic: &(dyn Any + Send)) -> Arc<str> {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("without a text").into()
+    text.unwrap_or("no panic message").into()
 }

@@ -14,17 +14,17 @@ use crate::{
     coherence::{Coherence, Trust},
     error::CacheError,
     invalidation::{Catchup, Invalidation, Log, Position},
-    wire::Question,
+    wire::PollRequest,
 };
 
 /// A reader that has not polled for this many leases is no longer sent invalidations.
 const FORGET_AFTER_LEASES: u32 = 3;
 
 /// How long a leaving node waits for readers to fetch its last invalidations.
-const FAREWELL_WITHIN: Duration = Duration::from_secs(10);
+const FINISH_WITHIN: Duration = Duration::from_secs(10);
 
 /// This node's invalidation state, as a reader of other nodes' logs and as the writer of its own.
-pub(crate) struct Neighbours {
+pub(crate) struct Invalidator {
     log: Mutex<Log>,
     coherence: Mutex<Coherence>,
     trust: RwLock<Trust>,
@@ -35,21 +35,21 @@ pub(crate) struct Neighbours {
     lease_ns: AtomicU64,
     pub(crate) opened: Notify,
     /// Locked exclusively to finish the log, and shared while a write is applied and logged.
-    farewell: RwLock<()>,
+    finish_lock: RwLock<()>,
 }
 
 /// The position of a logged invalidation and the readers to send it to.
-pub(crate) struct Recorded {
+pub(crate) struct LoggedInvalidation {
     pub(crate) at: Position,
     pub(crate) readers: Vec<NodeId>,
 }
 
 struct Reader {
-    asked_at: Instant,
+    polled_at: Instant,
     until: Instant,
 }
 
-impl Neighbours {
+impl Invalidator {
     pub(crate) fn new(stream: u64) -> Self {
         let coherence = Coherence::default();
         Self {
@@ -59,12 +59,12 @@ impl Neighbours {
             readers: Mutex::new(BTreeMap::new()),
             lease_ns: AtomicU64::new(u64::MAX),
             opened: Notify::new(),
-            farewell: RwLock::new(()),
+            finish_lock: RwLock::new(()),
         }
     }
 
     /// Registers the lease of a newly opened cache.
-    pub(crate) fn lease(&self, lease: Duration) {
+    pub(crate) fn register_lease(&self, lease: Duration) {
         let ns = u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX);
         self.lease_ns.fetch_min(ns, Ordering::Relaxed);
         self.opened.notify_one();
@@ -87,24 +87,24 @@ impl Neighbours {
 
     /// Returns each writer to poll, with the last position applied from its log.
     pub(crate) fn positions(&self) -> Vec<(NodeId, Option<Position>)> {
-        self.coherence.lock().questions().map(|(node, at)| (node.clone(), at)).collect()
+        self.coherence.lock().positions().map(|(node, at)| (node.clone(), at)).collect()
     }
 
     /// Records that an invalidation that `writer` pushed has been applied.
     pub(crate) fn record_push(&self, writer: &NodeId, at: Position) {
-        self.coherence.lock().told(writer, at);
+        self.coherence.lock().record_push(writer, at);
     }
 
     /// Handles a poll response. Applies the missed invalidations before it renews the trust.
     pub(crate) fn catch_up(
         &self,
         writer: &NodeId,
-        asked_at: Instant,
+        polled_at: Instant,
         catchup: Catchup,
         apply: impl Fn(&Invalidation),
     ) {
         let mut coherence = self.coherence.lock();
-        let missed = coherence.answered(writer, asked_at, catchup);
+        let missed = coherence.record_response(writer, polled_at, catchup);
         missed.iter().for_each(apply);
         *self.trust.write() = coherence.trust();
         if !missed.is_empty() {
@@ -113,31 +113,27 @@ impl Neighbours {
     }
 
     /// Finishes this node's invalidation log and waits until every reader has polled it again.
-    pub(crate) async fn say_farewell(
-        &self,
-        clock: &dyn Clock,
-        deadline: Deadline,
-    ) -> Result<(), String> {
+    pub(crate) async fn finish(&self, clock: &dyn Clock, deadline: Deadline) -> Result<(), String> {
         {
-            let _nobody_writes = self.farewell.write();
+            let _no_writer = self.finish_lock.write();
             self.log.lock().finish();
         }
         let finished_at = clock.now();
-        let deadline = deadline.min(Deadline::after(finished_at, FAREWELL_WITHIN));
+        let deadline = deadline.min(Deadline::after(finished_at, FINISH_WITHIN));
         loop {
             let now = clock.now();
             let waiting: Vec<String> = {
                 let readers = self.readers.lock();
-                let waits = |reader: &Reader| reader.asked_at <= finished_at && now < reader.until;
+                let waits = |reader: &Reader| reader.polled_at <= finished_at && now < reader.until;
                 readers.iter().filter(|(_, r)| waits(r)).map(|(node, _)| node.to_string()).collect()
             };
             if waiting.is_empty() {
                 return Ok(());
             }
             if deadline.is_past(now) {
-                let who = waiting.join(", ");
+                let names = waiting.join(", ");
                 return Err(format!(
-                    "{who} did not hear the last writes and will forget all copies"
+                    "{names} did not fetch the last invalidations and will discard all copies"
                 ));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -145,14 +141,14 @@ impl Neighbours {
     }
 
     /// Answers a reader's poll and registers the reader for invalidations.
-    pub(crate) fn asked(&self, from: NodeId, question: Question, now: Instant) -> Catchup {
-        let lease = Duration::from_millis(question.lease_ms.min(3_600_000));
+    pub(crate) fn handle_poll(&self, from: NodeId, request: PollRequest, now: Instant) -> Catchup {
+        let lease = Duration::from_millis(request.lease_ms.min(3_600_000));
         let until = now + lease * FORGET_AFTER_LEASES;
         // We read the log under the readers' lock, and a writer lists the readers after appending.
         // So each write is either in this response or pushed to this reader.
         let mut readers = self.readers.lock();
-        readers.insert(from, Reader { asked_at: now, until });
-        self.log.lock().since(question.at)
+        readers.insert(from, Reader { polled_at: now, until });
+        self.log.lock().since(request.at)
     }
 
     /// Runs `write` and, if it reports a change, logs `invalidation`. The log cannot be finished
@@ -165,32 +161,32 @@ impl Neighbours {
         invalidation: &Invalidation,
         now: Instant,
         write: impl FnOnce() -> (R, bool),
-    ) -> Result<(R, Option<Recorded>), CacheError> {
-        let _until_recorded = self.farewell.read();
-        self.may_write()?;
-        let (end, is_news) = write();
-        let recorded = is_news.then(|| {
-            self.record(invalidation, now).expect("no farewell while its lock is held for reading")
+    ) -> Result<(R, Option<LoggedInvalidation>), CacheError> {
+        let _until_recorded = self.finish_lock.read();
+        self.check_writable()?;
+        let (outcome, is_changed) = write();
+        let recorded = is_changed.then(|| {
+            self.record(invalidation, now).expect("the log cannot finish while the lock is held")
         });
-        Ok((end, recorded))
+        Ok((outcome, recorded))
     }
 
-    pub(crate) fn may_write(&self) -> Result<(), CacheError> {
-        if self.log.lock().is_final() { Err(no_more_writes()) } else { Ok(()) }
+    pub(crate) fn check_writable(&self) -> Result<(), CacheError> {
+        if self.log.lock().is_final() { Err(draining_error()) } else { Ok(()) }
     }
 
     pub(crate) fn record(
         &self,
         write: &Invalidation,
         now: Instant,
-    ) -> Result<Recorded, CacheError> {
-        let at = self.log.lock().record(write.clone()).ok_or_else(no_more_writes)?;
+    ) -> Result<LoggedInvalidation, CacheError> {
+        let at = self.log.lock().record(write.clone()).ok_or_else(draining_error)?;
         let mut readers = self.readers.lock();
         readers.retain(|_, reader| now < reader.until);
-        Ok(Recorded { at, readers: readers.keys().cloned().collect() })
+        Ok(LoggedInvalidation { at, readers: readers.keys().cloned().collect() })
     }
 }
 
-fn no_more_writes() -> CacheError {
-    CacheError::Unreachable("this node is being drained and has said its last write".into())
+fn draining_error() -> CacheError {
+    CacheError::Unreachable("this node is draining: write on another node".into())
 }

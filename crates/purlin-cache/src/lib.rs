@@ -16,7 +16,7 @@
 //! | [`Kind::Replicated`] | every node | is local, then replicated to all | a round trip; each side of a partition continues independently |
 //!
 //! In reading order:
-//! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`heat`] and [`events`]
+//! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`hot_keys`] and [`events`]
 //! - [`cache`]: [`Cache`], typed by serde, and the underlying [`RawCache`]
 //! - [`caches`]: [`Caches`], all caches of a node; [`decorate`]: support for `#[cache_put]` and
 //!   `#[cache_evict]`
@@ -33,11 +33,12 @@ pub mod caches;
 pub mod coherence;
 pub mod config;
 pub mod decorate;
+mod deprecated;
 pub mod entry;
 pub mod error;
 pub mod events;
 pub mod flight;
-pub mod heat;
+pub mod hot_keys;
 pub mod invalidation;
 mod invalidator;
 mod node;
@@ -55,5 +56,8 @@ pub use caches::Caches;
 pub use config::{CacheConfig, ConfigError, Kind};
 pub use error::{CacheError, LoadError};
 pub use events::CacheEvent;
-pub use heat::HotKey;
+pub use hot_keys::HotKey;
 pub use stats::CacheStats;
+
+#[doc(hidden)]
+pub use hot_keys as heat;

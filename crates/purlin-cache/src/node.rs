@@ -15,28 +15,28 @@ use tokio::sync::Notify;
 use crate::{
     error::CacheError,
     invalidation::Invalidation,
-    invalidator::{Neighbours, Recorded},
+    invalidator::{Invalidator, LoggedInvalidation},
     placement::{Host, Placement},
-    wire::{TOLD, Told},
+    wire::{INVALIDATE, InvalidationPush},
 };
 
 pub(crate) struct Node {
     me: NodeId,
     /// `None` on a node without a cluster.
-    peers: Option<Peers>,
+    services: Option<ClusterServices>,
     pub(crate) hlc: Arc<Hlc>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) rng: Mutex<Rng>,
     placement: RwLock<Placement>,
     /// The epoch of the view behind `placement`, plus one.
-    looked: AtomicU64,
-    pub(crate) neighbours: Neighbours,
+    view_epoch: AtomicU64,
+    pub(crate) invalidator: Invalidator,
     /// Notified when the set of members that hold entries changes.
-    pub(crate) rehoused: Notify,
+    pub(crate) hosts_changed: Notify,
 }
 
 /// The cluster services that distributed caches use.
-pub(crate) struct Peers {
+pub(crate) struct ClusterServices {
     pub(crate) cluster: Cluster,
     pub(crate) rpc: MembersRpc,
     pub(crate) replica: ReplicaSet,
@@ -45,19 +45,19 @@ pub(crate) struct Peers {
 impl Node {
     pub(crate) fn new(
         me: NodeId,
-        peers: Option<Peers>,
+        services: Option<ClusterServices>,
         hlc: Arc<Hlc>,
         clock: Arc<dyn Clock>,
         rng: Rng,
     ) -> Self {
         Self {
             placement: RwLock::new(Placement::new(me.name.clone(), clock.now())),
-            looked: AtomicU64::new(0),
-            neighbours: Neighbours::new(me.incarnation.0),
-            rehoused: Notify::new(),
+            view_epoch: AtomicU64::new(0),
+            invalidator: Invalidator::new(me.incarnation.0),
+            hosts_changed: Notify::new(),
             rng: Mutex::new(rng),
             me,
-            peers,
+            services,
             hlc,
             clock,
         }
@@ -68,16 +68,16 @@ impl Node {
     }
 
     /// Returns the cluster services, or `None` on a node without a cluster.
-    pub(crate) fn peers(&self) -> Option<&Peers> {
-        self.peers.as_ref()
+    pub(crate) fn services(&self) -> Option<&ClusterServices> {
+        self.services.as_ref()
     }
 
     pub(crate) fn rpc(&self) -> &MembersRpc {
-        &self.peers.as_ref().expect("a node alone places and tells nothing elsewhere").rpc
+        &self.services.as_ref().expect("only a cluster member calls other nodes").rpc
     }
 
     pub(crate) fn is_draining(&self) -> bool {
-        self.peers.as_ref().is_some_and(|peers| peers.cluster.is_draining())
+        self.services.as_ref().is_some_and(|services| services.cluster.is_draining())
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -89,16 +89,16 @@ impl Node {
     }
 
     /// Updates the placement and the set of writers from a membership view.
-    pub(crate) fn look(&self, view: &View) {
+    pub(crate) fn apply_view(&self, view: &View) {
         let mut placement = self.placement.write();
         let seen = view.epoch.0 + 1;
         // A concurrent call may already have applied a newer view.
-        if self.looked.load(Ordering::Relaxed) > seen {
+        if self.view_epoch.load(Ordering::Relaxed) > seen {
             return;
         }
         let hosts = view.members.iter().filter(|m| m.is_reachable() && !m.meta.draining);
         let hosts = hosts.map(|m| Host { node: m.id.clone(), zone: m.meta.zone.clone() }).collect();
-        let is_rehoused = placement.hosts(hosts, self.now());
+        let is_changed = placement.hosts(hosts, self.now());
         // A member that stopped responding may still be writing on the other side of a partition. A
         // member whose address refuses connections has stopped.
         let writers = view.members.iter().filter(|m| {
@@ -106,26 +106,26 @@ impl Node {
                 && (m.is_reachable()
                     || (m.state == purlin_cluster::State::Down && m.why == Some(Why::Silent)))
         });
-        self.neighbours.members(writers.map(|m| m.id.clone()), self.now());
-        self.looked.store(seen, Ordering::Release);
+        self.invalidator.members(writers.map(|m| m.id.clone()), self.now());
+        self.view_epoch.store(seen, Ordering::Release);
         drop(placement);
-        if is_rehoused {
-            self.rehoused.notify_waiters();
+        if is_changed {
+            self.hosts_changed.notify_waiters();
         }
     }
 
-    /// Records that this node's entries were rebalanced for the membership version `turn`.
-    pub(crate) fn settle(&self, turn: u64) {
-        self.placement.write().settle(turn);
+    /// Records that this node's entries were rebalanced for the membership version `epoch`.
+    pub(crate) fn mark_rebalanced(&self, epoch: u64) {
+        self.placement.write().mark_rebalanced(epoch);
     }
 
     /// Returns the placement for the latest view. An operation therefore uses a new member as soon
     /// as this node knows of it, even if the membership task has not run yet.
     pub(crate) fn placement(&self) -> RwLockReadGuard<'_, Placement> {
-        if let Some(peers) = &self.peers {
-            let view = peers.cluster.view();
-            if self.looked.load(Ordering::Acquire) != view.epoch.0 + 1 {
-                self.look(&view);
+        if let Some(services) = &self.services {
+            let view = services.cluster.view();
+            if self.view_epoch.load(Ordering::Acquire) != view.epoch.0 + 1 {
+                self.apply_view(&view);
             }
         }
         self.placement.read()
@@ -148,34 +148,36 @@ impl Node {
     ///
     /// # Errors
     /// Fails if this node is leaving and has finished its log.
-    pub(crate) fn tell(&self, write: Invalidation) -> Result<(), CacheError> {
-        let recorded = self.neighbours.record(&write, self.now())?;
-        self.spread_word(recorded, write);
+    pub(crate) fn invalidate(&self, write: Invalidation) -> Result<(), CacheError> {
+        let recorded = self.invalidator.record(&write, self.now())?;
+        self.push(recorded, write);
         Ok(())
     }
 
     /// Runs `change` and, if it reports a modification, logs and sends the invalidation `write`.
     ///
     /// # Errors
-    /// As [`Node::tell`]; then nothing was done.
-    pub(crate) fn write_and_tell<R>(
+    /// As [`Node::invalidate`]; then nothing was done.
+    pub(crate) fn write_and_invalidate<R>(
         &self,
         write: Invalidation,
         change: impl FnOnce() -> (R, bool),
     ) -> Result<R, CacheError> {
-        let (end, recorded) = self.neighbours.write_and_record(&write, self.now(), change)?;
+        let (outcome, recorded) = self.invalidator.write_and_record(&write, self.now(), change)?;
         if let Some(recorded) = recorded {
-            self.spread_word(recorded, write);
+            self.push(recorded, write);
         }
-        Ok(end)
+        Ok(outcome)
     }
 
-    fn spread_word(&self, Recorded { at, readers }: Recorded, write: Invalidation) {
-        let told = Told { at, write };
+    fn push(&self, LoggedInvalidation { at, readers }: LoggedInvalidation, write: Invalidation) {
+        let push = InvalidationPush { at, write };
         for reader in readers {
             // A reader that misses this message gets the invalidation with its next poll.
-            if let Err(error) = self.rpc().cast(&reader.name, TOLD, &told, CallOptions::default()) {
-                tracing::debug!(%reader, %error, "not told of a write");
+            if let Err(error) =
+                self.rpc().cast(&reader.name, INVALIDATE, &push, CallOptions::default())
+            {
+                tracing::debug!(%reader, %error, "failed to push an invalidation");
             }
         }
     }

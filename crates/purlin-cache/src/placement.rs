@@ -35,8 +35,8 @@ pub struct Placement {
     hosts: Vec<Host>,
     present: Ring<NodeName>,
     former: VecDeque<(Instant, Ring<NodeName>)>,
-    settled: Vec<Host>,
-    turn: u64,
+    rebalanced: Vec<Host>,
+    epoch: u64,
 }
 
 /// The transfer of one key that a holder must make after a membership change.
@@ -69,8 +69,8 @@ impl Placement {
             hosts: Vec::new(),
             present: ring(&[]),
             former: VecDeque::new(),
-            settled: Vec::new(),
-            turn: 0,
+            rebalanced: Vec::new(),
+            epoch: 0,
         }
     }
 
@@ -90,7 +90,7 @@ impl Placement {
         }
         self.former.truncate(FORMER_MAX);
         self.hosts = hosts;
-        self.turn += 1;
+        self.epoch += 1;
         true
     }
 
@@ -101,8 +101,8 @@ impl Placement {
 
     /// Returns the membership version, which increases with every change.
     #[must_use]
-    pub fn turn(&self) -> u64 {
-        self.turn
+    pub fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// Returns the key's owners, starting with the first owner.
@@ -150,7 +150,8 @@ impl Placement {
                 strays.push(Transfer { key, to: owners, is_stray: true });
             }
         }
-        let plan = MovePlan::between(&ring(&self.settled), &self.present, mine.clone(), replicas);
+        let plan =
+            MovePlan::between(&ring(&self.rebalanced), &self.present, mine.clone(), replicas);
         let mut transfers: Vec<_> = plan
             .moves
             .into_iter()
@@ -172,18 +173,18 @@ impl Placement {
     }
 
     fn restarted(&self) -> Vec<NodeName> {
-        let is_new_life = |host: &&Host| {
-            let earlier = self.settled.iter().find(|old| old.node.name == host.node.name);
+        let is_restarted = |host: &&Host| {
+            let earlier = self.rebalanced.iter().find(|old| old.node.name == host.node.name);
             earlier.is_some_and(|old| old.node.incarnation != host.node.incarnation)
         };
-        self.hosts.iter().filter(is_new_life).map(|host| host.node.name.clone()).collect()
+        self.hosts.iter().filter(is_restarted).map(|host| host.node.name.clone()).collect()
     }
 
     /// Records that this node has offered all its entries to their owners for the membership
-    /// version `turn`.
-    pub fn settle(&mut self, turn: u64) {
-        if turn == self.turn {
-            self.settled.clone_from(&self.hosts);
+    /// version `epoch`.
+    pub fn mark_rebalanced(&mut self, epoch: u64) {
+        if epoch == self.epoch {
+            self.rebalanced.clone_from(&self.hosts);
         }
     }
 }
@@ -203,10 +204,10 @@ mod tests {
 
     type Stores = BTreeMap<NodeName, (Placement, BTreeSet<String>)>;
 
-    fn host(number: usize, life: u64) -> Host {
+    fn host(number: usize, incarnation: u64) -> Host {
         let name = NodeName::parse(&format!("n{number}")).unwrap();
         let zone = Some(format!("z{}", number % 2));
-        Host { node: NodeId::new(name, Incarnation(life)), zone }
+        Host { node: NodeId::new(name, Incarnation(incarnation)), zone }
     }
 
     fn now() -> Instant {
@@ -214,7 +215,7 @@ mod tests {
     }
 
     /// Applies `hosts` on every node, then runs each node's transfers in turn.
-    fn move_all(stores: &mut Stores, hosts: &[Host], replicas: NonZeroUsize) {
+    fn rebalance_all(stores: &mut Stores, hosts: &[Host], replicas: NonZeroUsize) {
         let names: Vec<_> = stores.keys().cloned().collect();
         for name in &names {
             stores.get_mut(name).unwrap().0.hosts(hosts.to_vec(), now());
@@ -222,7 +223,7 @@ mod tests {
         for name in names {
             let (placement, held) = &stores[&name];
             let transfers = placement.transfers(held.clone(), replicas);
-            let turn = placement.turn();
+            let epoch = placement.epoch();
             for transfer in transfers {
                 for to in &transfer.to {
                     stores.get_mut(to).unwrap().1.insert(transfer.key.clone());
@@ -231,7 +232,7 @@ mod tests {
                     stores.get_mut(&name).unwrap().1.remove(&transfer.key);
                 }
             }
-            stores.get_mut(&name).unwrap().0.settle(turn);
+            stores.get_mut(&name).unwrap().0.mark_rebalanced(epoch);
         }
     }
 
@@ -268,7 +269,7 @@ mod tests {
             for one in &hosts {
                 stores.insert(one.node.name.clone(), fresh(&one.node.name));
             }
-            move_all(&mut stores, &hosts, replicas);
+            rebalance_all(&mut stores, &hosts, replicas);
             let keys: Vec<String> = (0..60).map(|n| format!("key:{n}")).collect();
             for key in &keys {
                 let owners = ring(&hosts);
@@ -276,19 +277,19 @@ mod tests {
                     stores.get_mut(&owner.node).unwrap().1.insert(key.clone());
                 }
             }
-            let mut life = 1;
+            let mut incarnation = 1;
             for event in events {
-                life += 1;
+                incarnation += 1;
                 let at = |n: usize| hosts.iter().position(|h| h.node.name == host(n, 1).node.name);
                 match event {
                     Event::Join(n) if at(n).is_none() => {
-                        hosts.push(host(n, life));
-                        let name = host(n, life).node.name;
+                        hosts.push(host(n, incarnation));
+                        let name = host(n, incarnation).node.name;
                         stores.insert(name.clone(), fresh(&name));
                     }
                     Event::Drain(n) if hosts.len() > 1 && at(n).is_some() => {
                         hosts.remove(at(n).unwrap());
-                        move_all(&mut stores, &hosts, replicas);
+                        rebalance_all(&mut stores, &hosts, replicas);
                         let (_, left) = stores.remove(&host(n, 1).node.name).unwrap();
                         prop_assert!(left.is_empty(), "a drained node keeps nothing: {left:?}");
                     }
@@ -297,14 +298,14 @@ mod tests {
                         stores.remove(&host(n, 1).node.name);
                     }
                     Event::Restart(n) if hosts.len() > 1 && at(n).is_some() => {
-                        let place = at(n).unwrap();
-                        hosts[place] = host(n, life);
-                        let name = host(n, life).node.name;
+                        let index = at(n).unwrap();
+                        hosts[index] = host(n, incarnation);
+                        let name = host(n, incarnation).node.name;
                         stores.insert(name.clone(), fresh(&name));
                     }
                     Event::Join(_) | Event::Drain(_) | Event::Kill(_) | Event::Restart(_) => {}
                 }
-                move_all(&mut stores, &hosts, replicas);
+                rebalance_all(&mut stores, &hosts, replicas);
                 let ring = ring(&hosts);
                 for key in &keys {
                     let mut owners: Vec<_> = ring
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_asks_those_who_held_the_key_before_it_came() {
+    fn a_new_member_asks_the_former_owners_of_a_key() {
         let me = host(3, 1).node.name;
         let mut placement = Placement::new(me.clone(), now());
         placement.hosts((0..4).map(|n| host(n, 1)).collect(), now());

@@ -7,33 +7,40 @@ use purlin_core::Deadline;
 use crate::{
     backend::partitioned::{
         Partitioned, RETRY_EVERY,
-        transfer::{Pace, Stop},
+        transfer::{Pace, TransferError},
     },
     registry::Registry,
 };
 
 /// How long a former owner keeps an entry. Readers that have not seen the membership change still
 /// ask it.
-const STRAYS_STAY_FOR: Duration = Duration::from_secs(3);
+const KEEP_STRAYS_FOR: Duration = Duration::from_secs(3);
 
 /// Rebalances this node's entries after every membership change.
-pub(crate) async fn keep_in_place(inner: Weak<Registry>) {
+pub(crate) async fn rebalance_on_change(inner: Weak<Registry>) {
     let mut done = 0;
     loop {
-        let Some(strong) = inner.upgrade() else { return };
-        let turn = strong.node.placement().turn();
-        if turn == done {
+        let Some(registry) = inner.upgrade() else { return };
+        let epoch = registry.node.placement().epoch();
+        if epoch == done {
             drop(
-                tokio::time::timeout(Duration::from_secs(1), strong.node.rehoused.notified()).await,
+                tokio::time::timeout(
+                    Duration::from_secs(1),
+                    registry.node.hosts_changed.notified(),
+                )
+                .await,
             );
             continue;
         }
-        match move_all(&strong, turn).await {
-            Ok(()) => done = turn,
-            Err(Stop::Replan) => {}
-            Err(Stop::Failed(why)) => {
-                tracing::debug!(why, "entries not moved yet");
-                drop(tokio::time::timeout(RETRY_EVERY * 10, strong.node.rehoused.notified()).await);
+        match rebalance_all(&registry, epoch).await {
+            Ok(()) => done = epoch,
+            Err(TransferError::Replan) => {}
+            Err(TransferError::Failed(why)) => {
+                tracing::debug!(why, "rebalancing failed: retrying");
+                drop(
+                    tokio::time::timeout(RETRY_EVERY * 10, registry.node.hosts_changed.notified())
+                        .await,
+                );
             }
         }
     }
@@ -41,20 +48,20 @@ pub(crate) async fn keep_in_place(inner: Weak<Registry>) {
 
 /// Copies entries to their owners, waits for the membership change to propagate, and then drops the
 /// entries that this node no longer owns.
-async fn move_all(inner: &Registry, turn: u64) -> Result<(), Stop> {
-    for may_end in [false, true] {
+async fn rebalance_all(inner: &Registry, epoch: u64) -> Result<(), TransferError> {
+    for drops_strays in [false, true] {
         for cache in inner.all::<Partitioned>() {
-            cache.send_transfers(Pace::Limited, turn, may_end).await?;
+            cache.send_transfers(Pace::Limited, epoch, drops_strays).await?;
         }
-        if !may_end {
-            inner.node.settle(turn);
-            let until = tokio::time::Instant::now() + STRAYS_STAY_FOR;
+        if !drops_strays {
+            inner.node.mark_rebalanced(epoch);
+            let until = tokio::time::Instant::now() + KEEP_STRAYS_FOR;
             while tokio::time::Instant::now() < until {
-                if inner.node.placement().turn() != turn {
-                    return Err(Stop::Replan);
+                if inner.node.placement().epoch() != epoch {
+                    return Err(TransferError::Replan);
                 }
                 let left = until - tokio::time::Instant::now();
-                drop(tokio::time::timeout(left, inner.node.rehoused.notified()).await);
+                drop(tokio::time::timeout(left, inner.node.hosts_changed.notified()).await);
             }
         }
     }
@@ -62,17 +69,17 @@ async fn move_all(inner: &Registry, turn: u64) -> Result<(), Stop> {
 }
 
 /// Hands off all of this node's entries to their new owners before it leaves.
-pub(crate) async fn hand_over(inner: &Registry, deadline: Deadline) -> Result<(), String> {
+pub(crate) async fn hand_off(inner: &Registry, deadline: Deadline) -> Result<(), String> {
     loop {
-        let turn = inner.node.placement().turn();
-        let mut end = Ok(());
+        let epoch = inner.node.placement().epoch();
+        let mut outcome = Ok(());
         for cache in inner.all::<Partitioned>() {
-            end = end.and(cache.send_transfers(Pace::Full, turn, false).await);
+            outcome = outcome.and(cache.send_transfers(Pace::Full, epoch, false).await);
         }
-        let problem = match end {
+        let problem = match outcome {
             Ok(()) => return Ok(()),
-            Err(Stop::Replan) => "the members kept changing".to_owned(),
-            Err(Stop::Failed(why)) => why,
+            Err(TransferError::Replan) => "the members kept changing".to_owned(),
+            Err(TransferError::Failed(why)) => why,
         };
         if deadline.is_past(inner.node.now()) {
             return Err(problem);

@@ -41,20 +41,20 @@ impl Registry {
         Arc::new(Self { node: Arc::new(node), open: RwLock::default() })
     }
 
-    /// Opens `name`. `is_ours` is `true` if local code asked. A cache opened by another node's
+    /// Opens `name`. `is_opened_locally` is `true` if local code asked. A cache opened by another node's
     /// request has only the storage settings, so a later local open can supply the rest.
     pub(crate) fn open(
         &self,
         name: &str,
         config: CacheConfig,
-        is_ours: bool,
+        is_opened_locally: bool,
     ) -> Result<Arc<dyn Backend>, CacheError> {
         check_name(name)?;
         config.check()?;
         let mut open = self.open.write();
         if let Some(cache) = open.get(name) {
             let current = cache.state().config.read();
-            if !is_ours || *current == config {
+            if !is_opened_locally || *current == config {
                 drop(current);
                 return Ok(Arc::clone(cache));
             }
@@ -62,10 +62,10 @@ impl Registry {
                 && Spec::of(name, &current) == Spec::of(name, &config)
                 && current.ttl.is_none();
             drop(current);
-            if !is_compatible || cache.state().is_ours.load(Ordering::Relaxed) {
+            if !is_compatible || cache.state().is_opened_locally.load(Ordering::Relaxed) {
                 return Err(CacheError::Differs(name.to_owned()));
             }
-            cache.state().is_ours.store(true, Ordering::Relaxed);
+            cache.state().is_opened_locally.store(true, Ordering::Relaxed);
             cache.configure(&config);
             *cache.state().config.write() = config;
             return Ok(Arc::clone(cache));
@@ -73,7 +73,7 @@ impl Registry {
         if open.len() >= CACHES_MAX {
             return Err(CacheError::TooManyCaches { caches: open.len(), max: CACHES_MAX });
         }
-        let cache = self.create(name, config.clone(), is_ours);
+        let cache = self.create(name, config.clone(), is_opened_locally);
         cache.configure(&config);
         open.insert(name.to_owned(), Arc::clone(&cache));
         Ok(cache)
@@ -84,7 +84,7 @@ impl Registry {
         &self,
         name: &str,
         config: CacheConfig,
-        is_ours: bool,
+        is_opened_locally: bool,
     ) -> Arc<dyn Backend> {
         let kind = config.kind;
         let state = CacheState {
@@ -93,14 +93,14 @@ impl Registry {
             config: RwLock::new(config),
             counts: Arc::default(),
             flights: Arc::default(),
-            is_ours: is_ours.into(),
+            is_opened_locally: is_opened_locally.into(),
         };
-        match (kind, self.node.peers()) {
+        match (kind, self.node.services()) {
             (Kind::Local, _) | (Kind::Replicated, None) => Arc::new(Local::new(state)),
             (Kind::Near, _) => Arc::new(Near::new(state)),
             (Kind::Partitioned, _) => Arc::new(Partitioned::new(state)),
-            (Kind::Replicated, Some(peers)) => {
-                Arc::new(Replicated::new(state, peers.replica.clone()))
+            (Kind::Replicated, Some(services)) => {
+                Arc::new(Replicated::new(state, services.replica.clone()))
             }
         }
     }
@@ -148,7 +148,7 @@ impl Follower for Registry {
     }
 
     fn members_changed(&self, view: &View) {
-        self.node.look(view);
+        self.node.apply_view(view);
     }
 }
 

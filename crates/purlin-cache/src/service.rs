@@ -12,27 +12,28 @@ use crate::{
 };
 
 pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), ServeError> {
-    let stopped = || Rejection::here("this node has ended");
+    let stopped = || Rejection::here("this node has stopped");
     let weak = Arc::downgrade(inner);
     let upgrade = move || Weak::upgrade(&weak).ok_or_else(stopped);
     let registry = upgrade.clone();
     rpc.serve(wire::GET, move |_, (spec, key)| {
-        let found = registry().map(|registry| registry.asked_for(&spec)?.held_here(&key));
+        let found = registry().map(|registry| registry.get_partitioned(&spec)?.get_packed(&key));
         std::future::ready(found)
     })?;
     let registry = upgrade.clone();
-    rpc.serve(wire::STORE, move |_, (spec, entries, how)| {
+    rpc.serve(wire::STORE, move |_, (spec, entries, condition)| {
         let stored = registry().and_then(|registry| {
             if registry.node.is_draining() {
                 return Err(Rejection::here("this node is being drained"));
             }
-            registry.meant(&spec)?.take_in(entries, how)
+            registry.open_partitioned(&spec)?.store_entries(entries, condition)
         });
         std::future::ready(stored)
     })?;
     let registry = upgrade.clone();
     rpc.serve(wire::OFFER, move |_, (spec, offered)| {
-        let wanted = registry().and_then(|registry| Ok(registry.meant(&spec)?.wanted(&offered)));
+        let wanted = registry()
+            .and_then(|registry| Ok(registry.open_partitioned(&spec)?.missing_indexes(&offered)));
         std::future::ready(wanted)
     })?;
     let registry = upgrade.clone();
@@ -41,17 +42,17 @@ pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), Serve
             if registry.node.is_draining() {
                 return Err(Rejection::here("this node is being drained"));
             }
-            registry.meant(&spec)
+            registry.open_partitioned(&spec)
         });
-        async move { cache?.change_asked(key, change).await }
+        async move { cache?.handle_change(key, change).await }
     })?;
     let registry = upgrade.clone();
     rpc.serve(wire::CLEAR, move |_, (spec, version)| {
         let cleared = registry().and_then(|registry| {
             registry.node.observe(version)?;
-            match registry.asked_for(&spec) {
+            match registry.get_partitioned(&spec) {
                 Some(cache) => {
-                    cache.clear_here().map_err(|error| Rejection::here(error.to_string()))
+                    cache.clear_local().map_err(|error| Rejection::here(error.to_string()))
                 }
                 None => Ok(()),
             }
@@ -64,17 +65,17 @@ pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), Serve
         std::future::ready(stats)
     })?;
     let registry = upgrade.clone();
-    rpc.serve(wire::MISSED, move |context, question| {
-        let told = registry().map(|registry| {
-            registry.node.neighbours.asked(context.from, question, registry.node.now())
+    rpc.serve(wire::POLL, move |context, request| {
+        let push = registry().map(|registry| {
+            registry.node.invalidator.handle_poll(context.from, request, registry.node.now())
         });
-        std::future::ready(told)
+        std::future::ready(push)
     })?;
     let registry = upgrade;
-    rpc.serve(wire::TOLD, move |context, told| {
+    rpc.serve(wire::INVALIDATE, move |context, push| {
         let taken = registry().map(|registry| {
-            registry.invalidate(&told.write);
-            registry.node.neighbours.record_push(&context.from, told.at);
+            registry.invalidate(&push.write);
+            registry.node.invalidator.record_push(&context.from, push.at);
         });
         std::future::ready(taken)
     })
@@ -82,15 +83,15 @@ pub(crate) fn serve(inner: &Arc<Registry>, rpc: &MembersRpc) -> Result<(), Serve
 
 impl Registry {
     /// Returns the partitioned cache that `spec` names, if it is open here.
-    fn asked_for(&self, spec: &Spec) -> Option<Arc<Partitioned>> {
-        self.get_as::<Partitioned>(&spec.name).inspect(|cache| cache.heard_of_copies(spec))
+    fn get_partitioned(&self, spec: &Spec) -> Option<Arc<Partitioned>> {
+        self.get_as::<Partitioned>(&spec.name).inspect(|cache| cache.record_remote_copies(spec))
     }
 
     /// Returns the partitioned cache that `spec` names, opening it if necessary.
-    fn meant(&self, spec: &Spec) -> Result<Arc<Partitioned>, Rejection> {
+    fn open_partitioned(&self, spec: &Spec) -> Result<Arc<Partitioned>, Rejection> {
         self.open(&spec.name, spec.to_config(), false)
             .map_err(|error| Rejection::here(error.to_string()))?;
-        self.asked_for(spec)
+        self.get_partitioned(spec)
             .ok_or_else(|| Rejection::here(format!("cache {} is not partitioned here", spec.name)))
     }
 }

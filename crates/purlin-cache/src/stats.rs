@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     config::Kind,
     events::Events,
-    heat::{Heat, HotKey},
+    hot_keys::{HotKey, HotKeys},
 };
 
 /// One cache's counters on this node since it was opened, and its current size.
@@ -85,7 +85,7 @@ macro_rules! counts {
         pub(crate) struct Counts {
             $(pub(crate) $name: AtomicU64,)*
             pub(crate) events: Events,
-            pub(crate) heat: Heat,
+            pub(crate) hot_keys: HotKeys,
         }
 
         impl Counts {
@@ -97,7 +97,7 @@ macro_rules! counts {
                     bytes: 0,
                     bytes_max: 0,
                     near_bytes: 0,
-                    hottest: self.heat.hottest(),
+                    hottest: self.hot_keys.hottest(),
                     $($name: self.$name.load(Ordering::Relaxed)),*
                 }
             }

@@ -29,7 +29,7 @@ use crate::{
 pub const ENTRY_BYTES: usize = 256;
 
 /// The number of moka eviction runs without progress after which arbitrary entries are evicted.
-const SETTLE_TRIES: u32 = 2;
+const EVICTION_TRIES: u32 = 2;
 
 type Entries = moka::sync::Cache<Bytes, Arc<Entry>>;
 
@@ -62,15 +62,15 @@ fn weight(key: &Bytes, entry: &Entry) -> u32 {
 }
 
 /// The expiry policy that lets moka drop expired entries. Reads check the entry's own times.
-struct Ends(Arc<dyn Clock>);
+struct EntryExpiry(Arc<dyn Clock>);
 
-impl Ends {
+impl EntryExpiry {
     fn of(&self, entry: &Entry) -> Option<Duration> {
         entry.ends_at.map(|at| at.saturating_since(self.0.now()))
     }
 }
 
-impl Expiry<Bytes, Arc<Entry>> for Ends {
+impl Expiry<Bytes, Arc<Entry>> for EntryExpiry {
     fn expire_after_create(
         &self,
         _key: &Bytes,
@@ -98,17 +98,17 @@ impl Store {
         let entries = Entries::builder()
             .max_capacity(bytes_max)
             .weigher(|key: &Bytes, entry: &Arc<Entry>| weight(key, entry))
-            .expire_after(Ends(Arc::clone(&clock)))
+            .expire_after(EntryExpiry(Arc::clone(&clock)))
             .eviction_listener(move |key: Arc<Bytes>, entry: Arc<Entry>, cause| {
                 held.fetch_sub(u64::from(weight(&key, &entry)), Ordering::Relaxed);
                 match cause {
                     RemovalCause::Size => {
                         count(&counted.evictions);
-                        counted.events.tell(|| CacheEvent::Evicted((*key).clone()));
+                        counted.events.emit(|| CacheEvent::Evicted((*key).clone()));
                     }
                     RemovalCause::Expired => {
                         count(&counted.expirations);
-                        counted.events.tell(|| CacheEvent::Expired((*key).clone()));
+                        counted.events.emit(|| CacheEvent::Expired((*key).clone()));
                     }
                     RemovalCause::Explicit | RemovalCause::Replaced => {}
                 }
@@ -120,10 +120,10 @@ impl Store {
     /// Returns the unexpired entry under `key`, which may be stale or a tombstone.
     #[must_use]
     pub fn get(&self, key: &[u8], now: Instant) -> Option<Arc<Entry>> {
-        self.entries.get(key).filter(|entry| self.counts_at(entry, now))
+        self.entries.get(key).filter(|entry| self.is_visible(entry, now))
     }
 
-    fn counts_at(&self, entry: &Entry, now: Instant) -> bool {
+    fn is_visible(&self, entry: &Entry, now: Instant) -> bool {
         entry.is_live(now) && self.cleared.read().is_none_or(|floor| entry.version > floor.version)
     }
 
@@ -141,8 +141,8 @@ impl Store {
             return Err(floor.version);
         }
         self.update(key, |existing| match existing {
-            Some(there) if there.version > entry.version => (None, Err(there.version)),
-            Some(there) if there.version == entry.version => (None, Ok(())),
+            Some(stored) if stored.version > entry.version => (None, Err(stored.version)),
+            Some(stored) if stored.version == entry.version => (None, Ok(())),
             Some(_) | None => (Some(entry), Ok(())),
         })
     }
@@ -154,7 +154,9 @@ impl Store {
             return false;
         }
         self.update(key, |existing| match existing {
-            Some(there) if there.known_at >= entry.known_at || there.version >= entry.version => {
+            Some(stored)
+                if stored.known_at >= entry.known_at || stored.version >= entry.version =>
+            {
                 (None, false)
             }
             Some(_) | None => (Some(entry), true),
@@ -163,7 +165,7 @@ impl Store {
 
     /// Like [`Store::fill`], for a load on another node. That node's instants are meaningless here,
     /// so this compares the version that it saw before loading.
-    pub fn fill_from_elsewhere(
+    pub fn fill_remote(
         &self,
         key: Bytes,
         entry: Entry,
@@ -174,7 +176,7 @@ impl Store {
             return false;
         }
         self.update(key, |existing| match existing {
-            Some(there) if Some(there.version) > seen || there.version >= entry.version => {
+            Some(stored) if Some(stored.version) > seen || stored.version >= entry.version => {
                 (None, false)
             }
             Some(_) | None => (Some(entry), true),
@@ -195,9 +197,9 @@ impl Store {
         // The result only repeats what `decide` returned, so discard it.
         drop(self.entries.entry(key).and_compute_with(|existing| {
             let existing = existing.map(moka::Entry::into_value);
-            let counting = existing.as_deref().filter(|entry| self.counts_at(entry, now));
-            let (next, told) = decide(counting);
-            result = Some(told);
+            let visible = existing.as_deref().filter(|entry| self.is_visible(entry, now));
+            let (next, output) = decide(visible);
+            result = Some(output);
             match next {
                 Some(entry) => {
                     let added = u64::from(weight(&weighed, &entry));
@@ -207,7 +209,7 @@ impl Store {
                 None => Op::Nop,
             }
         }));
-        self.settle();
+        self.enforce_budget();
         result.expect("moka runs the closure exactly once")
     }
 
@@ -252,7 +254,7 @@ impl Store {
         let now = self.clock.now();
         self.entries
             .iter()
-            .filter(move |(_, entry)| self.counts_at(entry, now))
+            .filter(move |(_, entry)| self.is_visible(entry, now))
             .map(|(key, entry)| ((*key).clone(), entry))
     }
 
@@ -275,9 +277,9 @@ impl Store {
         self.len() == 0
     }
 
-    fn settle(&self) {
+    fn enforce_budget(&self) {
         let mut tries = 0;
-        while self.bytes() > self.bytes_max && tries < SETTLE_TRIES {
+        while self.bytes() > self.bytes_max && tries < EVICTION_TRIES {
             let before = self.bytes();
             self.entries.run_pending_tasks();
             // One run evicts a bounded batch, so repeat while it makes progress.
@@ -290,7 +292,7 @@ impl Store {
             }
             self.forget(&key, entry.version);
             count(&self.counts.evictions);
-            self.counts.events.tell(|| CacheEvent::Evicted((*key).clone()));
+            self.counts.events.emit(|| CacheEvent::Evicted((*key).clone()));
         }
     }
 }
@@ -301,28 +303,28 @@ mod tests {
     use purlin_core::{Hlc, Incarnation, NodeId, NodeName, SystemClock};
 
     use super::*;
-    use crate::entry::{Held, Life};
+    use crate::entry::{Content, Lifetime};
 
-    struct Scene {
+    struct Fixture {
         store: Store,
         counts: Arc<Counts>,
         clock: Arc<dyn Clock>,
         hlc: Hlc,
     }
 
-    fn scene(bytes_max: u64) -> Scene {
+    fn fixture(bytes_max: u64) -> Fixture {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let counts = Arc::new(Counts::default());
         let store = Store::new(bytes_max, Arc::clone(&clock), Arc::clone(&counts));
         let node = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
-        Scene { store, counts, clock, hlc: Hlc::new(&node) }
+        Fixture { store, counts, clock, hlc: Hlc::new(&node) }
     }
 
-    impl Scene {
+    impl Fixture {
         fn entry(&self, bytes: usize, ttl: Option<Duration>) -> Entry {
             let version = self.hlc.now(self.clock.wall()).unwrap();
-            let held = Held::Value(Bytes::from(vec![7; bytes]));
-            Entry::new(version, held, self.clock.now(), Life { ttl, stale_for: Duration::ZERO })
+            let held = Content::Value(Bytes::from(vec![7; bytes]));
+            Entry::new(version, held, self.clock.now(), Lifetime { ttl, stale_for: Duration::ZERO })
         }
 
         fn has(&self, key: &str) -> bool {
@@ -335,70 +337,73 @@ mod tests {
 
         /// After every write the bytes are within the budget, and they are the sum of what is held.
         #[test]
-        fn the_budget_holds_after_every_write_and_the_sum_is_exact(
+        fn the_store_stays_within_an_exact_byte_budget(
             writes in proptest::collection::vec((0..60_u8, 0..3_000_usize, 0..5_u8), 1..300),
         ) {
-            let scene = scene(20_000);
+            let fixture = fixture(20_000);
             for (key, bytes, what) in writes {
                 let key = Bytes::from(format!("k{key}"));
                 match what {
                     0 => {
-                        if let Some(entry) = scene.store.get(&key, scene.clock.now()) {
-                            scene.store.forget(&key, entry.version);
+                        if let Some(entry) = fixture.store.get(&key, fixture.clock.now()) {
+                            fixture.store.forget(&key, entry.version);
                         }
                     }
-                    1 => drop(scene.store.merge(key, scene.entry(bytes, None))),
-                    _ => scene.store.set(key, scene.entry(bytes, None)),
+                    1 => drop(fixture.store.merge(key, fixture.entry(bytes, None))),
+                    _ => fixture.store.set(key, fixture.entry(bytes, None)),
                 }
-                prop_assert!(scene.store.bytes() <= 20_000, "{:?}", scene.store);
+                prop_assert!(fixture.store.bytes() <= 20_000, "{:?}", fixture.store);
             }
-            scene.store.entries.run_pending_tasks();
-            let sum: u64 = scene.store.iter().map(|(k, e)| u64::from(weight(&k, &e))).sum();
-            prop_assert_eq!(scene.store.bytes(), sum);
+            fixture.store.entries.run_pending_tasks();
+            let sum: u64 = fixture.store.iter().map(|(k, e)| u64::from(weight(&k, &e))).sum();
+            prop_assert_eq!(fixture.store.bytes(), sum);
         }
     }
 
     #[test]
-    fn what_is_used_often_stays_when_a_flood_comes_through() {
-        let scene = scene(100_000);
+    fn a_frequently_read_entry_survives_a_flood_of_new_keys() {
+        let fixture = fixture(100_000);
         let popular = Bytes::from_static(b"popular");
-        scene.store.set(popular.clone(), scene.entry(100, None));
+        fixture.store.set(popular.clone(), fixture.entry(100, None));
         for n in 0..5_000 {
             for _ in 0..3 {
-                drop(scene.store.get(&popular, scene.clock.now()));
+                drop(fixture.store.get(&popular, fixture.clock.now()));
             }
-            scene.store.set(Bytes::from(format!("flood:{n}")), scene.entry(100, None));
+            fixture.store.set(Bytes::from(format!("flood:{n}")), fixture.entry(100, None));
         }
-        assert!(scene.has("popular"));
-        assert!(scene.counts.evictions.load(Ordering::Relaxed) > 4_000);
+        assert!(fixture.has("popular"));
+        assert!(fixture.counts.evictions.load(Ordering::Relaxed) > 4_000);
     }
 
     #[test]
-    fn what_a_load_found_does_not_undo_what_happened_while_it_ran() {
-        let scene = scene(100_000);
-        let began = scene.entry(1, None);
+    fn a_loaded_value_does_not_overwrite_a_concurrent_removal() {
+        let fixture = fixture(100_000);
+        let began = fixture.entry(1, None);
         let key = Bytes::from_static(b"k");
-        let removed = Entry::removed(scene.entry(1, None).version, scene.clock.now());
-        scene.store.set(key.clone(), removed);
-        let found = Entry { version: scene.entry(1, None).version, ..began.clone() };
-        assert!(!scene.store.fill(key.clone(), found), "it was removed meanwhile");
-        assert!(scene.store.fill(key, scene.entry(1, None)), "a load that began later counts");
-        scene.store.clear(scene.entry(1, None).version);
-        let found = Entry { version: scene.entry(1, None).version, ..began };
-        assert!(!scene.store.fill(Bytes::from_static(b"j"), found), "all was cleared meanwhile");
+        let removed = Entry::removed(fixture.entry(1, None).version, fixture.clock.now());
+        fixture.store.set(key.clone(), removed);
+        let found = Entry { version: fixture.entry(1, None).version, ..began.clone() };
+        assert!(!fixture.store.fill(key.clone(), found), "the key was removed during the load");
+        assert!(fixture.store.fill(key, fixture.entry(1, None)), "a later load is stored");
+        fixture.store.clear(fixture.entry(1, None).version);
+        let found = Entry { version: fixture.entry(1, None).version, ..began };
+        assert!(
+            !fixture.store.fill(Bytes::from_static(b"j"), found),
+            "the cache was cleared during the load"
+        );
     }
 
     #[test]
-    fn clearing_forgets_all_and_refuses_what_is_older() {
-        let scene = scene(100_000);
-        let old = scene.entry(10, None);
+    fn a_clear_also_applies_to_older_entries_that_arrive_later() {
+        let fixture = fixture(100_000);
+        let old = fixture.entry(10, None);
         for n in 0..50 {
-            scene.store.set(Bytes::from(format!("k{n}")), scene.entry(10, None));
+            fixture.store.set(Bytes::from(format!("k{n}")), fixture.entry(10, None));
         }
-        scene.store.clear(scene.entry(1, None).version);
-        assert_eq!((scene.store.bytes(), scene.store.len()), (0, 0));
-        assert!(scene.store.merge(Bytes::from_static(b"k1"), old).is_err());
-        assert!(scene.store.merge(Bytes::from_static(b"k1"), scene.entry(10, None)).is_ok());
-        assert!(scene.has("k1"));
+        fixture.store.clear(fixture.entry(1, None).version);
+        assert_eq!((fixture.store.bytes(), fixture.store.len()), (0, 0));
+        assert!(fixture.store.merge(Bytes::from_static(b"k1"), old).is_err());
+        assert!(fixture.store.merge(Bytes::from_static(b"k1"), fixture.entry(10, None)).is_ok());
+        assert!(fixture.has("k1"));
     }
 }

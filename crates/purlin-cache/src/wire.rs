@@ -9,10 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::{CacheConfig, Kind},
-    entry::{Answer, Change, Packed},
+    entry::{Change, ChangeResult, Packed},
     invalidation::{Catchup, Invalidation, Position},
     stats::CacheStats,
 };
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::{How, MISSED, Question, TOLD, Told};
 
 /// Identifies a partitioned cache and carries the settings needed to open it on the receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +65,7 @@ impl Spec {
 
 /// A reader's poll for missed invalidations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
+pub struct PollRequest {
     /// The last position that the reader has applied.
     pub at: Option<Position>,
     /// The reader's shortest lease in milliseconds.
@@ -70,7 +74,7 @@ pub struct Question {
 
 /// An invalidation that a writer pushes at the time of the write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct InvalidationPush {
     /// The position in the writer's log.
     pub at: Position,
     /// The invalidation.
@@ -79,7 +83,7 @@ pub struct Told {
 
 /// The condition under which a received entry replaces the stored one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum How {
+pub enum StoreCondition {
     /// A new write, stored if its version is later.
     IfLater,
     /// A copy of another node's entry, stored if its version is later. It causes no invalidation.
@@ -102,17 +106,18 @@ pub type Versions = Vec<(Bytes, HlcTimestamp)>;
 /// Reads the entry under a key.
 pub const GET: Method<(Spec, Bytes), Option<Packed>> = Method::new("cache.get");
 /// Stores entries. Returns the highest existing version that superseded one of them, if any.
-pub const STORE: Method<(Spec, Entries, How), Option<HlcTimestamp>> = Method::new("cache.store");
+pub const STORE: Method<(Spec, Entries, StoreCondition), Option<HlcTimestamp>> =
+    Method::new("cache.store");
 /// Offers entries by key and version. Returns the indexes of those that the receiver lacks.
 pub const OFFER: Method<(Spec, Versions), Vec<u32>> = Method::new("cache.offer");
 /// Applies a conditional change and replicates it to the other owners. Returns `None` if it was
 /// applied but not all owners confirmed.
-pub const CHANGE: Method<(Spec, Bytes, Change), Option<Answer>> = Method::new("cache.change");
+pub const CHANGE: Method<(Spec, Bytes, Change), Option<ChangeResult>> = Method::new("cache.change");
 /// Clears a cache up to at least the given version.
 pub const CLEAR: Method<(Spec, HlcTimestamp), ()> = Method::new("cache.clear");
 /// Returns the statistics of the receiver's caches.
 pub const STATS: Method<(), Vec<CacheStats>> = Method::new("cache.stats");
 /// Polls a writer for missed invalidations.
-pub const MISSED: Method<Question, Catchup> = Method::new("cache.missed");
+pub const POLL: Method<PollRequest, Catchup> = Method::new("cache.missed");
 /// Pushes an invalidation to a reader.
-pub const TOLD: Method<Told, ()> = Method::new("cache.told");
+pub const INVALIDATE: Method<InvalidationPush, ()> = Method::new("cache.told");

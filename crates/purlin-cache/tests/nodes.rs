@@ -36,8 +36,8 @@ struct Node {
 }
 
 impl Node {
-    async fn start(text: &str, life: u64, seeds: &[SocketAddr]) -> Self {
-        let config = loopback::config(text, life);
+    async fn start(text: &str, incarnation: u64, seeds: &[SocketAddr]) -> Self {
+        let config = loopback::config(text, incarnation);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let transport = Transport::bind(config, Arc::clone(&clock), Rng::from_os()).await.unwrap();
         let rpc = Rpc::new(&transport);
@@ -80,24 +80,24 @@ async fn cluster_of(count: usize) -> Vec<Node> {
     for n in 2..=count {
         nodes.push(Node::start(&format!("n{n}"), 1, &[seed]).await);
     }
-    all_see(&nodes).await;
+    until_connected(&nodes).await;
     nodes
 }
 
-async fn all_see(nodes: &[Node]) {
+async fn until_connected(nodes: &[Node]) {
     for node in nodes {
         node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
         let left = || node.cluster.view().alive().count();
-        until("nobody else is there", || left() == nodes.len()).await;
-        until("its caches know", || node.caches.hosts().len() == nodes.len()).await;
+        until("only the expected members are alive", || left() == nodes.len()).await;
+        until("the caches use all members", || node.caches.hosts().len() == nodes.len()).await;
     }
     // Connect one node at a time, because if both ends dial at once, one connection is dropped.
     for node in nodes {
-        let talk = async {
+        let connect = async {
             while node.caches.stats_everywhere(PATIENCE).await.iter().any(|(_, end)| end.is_err()) {
             }
         };
-        tokio::time::timeout(PATIENCE, talk).await.expect("everybody answers");
+        tokio::time::timeout(PATIENCE, connect).await.expect("all members respond");
     }
 }
 
@@ -106,7 +106,7 @@ fn key(n: usize) -> String {
 }
 
 /// A partitioned configuration with a timeout long enough for a busy machine.
-fn patient() -> CacheConfig {
+fn with_long_timeout() -> CacheConfig {
     CacheConfig { within: PATIENCE, ..CacheConfig::partitioned() }
 }
 
@@ -115,7 +115,7 @@ fn copies(n: usize) -> NonZeroUsize {
 }
 
 /// Reads `key` until its presence equals `is_found`.
-async fn reads(cache: &RawCache, key: &str, is_found: bool, what: &str) {
+async fn read_until(cache: &RawCache, key: &str, is_found: bool, what: &str) {
     let read = async {
         while cache.get(key).await.unwrap().is_some() != is_found {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -149,38 +149,38 @@ async fn fill(nodes: &[Node], config: &CacheConfig, keys: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_by_drain_loses_no_entry_even_without_replicas() {
     const KEYS: usize = 2_000;
-    let config = patient().replicas(copies(1));
+    let config = with_long_timeout().replicas(copies(1));
     let mut nodes = cluster_of(3).await;
     fill(&nodes, &config, KEYS).await;
     let (mut reads, mut hits) = (0, 0);
     for round in 0..3 {
-        let leaver = nodes.remove(0);
-        let name = leaver.name();
-        let progress = leaver.cluster.drain(PATIENCE).await;
+        let drained = nodes.remove(0);
+        let name = drained.name();
+        let progress = drained.cluster.drain(PATIENCE).await;
         assert_eq!(progress.phase, Phase::Left);
         assert!(progress.problems.is_empty(), "{progress:?}");
-        leaver.cluster.stop().await;
-        leaver.transport.close();
+        drained.cluster.stop().await;
+        drained.transport.close();
         let lost = missing(&nodes[0].open(&config), KEYS).await;
         (reads, hits) = (reads + KEYS, hits + KEYS - lost.len());
         assert!(lost.is_empty(), "round {round}: {} entries lost: {lost:?}", lost.len());
         let seed = nodes[0].transport.local_addr();
         nodes.push(Node::start(name.as_str(), round + 2, &[seed]).await);
-        all_see(&nodes).await;
+        until_connected(&nodes).await;
         for node in &nodes {
             let lost = missing(&node.open(&config), KEYS).await;
             (reads, hits) = (reads + KEYS, hits + KEYS - lost.len());
-            let who = node.name();
-            assert!(lost.is_empty(), "round {round}, seen by {who}: {} lost", lost.len());
+            let name = node.name();
+            assert!(lost.is_empty(), "round {round}, seen by {name}: {} lost", lost.len());
         }
     }
     println!("{hits} of {reads} reads during and after the deploy were hits");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_one_of_three_loses_none_of_two_copies_and_both_are_restored() {
+async fn entries_with_two_replicas_survive_the_crash_of_one_node() {
     const KEYS: usize = 1_500;
-    let config = patient();
+    let config = with_long_timeout();
     let mut nodes = cluster_of(3).await;
     fill(&nodes, &config, KEYS).await;
     let held = |nodes: &[Node]| -> u64 {
@@ -209,12 +209,12 @@ async fn killing_one_of_three_loses_none_of_two_copies_and_both_are_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_cache_is_one_cache_for_all_nodes() {
     let nodes = cluster_of(3).await;
-    let config = patient();
+    let config = with_long_timeout();
     let caches: Vec<_> = nodes.iter().map(|node| node.open(&config)).collect();
     for n in 0..30 {
         let wins = join_all(caches.iter().map(|c| c.put_new(key(n), "first", Ttl::Usual))).await;
         let wins = wins.into_iter().filter(|won| *won.as_ref().unwrap()).count();
-        assert_eq!(wins, 1, "one of three puts the new value of {}", key(n));
+        assert_eq!(wins, 1, "exactly one node creates {}", key(n));
         assert!(caches[n % 3].replace(key(n), "second", Ttl::Usual).await.unwrap());
         assert_eq!(caches[(n + 1) % 3].get(key(n)).await.unwrap().unwrap(), "second");
         let taken = join_all(caches.iter().map(|cache| cache.take(key(n)))).await;
@@ -240,9 +240,9 @@ async fn a_partitioned_cache_is_one_cache_for_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn additions_of_all_nodes_add_up_and_what_is_no_number_stays() {
+async fn concurrent_increments_from_all_nodes_add_up() {
     let nodes = cluster_of(3).await;
-    let caches: Vec<_> = nodes.iter().map(|node| node.open(&patient())).collect();
+    let caches: Vec<_> = nodes.iter().map(|node| node.open(&with_long_timeout())).collect();
     let each = |cache: &RawCache| {
         let cache = cache.clone();
         async move {
@@ -264,7 +264,7 @@ async fn additions_of_all_nodes_add_up_and_what_is_no_number_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease() {
+async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
     const LEASE: Duration = Duration::from_millis(800);
     let nodes = cluster_of(3).await;
     let config = CacheConfig { lease: LEASE, ..CacheConfig::partitioned().replicas(copies(1)) };
@@ -281,7 +281,7 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
             break;
         }
     }
-    let key = held_by_third.expect("one key in three is the third's");
+    let key = held_by_third.expect("the third node owns one of the keys");
     assert_eq!(reader.get(&key).await.unwrap().unwrap(), "1");
     let served = || reader.stats().near_hits;
     let first = served();
@@ -296,11 +296,11 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     // Measure staleness at the start of the read, not at its end.
     let within_its_lease = async |written: Instant, now: &str| {
         loop {
-            let asked = written.elapsed();
+            let age = written.elapsed();
             if reader.get(&key).await.unwrap().unwrap() == now {
                 break;
             }
-            assert!(asked <= LEASE, "the past {asked:?} after {now} was written");
+            assert!(age <= LEASE, "stale read {age:?} after {now} was written");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -308,9 +308,9 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     assert_eq!(writer.incr(&key, 40, Ttl::Usual).await.unwrap(), 42);
     within_its_lease(Instant::now(), "42").await;
     writer.put(&key, "3", Ttl::Usual).await.unwrap();
-    assert_eq!(writer.get(&key).await.unwrap().unwrap(), "3", "who wrote reads what it wrote");
+    assert_eq!(writer.get(&key).await.unwrap().unwrap(), "3", "a node reads its own write");
     reader.put(&key, "4", Ttl::Usual).await.unwrap();
-    assert_eq!(reader.get(&key).await.unwrap().unwrap(), "4", "who wrote reads what it wrote");
+    assert_eq!(reader.get(&key).await.unwrap().unwrap(), "4", "a node reads its own write");
 
     // Partition the reader from the key's owner.
     for (one, other) in [(&nodes[0], &nodes[2]), (&nodes[2], &nodes[0])] {
@@ -320,12 +320,12 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     let written = Instant::now();
     let mut last_stale = Duration::ZERO;
     while written.elapsed() < LEASE * 2 {
-        let asked = written.elapsed();
+        let age = written.elapsed();
         let read = tokio::time::timeout(Duration::from_millis(20), reader.get(&key)).await;
         if let Ok(Ok(Some(value))) = read
             && value == "4"
         {
-            last_stale = asked;
+            last_stale = age;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -340,12 +340,12 @@ async fn a_copy_in_front_is_read_here_and_never_serves_the_past_beyond_its_lease
     };
     tokio::time::timeout(PATIENCE, healed).await.expect("the heal brings the later value");
     caches[2].clear().await.unwrap();
-    reads(reader, &key, false, "a clear ends the copies").await;
+    read_until(reader, &key, false, "a clear removes near copies").await;
 }
 
 /// Level 0: a program written for a cluster also runs on a single node.
 #[tokio::test]
-async fn every_kind_of_cache_works_on_a_node_that_stands_alone() {
+async fn every_cache_kind_works_without_a_cluster() {
     let me = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
     let (hlc, clock) = (Arc::new(Hlc::new(&me)), Arc::new(SystemClock::new()));
     let caches = Caches::on_one_node(me.clone(), hlc, clock, Rng::from_seed(1));
@@ -381,7 +381,7 @@ async fn every_kind_of_cache_works_on_a_node_that_stands_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
+async fn a_near_cache_is_never_stale_for_longer_than_its_lease() {
     const LEASE: Duration = Duration::from_millis(1_500);
     let nodes = cluster_of(2).await;
     let config = CacheConfig { lease: LEASE, ..CacheConfig::near() };
@@ -390,23 +390,23 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
     reader.put("other", "1", Ttl::Usual).await.unwrap();
     // Let the entries grow older than the lease, so that trust depends on polling.
     tokio::time::sleep(LEASE).await;
-    reads(&reader, "price", true, "trusted while all writers are heard").await;
+    read_until(&reader, "price", true, "the entry is trusted while all writers respond").await;
 
     // While connected, an invalidation arrives within the lease. Retry, because a busy machine can
     // occasionally be late.
     let mut took = Vec::new();
     while took.iter().all(|took| *took >= LEASE) {
-        assert!(took.len() < 10, "never told, only distrusted: {took:?}");
+        assert!(took.len() < 10, "no invalidation arrived within the lease: {took:?}");
         reader.put("price", "1", Ttl::Usual).await.unwrap();
         writer.put("price", "2", Ttl::Usual).await.unwrap();
-        let told = Instant::now();
-        reads(&reader, "price", false, "a write is heard of").await;
-        took.push(told.elapsed());
+        let written = Instant::now();
+        read_until(&reader, "price", false, "the invalidation arrives").await;
+        took.push(written.elapsed());
     }
 
     reader.put("price", "3", Ttl::Usual).await.unwrap();
     tokio::time::sleep(LEASE).await;
-    reads(&reader, "price", true, "trusted while all writers are heard").await;
+    read_until(&reader, "price", true, "the entry is trusted while all writers respond").await;
     for (one, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
         one.transport.faults().add(FaultRule::cut(other.name())).unwrap();
     }
@@ -416,9 +416,9 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
     // Run well past the time that each side needs to declare the other down.
     while written.elapsed() < LEASE * 4 {
         // Measure staleness at the start of the read, not at its end.
-        let asked = written.elapsed();
+        let age = written.elapsed();
         if reader.get("price").await.unwrap().is_some() {
-            last_stale = asked;
+            last_stale = age;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -433,17 +433,17 @@ async fn a_near_cache_never_serves_the_past_beyond_its_lease_whatever_is_cut() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, fresh).await.expect("a young value is given out");
+    tokio::time::timeout(PATIENCE, fresh).await.expect("a value younger than the lease is served");
 
     for node in &nodes {
         node.transport.faults().clear();
     }
-    reads(&reader, "other", true, "what nobody wrote is trusted again").await;
-    assert!(reader.get("price").await.unwrap().is_none(), "the missed write was heard of");
+    read_until(&reader, "other", true, "an unchanged entry is trusted again").await;
+    assert!(reader.get("price").await.unwrap().is_none(), "the missed invalidation was applied");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_writer_costs_a_near_cache_nothing_and_a_killed_one_all_of_it() {
+async fn a_near_cache_is_invalidated_only_if_a_writer_stops_without_a_drain() {
     const LEASE: Duration = Duration::from_millis(400);
     let mut nodes = cluster_of(3).await;
     let config = CacheConfig { lease: LEASE, ..CacheConfig::near() };
@@ -453,15 +453,15 @@ async fn a_drained_writer_costs_a_near_cache_nothing_and_a_killed_one_all_of_it(
     writer.put("b", "1", Ttl::Usual).await.unwrap();
     // Once the entry is older than the lease, a hit proves that all writers have responded.
     tokio::time::sleep(LEASE).await;
-    reads(&reader, "a", true, "everybody is heard").await;
-    let leaver = nodes.pop().unwrap();
-    let progress = leaver.cluster.drain(PATIENCE).await;
+    read_until(&reader, "a", true, "all writers have responded").await;
+    let drained = nodes.pop().unwrap();
+    let progress = drained.cluster.drain(PATIENCE).await;
     assert!(progress.problems.is_empty(), "{progress:?}");
     let refused = writer.put("b", "2", Ttl::Usual).await.unwrap_err();
     assert_eq!(refused.outcome(), Outcome::NotDone, "{refused}");
-    leaver.kill().await;
+    drained.kill().await;
     tokio::time::sleep(LEASE).await;
-    reads(&reader, "a", true, "a drain costs no entry").await;
+    read_until(&reader, "a", true, "the entry survives the drain").await;
     let killed = nodes.pop().unwrap();
     let name = killed.name();
     killed.kill().await;
@@ -469,23 +469,23 @@ async fn a_drained_writer_costs_a_near_cache_nothing_and_a_killed_one_all_of_it(
         nodes[0].cluster.member(&name).is_none_or(|member| member.state == State::Down)
     })
     .await;
-    reads(&reader, "a", false, "its last writes may be unknown").await;
+    read_until(&reader, "a", false, "the crash invalidates the entry").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replicated_cache_is_everywhere_and_within_its_budget_on_every_node() {
+async fn a_replicated_cache_converges_within_its_budget() {
     let nodes = cluster_of(3).await;
     let config = CacheConfig { value_bytes_max: 4_000, ..CacheConfig::replicated() };
     let config = config.bytes_max(100_000);
     let caches: Vec<_> = nodes.iter().map(|node| node.open(&config)).collect();
     caches[0].put("a", "1", Ttl::Usual).await.unwrap();
     for cache in &caches {
-        reads(cache, "a", true, "it is everywhere").await;
+        read_until(cache, "a", true, "every node has the entry").await;
     }
     for n in 0..300 {
         caches[n % 3].put(key(n), vec![7; 1_000], Ttl::Usual).await.unwrap();
         // Remote writes arrive asynchronously, and eviction follows their arrival.
-        until("room was made", || caches[n % 3].stats().bytes <= 100_000).await;
+        until("eviction restores the budget", || caches[n % 3].stats().bytes <= 100_000).await;
     }
     until("all nodes are within the budget and agree", || {
         let all: Vec<_> = caches.iter().map(RawCache::stats).collect();
@@ -496,8 +496,8 @@ async fn a_replicated_cache_is_everywhere_and_within_its_budget_on_every_node() 
     assert!(stats.entries > 60, "the budget is used: {stats:?}");
     // Equal counts do not mean equal entries yet.
     for cache in &caches {
-        reads(cache, &key(299), true, "the latest stay").await;
-        reads(cache, "a", false, "the oldest left").await;
+        read_until(cache, &key(299), true, "the newest entry is kept").await;
+        read_until(cache, "a", false, "the oldest entry is evicted").await;
     }
     assert!(!caches[1].put_new(key(299), "x", Ttl::Usual).await.unwrap());
     assert!(caches[2].take(key(299)).await.unwrap().is_some());
@@ -505,7 +505,7 @@ async fn a_replicated_cache_is_everywhere_and_within_its_budget_on_every_node() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
+async fn concurrent_callers_share_the_outcome_of_one_load() {
     let node = Node::start("n1", 1, &[]).await;
     for config in [
         CacheConfig::local(),
@@ -543,7 +543,7 @@ async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
 
         for (key, end) in [
             ("fails", (|| Err("no database".into())) as fn() -> Result<Option<String>, String>),
-            ("panics", || panic!("no sense")),
+            ("panics", || panic!("loader bug")),
         ] {
             let before = (loads.load(Ordering::SeqCst), cache.stats().loads_shared);
             let first = load(key, end);
@@ -555,7 +555,7 @@ async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
                 let error = waiter.await.unwrap().unwrap_err();
                 match key {
                     "fails" => assert!(matches!(&error, LoadError::Failed(_)), "{error}"),
-                    _ => assert_eq!(error.to_string(), "loader panicked: no sense"),
+                    _ => assert_eq!(error.to_string(), "loader panicked: loader bug"),
                 }
             }
             assert!(cache.get(key).await.unwrap().is_none(), "{name}: a failure is not kept");
@@ -568,13 +568,17 @@ async fn one_load_serves_all_who_wait_and_its_failures_reach_all_of_them() {
         cache.put("gone", &"present".into()).await.unwrap();
         cache.remove("gone").await.unwrap();
         go.notify_one();
-        assert_eq!(loading.await.unwrap().unwrap().unwrap(), "past", "its waiter gets it");
-        assert!(cache.get("gone").await.unwrap().is_none(), "{name}: the cache does not");
+        assert_eq!(
+            loading.await.unwrap().unwrap().unwrap(),
+            "past",
+            "the caller gets the loaded value"
+        );
+        assert!(cache.get("gone").await.unwrap().is_none(), "{name}: the stale load is not cached");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stale_value_is_given_out_while_one_task_loads_it_anew() {
+async fn a_stale_value_is_served_during_its_reload() {
     let node = Node::start("n1", 1, &[]).await;
     let config = CacheConfig {
         stale_for: Duration::from_secs(60),
@@ -584,24 +588,28 @@ async fn a_stale_value_is_given_out_while_one_task_loads_it_anew() {
     let cache: Cache<u32> = node.caches.open("prices", config).unwrap();
     cache.put("k", &1).await.unwrap();
     tokio::time::sleep(Duration::from_millis(60)).await;
-    assert_eq!(cache.get("k").await.unwrap(), None, "past its TTL it is not simply read");
+    assert_eq!(cache.get("k").await.unwrap(), None, "get does not return a stale value");
     let load = |value| move || async move { Ok::<_, String>(value) };
-    assert_eq!(cache.get_or_load("k", load(Some(2))).await.unwrap(), Some(1), "the old one now");
-    until("it was loaded anew", || cache.stats().loads == 1).await;
+    assert_eq!(
+        cache.get_or_load("k", load(Some(2))).await.unwrap(),
+        Some(1),
+        "the stale value is served"
+    );
+    until("the reload starts", || cache.stats().loads == 1).await;
     let renewed = async {
         while cache.get_or_load("k", load(Some(3))).await.unwrap() == Some(1) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, renewed).await.expect("the new one later");
+    tokio::time::timeout(PATIENCE, renewed).await.expect("the reloaded value is served");
     assert!(cache.stats().stale_hits >= 1);
     assert_eq!(cache.get_or_load("none", load(None)).await.unwrap(), None);
-    let again = || async { Err("it is not loaded again".to_owned()) };
-    assert_eq!(cache.get_or_load("none", again).await.unwrap(), None, "remembered");
+    let again = || async { Err("unexpected second load".to_owned()) };
+    assert_eq!(cache.get_or_load("none", again).await.unwrap(), None, "the miss is cached");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_out_of_bounds_is_refused_with_its_bound_and_counted() {
+async fn a_cache_enforces_its_limits() {
     let node = Node::start("n1", 1, &[]).await;
     let config = CacheConfig { value_bytes_max: 1_000, ..CacheConfig::local() };
     let config = config.bytes_max(50_000);
@@ -631,7 +639,8 @@ async fn what_is_out_of_bounds_is_refused_with_its_bound_and_counted() {
 
 #[tokio::test]
 async fn a_value_that_does_not_decode_is_loaded_again() {
-    for config in [CacheConfig::local(), CacheConfig::near(), CacheConfig::replicated(), patient()]
+    for config in
+        [CacheConfig::local(), CacheConfig::near(), CacheConfig::replicated(), with_long_timeout()]
     {
         let nodes = cluster_of(1).await;
         let prices: Cache<u32> = nodes[0].open(&config).typed();

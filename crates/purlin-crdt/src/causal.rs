@@ -33,7 +33,7 @@ pub struct Causal<R: Replica, S> {
     serialize = "S: Serialize, R: Serialize",
     deserialize = "S: Deserialize<'de>, R: Deserialize<'de>"
 ))]
-#[must_use = "a delta that is not sent is an update nobody else hears of"]
+#[must_use = "other replicas miss this update unless the delta is sent"]
 pub struct Delta<R: Replica, S> {
     store: S,
     context: Dots<R>,
@@ -102,13 +102,13 @@ impl<R: Replica, S: DotStore<R>> Causal<R, S> {
         Delta { store: change(&mut self.store, dot), context }
     }
 
-    /// Like [`Causal::withdraw_in_place`], for a store that is not inside a map.
-    pub(crate) fn withdraw_with(&mut self, change: impl FnOnce(&mut S) -> Dots<R>) -> Delta<R, S> {
+    /// Like [`Causal::remove_in_place`], for a store that is not inside a map.
+    pub(crate) fn remove_with(&mut self, change: impl FnOnce(&mut S) -> Dots<R>) -> Delta<R, S> {
         Delta { context: change(&mut self.store), store: S::default() }
     }
 
     /// Changes the store's representation locally, without producing a delta.
-    pub(crate) fn change_unseen(&mut self, change: impl FnOnce(&mut S)) {
+    pub(crate) fn change_locally(&mut self, change: impl FnOnce(&mut S)) {
         change(&mut self.store);
     }
 
@@ -203,7 +203,7 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
     ///
     /// `change` returns the dots that it removed, and must not insert anything. The resulting store
     /// must equal the result of joining a delta with those dots and an empty store.
-    pub fn withdraw_in_place(
+    pub fn remove_in_place(
         &mut self,
         key: K,
         change: impl FnOnce(&mut S) -> Dots<R>,
@@ -229,10 +229,10 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> Causal<R, DotMap<K, S>> {
         named: impl IntoIterator<Item = K>,
         theirs: &CausalContext<R>,
     ) {
-        let nothing = S::default();
+        let empty = S::default();
         let absent = named.into_iter().filter(|key| entries.get(key).is_none());
         for key in absent {
-            self.store.join_key(&key, &self.context, &nothing, theirs, Scope::Whole);
+            self.store.join_key(&key, &self.context, &empty, theirs, Scope::Whole);
         }
         for (key, store) in entries.iter() {
             self.store.join_key(key, &self.context, store, theirs, Scope::Whole);

@@ -16,11 +16,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::Replica;
 
-/// How many dots a [`Knows::window`] spans.
+#[doc(hidden)]
+pub use DotLookup as Knows;
+
+/// How many dots a [`DotLookup::window`] spans.
 pub const WINDOW: u64 = u64::BITS as u64;
 
 /// A set of seen dots that can be queried: the causal context of a state or of a delta.
-pub trait Knows<R> {
+pub trait DotLookup<R> {
     /// Whether `dot` was seen.
     fn contains(&self, dot: &Dot<R>) -> bool;
 
@@ -29,7 +32,7 @@ pub trait Knows<R> {
     fn window(&self, node: &R, window: u64) -> u64;
 
     /// Returns all seen dots, if the set is small enough to iterate over.
-    fn few(&self) -> Option<&Dots<R>> {
+    fn as_dots(&self) -> Option<&Dots<R>> {
         None
     }
 }
@@ -45,7 +48,7 @@ pub(crate) fn bits_of(first: u64, last: u64, window: u64) -> u64 {
     (u64::MAX >> (WINDOW - 1 - (high - low))) << (low - start)
 }
 
-impl<R: Replica> Knows<R> for CausalContext<R> {
+impl<R: Replica> DotLookup<R> for CausalContext<R> {
     fn contains(&self, dot: &Dot<R>) -> bool {
         self.seen.get(&dot.node).is_some_and(|seen| seen.contains(dot.counter))
     }
@@ -94,7 +97,7 @@ impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for Dots<R> {
             a.node < b.node || (a.node == b.node && a.last().saturating_add(1) < b.first)
         };
         if spans.iter().any(|span| span.first.checked_add(span.more).is_none()) {
-            return Err(serde::de::Error::custom("dots beyond 2^64 - 1"));
+            return Err(serde::de::Error::custom("dot counter exceeds 2^64 - 1"));
         }
         // A few bytes can encode a huge span. Bound the total to protect code that iterates over
         // dots.
@@ -105,7 +108,7 @@ impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for Dots<R> {
         if spans.is_sorted_by(apart) {
             Ok(Self(spans))
         } else {
-            Err(serde::de::Error::custom("dots repeat or stand out of order"))
+            Err(serde::de::Error::custom("duplicate or unsorted dots"))
         }
     }
 }
@@ -184,7 +187,7 @@ impl<R: Replica> Dots<R> {
     }
 }
 
-impl<R: Replica> Knows<R> for Dots<R> {
+impl<R: Replica> DotLookup<R> for Dots<R> {
     fn contains(&self, dot: &Dot<R>) -> bool {
         self.from(&dot.node, dot.counter).next().is_some_and(|span| span.first <= dot.counter)
     }
@@ -196,7 +199,7 @@ impl<R: Replica> Knows<R> for Dots<R> {
             .fold(0, |bits, span| bits | bits_of(span.first, span.last(), window))
     }
 
-    fn few(&self) -> Option<&Self> {
+    fn as_dots(&self) -> Option<&Self> {
         Some(self)
     }
 }
@@ -213,13 +216,13 @@ impl<R: Replica> FromIterator<Dot<R>> for Dots<R> {
 
 /// The seen dots of one replica: all of `1..=upto`, and the runs beyond.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Seen {
+struct SeenDots {
     upto: u64,
     /// First and last dot of each run: ascending, disjoint, not adjacent, all above `upto + 1`.
     runs: BTreeMap<u64, u64>,
 }
 
-impl Seen {
+impl SeenDots {
     fn contains(&self, counter: u64) -> bool {
         counter <= self.upto
             || self.runs.range(..=counter).next_back().is_some_and(|(_, &last)| counter <= last)
@@ -283,7 +286,7 @@ impl Seen {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct CausalContext<R: Ord> {
-    seen: BTreeMap<R, Seen>,
+    seen: BTreeMap<R, SeenDots>,
 }
 
 impl<R: Ord> Default for CausalContext<R> {
@@ -295,8 +298,8 @@ impl<R: Ord> Default for CausalContext<R> {
 impl<'de, R: Ord + Deserialize<'de>> Deserialize<'de> for CausalContext<R> {
     /// Rejects overlapping, empty or unsorted runs, so that equal sets have one representation.
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        let seen = BTreeMap::<R, Seen>::deserialize(input)?;
-        if seen.values().all(|seen| seen.is_well_formed() && *seen != Seen::default()) {
+        let seen = BTreeMap::<R, SeenDots>::deserialize(input)?;
+        if seen.values().all(|seen| seen.is_well_formed() && *seen != SeenDots::default()) {
             Ok(Self { seen })
         } else {
             Err(serde::de::Error::custom("causal context has overlapping, empty or unordered runs"))
@@ -330,7 +333,7 @@ impl<R: Replica> CausalContext<R> {
         let seen = self.seen.entry(replica.clone()).or_default();
         // A replica has seen all of its own dots, so its next one follows the highest.
         let highest = seen.runs.last_key_value().map_or(seen.upto, |(_, &last)| last);
-        let last = highest.checked_add(count).expect("fewer than 2^64 writes in one life");
+        let last = highest.checked_add(count).expect("an incarnation makes fewer than 2^64 writes");
         seen.insert(highest + 1, last);
         Dot { node: replica.clone(), counter: highest + 1 }
     }
@@ -373,46 +376,46 @@ impl<R: Replica> CausalContext<R> {
         })
     }
 
-    /// Adds the dots of the incarnation `life` that `other` contains.
-    pub fn join_life(&mut self, other: &Self, life: &R) {
-        if let Some(theirs) = other.seen.get(life) {
-            let ours = self.seen.entry(life.clone()).or_default();
+    /// Adds the dots of the incarnation `incarnation` that `other` contains.
+    pub fn join_incarnation(&mut self, other: &Self, incarnation: &R) {
+        if let Some(theirs) = other.seen.get(incarnation) {
+            let ours = self.seen.entry(incarnation.clone()).or_default();
             theirs.spans().for_each(|(first, last)| ours.insert(first, last));
         }
     }
 
-    /// Whether this context contains every dot of the incarnation `life` that `other` contains.
+    /// Whether this context contains every dot of the incarnation `incarnation` that `other` contains.
     #[must_use]
-    pub fn covers_life(&self, other: &Self, life: &R) -> bool {
-        let (ours, theirs) = (self.seen.get(life), other.seen.get(life));
-        let mut spans = theirs.into_iter().flat_map(Seen::spans);
+    pub fn covers_incarnation(&self, other: &Self, incarnation: &R) -> bool {
+        let (ours, theirs) = (self.seen.get(incarnation), other.seen.get(incarnation));
+        let mut spans = theirs.into_iter().flat_map(SeenDots::spans);
         spans.all(|(first, last)| gaps(ours, first, last).is_empty())
     }
 
-    /// Returns the highest counter seen from the incarnation `life`, or 0 if there is none.
+    /// Returns the highest counter seen from the incarnation `incarnation`, or 0 if there is none.
     #[must_use]
-    pub fn highest(&self, life: &R) -> u64 {
+    pub fn highest(&self, incarnation: &R) -> u64 {
         self.seen
-            .get(life)
+            .get(incarnation)
             .map_or(0, |seen| seen.runs.last_key_value().map_or(seen.upto, |(_, &last)| last))
     }
 
-    /// Records the dots `1..=last` of the incarnation `life` as seen.
-    pub fn fill(&mut self, life: &R, last: u64) {
+    /// Records the dots `1..=last` of the incarnation `incarnation` as seen.
+    pub fn fill(&mut self, incarnation: &R, last: u64) {
         if last > 0 {
-            self.seen.entry(life.clone()).or_default().insert(1, last);
+            self.seen.entry(incarnation.clone()).or_default().insert(1, last);
         }
     }
 
-    /// Whether the context has dots of the incarnation `life`.
+    /// Whether the context has dots of the incarnation `incarnation`.
     #[must_use]
-    pub fn has_life(&self, life: &R) -> bool {
-        self.seen.contains_key(life)
+    pub fn has_incarnation(&self, incarnation: &R) -> bool {
+        self.seen.contains_key(incarnation)
     }
 
     /// Returns the number of incarnations in the context.
     #[must_use]
-    pub fn lives(&self) -> usize {
+    pub fn incarnations(&self) -> usize {
         self.seen.len()
     }
 
@@ -444,10 +447,10 @@ impl<R: Replica> CausalContext<R> {
 }
 
 /// The parts of `first..=last` that `seen` lacks.
-fn gaps(seen: Option<&Seen>, first: u64, last: u64) -> Vec<(u64, u64)> {
+fn gaps(seen: Option<&SeenDots>, first: u64, last: u64) -> Vec<(u64, u64)> {
     let mut at = first;
     let mut missing = Vec::new();
-    for (start, end) in seen.into_iter().flat_map(Seen::spans) {
+    for (start, end) in seen.into_iter().flat_map(SeenDots::spans) {
         if start > last {
             break;
         }
@@ -516,7 +519,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_set_of_its_dots(a in dots(), b in dots()) {
+        fn a_context_behaves_like_a_set_of_dots(a in dots(), b in dots()) {
             let (model_a, model_b): (Model, Model) = (a.iter().copied().collect(), b.iter().copied().collect());
             let (ctx_a, ctx_b) = (context(&a), context(&b));
             for node in 0..3 {
@@ -537,15 +540,15 @@ mod tests {
         }
 
         #[test]
-        fn a_few_dots_are_the_set_of_them_too(a in dots(), b in dots()) {
-            let few = |dots: &[(u8, u64)]| -> Dots<u8> {
+        fn dot_spans_behave_like_a_set_of_dots(a in dots(), b in dots()) {
+            let as_dots = |dots: &[(u8, u64)]| -> Dots<u8> {
                 dots.iter().map(|&(node, counter)| Dot { node, counter }).collect()
             };
-            let mut union = few(&a);
-            union.join(&few(&b));
+            let mut union = as_dots(&a);
+            union.join(&as_dots(&b));
             let model: Model = a.iter().chain(&b).copied().collect();
             prop_assert_eq!(union.iter().map(|dot| (dot.node, dot.counter)).collect::<Model>(), model.clone());
-            prop_assert_eq!(&union, &few(&model.iter().copied().collect::<Vec<_>>()), "one form");
+            prop_assert_eq!(&union, &as_dots(&model.iter().copied().collect::<Vec<_>>()), "the form is canonical");
             let seen = context(&model.iter().copied().collect::<Vec<_>>());
             for node in 0..3 {
                 for counter in 1..22 {

@@ -13,7 +13,7 @@ use crate::{Lattice, Replica};
 /// The change would take one replica's count past 2^64 - 1. Nothing was changed; start another
 /// counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("adding {by} to a life's own count of {count} exceeds limit {}", u64::MAX)]
+#[error("adding {by} to this replica's count of {count} exceeds limit {}", u64::MAX)]
 pub struct CounterOverflow {
     /// The replica's current count.
     pub count: u64,
@@ -97,7 +97,7 @@ impl<R: Replica> PnCounter<R> {
     #[must_use]
     pub fn value(&self) -> i128 {
         let side = |counter: &GCounter<R>| {
-            i128::try_from(counter.value()).expect("2^64 lives would have to count to the end")
+            i128::try_from(counter.value()).expect("the sum of fewer than 2^63 counts fits in i128")
         };
         side(&self.up) - side(&self.down)
     }

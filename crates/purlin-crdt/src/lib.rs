@@ -30,6 +30,7 @@
 pub mod causal;
 pub mod context;
 pub mod counter;
+mod deprecated;
 pub mod flag;
 pub mod map;
 pub mod mutator;
@@ -40,7 +41,7 @@ pub mod text;
 mod tree;
 
 pub use causal::{Causal, Delta};
-pub use context::{CausalContext, Dots, Knows};
+pub use context::{CausalContext, DotLookup, Dots};
 pub use counter::{CounterOverflow, GCounter, PnCounter, ResettableCounter};
 pub use flag::{DwFlag, EwFlag};
 pub use map::{AwLwwMap, OrMap};
@@ -50,6 +51,9 @@ pub use store::{DotFun, DotMap, DotSet, DotStore};
 pub use text::{Text, TextError, TextStore};
 
 use std::{fmt::Debug, hash::Hash};
+
+#[doc(hidden)]
+pub use context::Knows;
 
 /// Identifies one incarnation of a writer. It must be small, ordered and never reused.
 ///

@@ -55,9 +55,9 @@ impl<R: Replica, K: Ord + Clone, S: DotStore<R>> OrMap<R, K, S> {
         self.remove_observed(&self.store().clone())
     }
 
-    /// Drops the entries for which `gone` returns true, without producing a delta.
-    pub(crate) fn forget(&mut self, gone: impl Fn(&S) -> bool) {
-        self.retain_entries(|store| !gone(store));
+    /// Drops the entries for which `is_obsolete` returns true, without producing a delta.
+    pub(crate) fn forget(&mut self, is_obsolete: impl Fn(&S) -> bool) {
+        self.retain_entries(|store| !is_obsolete(store));
     }
 }
 

@@ -25,7 +25,7 @@ impl<V> Default for LwwRegister<V> {
 impl<V: Clone + Ord> LwwRegister<V> {
     /// Writes `value` with the timestamp `at` and returns the delta. The writer's clock must have
     /// issued `at` for this write only. A write older than the current one changes nothing.
-    #[must_use = "a delta that is not sent is an update nobody else hears of"]
+    #[must_use = "other replicas miss this update unless the delta is sent"]
     pub fn set(&mut self, at: HlcTimestamp, value: V) -> Self {
         let delta = Self(Some((at, value)));
         self.join(&delta);

@@ -9,7 +9,7 @@ use std::{borrow::Borrow, collections::BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Causal, CausalContext, Delta, DotMap, DotSet, DotStore, Knows, Lattice, Replica,
+    Causal, CausalContext, Delta, DotLookup, DotMap, DotSet, DotStore, Lattice, Replica,
     mutator::{self, Switch, is_on, under_key},
 };
 
@@ -26,7 +26,7 @@ impl<E: Ord> Default for GSet<E> {
 
 impl<E: Ord + Clone> GSet<E> {
     /// Adds `element` and returns the delta.
-    #[must_use = "a delta that is not sent is an update nobody else hears of"]
+    #[must_use = "other replicas miss this update unless the delta is sent"]
     pub fn insert(&mut self, element: E) -> Self {
         self.0.insert(element.clone());
         Self(BTreeSet::from([element]))
@@ -138,7 +138,7 @@ impl<R: Replica, E: Ord + Clone> RwSet<R, E> {
     /// update concurrent with those removals can still arrive.
     pub fn prune(&mut self, stable: &CausalContext<R>) {
         self.0.forget(|(adds, removes)| {
-            adds.is_empty() && removes.iter().all(|dot| Knows::contains(stable, dot))
+            adds.is_empty() && removes.iter().all(|dot| DotLookup::contains(stable, dot))
         });
     }
 

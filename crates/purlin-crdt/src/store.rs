@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, ser::SerializeMap as _};
 pub use crate::tree::Sum;
 use crate::{
     Replica,
-    context::{Dots, Knows},
+    context::{DotLookup, Dots},
     tree::TreeMap,
 };
 
@@ -27,11 +27,11 @@ pub enum Scope {
 
 /// The effect of a join on one dot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moved {
+pub enum DotChange {
     /// The item was added.
-    Came,
+    Added,
     /// The item was removed.
-    Went,
+    Removed,
 }
 
 /// A store of items tagged with dots, joined by the rule of this module.
@@ -44,31 +44,43 @@ pub trait DotStore<R: Replica>: Default + Clone {
 
     /// Joins `other`, whose causal context is `theirs`, into `self`, whose causal context is
     /// `ours`.
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope);
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    );
 
-    /// Like [`DotStore::join`], and calls `note` for each dot that was added or removed. A dot that
+    /// Like [`DotStore::join`], and calls `report` for each dot that was added or removed. A dot that
     /// is stored several times may be reported once per occurrence.
     ///
     /// The default implementation scans every stored dot. Stores that can grow large should
     /// override it.
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
         let before = dots_of(self);
         self.join(ours, other, theirs, scope);
         let after = dots_of(self);
-        before.iter().filter(|dot| !after.contains(dot)).for_each(|dot| note(Moved::Went, &dot));
-        after.iter().filter(|dot| !before.contains(dot)).for_each(|dot| note(Moved::Came, &dot));
+        before
+            .iter()
+            .filter(|dot| !after.contains(dot))
+            .for_each(|dot| report(DotChange::Removed, &dot));
+        after
+            .iter()
+            .filter(|dot| !before.contains(dot))
+            .for_each(|dot| report(DotChange::Added, &dot));
     }
 
     /// Merges the stores of two deltas into one with the effect of both. Unlike [`DotStore::join`],
     /// it keeps a key after its last item is removed.
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>);
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>);
 
     /// Returns a store with the same keys and no items, for a delta that removes this store's
     /// content.
@@ -102,7 +114,7 @@ impl<'de, R: Ord + Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for D
         if items.is_sorted_by(|(a, _), (b, _)| a < b) {
             Ok(Self(items))
         } else {
-            Err(serde::de::Error::custom("dots repeat or stand out of order"))
+            Err(serde::de::Error::custom("duplicate or unsorted dots"))
         }
     }
 }
@@ -199,22 +211,28 @@ impl<R: Replica, V: Clone> DotStore<R> for DotFun<R, V> {
         self.0.iter().for_each(|(dot, _)| visit(dot));
     }
 
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope) {
-        self.join_noting(ours, other, theirs, scope, &mut |_, _| {});
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    ) {
+        self.join_reporting(ours, other, theirs, scope, &mut |_, _| {});
     }
 
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         _: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
         self.0.retain(|(dot, _)| {
             let stays = !theirs.contains(dot) || other.contains(dot);
             if !stays {
-                note(Moved::Went, dot);
+                report(DotChange::Removed, dot);
             }
             stays
         });
@@ -223,12 +241,12 @@ impl<R: Replica, V: Clone> DotStore<R> for DotFun<R, V> {
                 && let Err(at) = self.0.binary_search_by(|(kept, _)| kept.cmp(dot))
             {
                 self.0.insert(at, (dot.clone(), value.clone()));
-                note(Moved::Came, dot);
+                report(DotChange::Added, dot);
             }
         }
     }
 
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>) {
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>) {
         self.join(ours, other, theirs, Scope::Named);
     }
 
@@ -246,22 +264,28 @@ impl<R: Replica> DotStore<R> for DotSet<R> {
         self.0.dots(visit);
     }
 
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope) {
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    ) {
         self.0.join(ours, &other.0, theirs, scope);
     }
 
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
-        self.0.join_noting(ours, &other.0, theirs, scope, note);
+        self.0.join_reporting(ours, &other.0, theirs, scope, report);
     }
 
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>) {
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>) {
         self.0.merge(ours, &other.0, theirs);
     }
 
@@ -281,24 +305,30 @@ impl<R: Replica, A: DotStore<R>, B: DotStore<R>> DotStore<R> for (A, B) {
         self.1.dots(visit);
     }
 
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope) {
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    ) {
         self.0.join(ours, &other.0, theirs, scope);
         self.1.join(ours, &other.1, theirs, scope);
     }
 
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
-        self.0.join_noting(ours, &other.0, theirs, scope, note);
-        self.1.join_noting(ours, &other.1, theirs, scope, note);
+        self.0.join_reporting(ours, &other.0, theirs, scope, report);
+        self.1.join_reporting(ours, &other.1, theirs, scope, report);
     }
 
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>) {
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>) {
         self.0.merge(ours, &other.0, theirs);
         self.1.merge(ours, &other.1, theirs);
     }
@@ -386,12 +416,12 @@ impl<K: Ord, S> DotMap<K, S> {
             Bound::Excluded(from) => from.cmp(key.borrow()).is_ge(),
             Bound::Unbounded => false,
         };
-        let is_behind = |key: &K| match to {
+        let is_after = |key: &K| match to {
             Bound::Included(to) => to.cmp(key.borrow()).is_lt(),
             Bound::Excluded(to) => to.cmp(key.borrow()).is_le(),
             Bound::Unbounded => false,
         };
-        self.0.range(is_before, is_behind)
+        self.0.range(is_before, is_after)
     }
 
     /// Sums `of` over all entries. Partial sums are cached between calls, so `of` must be the same
@@ -439,35 +469,35 @@ impl<K: Ord + Clone, S: Clone> DotMap<K, S> {
     pub fn join_key<R: Replica>(
         &mut self,
         key: &K,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         store: &S,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         scope: Scope,
     ) where
         S: DotStore<R>,
     {
-        self.join_key_noting(key, (ours, store, theirs), scope, &mut |_, _| {});
+        self.join_key_reporting(key, (ours, store, theirs), scope, &mut |_, _| {});
     }
 
-    fn join_key_noting<R: Replica>(
+    fn join_key_reporting<R: Replica>(
         &mut self,
         key: &K,
-        (ours, store, theirs): (&impl Knows<R>, &S, &impl Knows<R>),
+        (ours, store, theirs): (&impl DotLookup<R>, &S, &impl DotLookup<R>),
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) where
         S: DotStore<R>,
     {
         if let Some(kept) = self.0.get_mut(key) {
-            kept.join_noting(ours, store, theirs, scope, note);
+            kept.join_reporting(ours, store, theirs, scope, report);
             if kept.is_empty() {
                 self.0.remove(key);
             }
         } else {
-            let mut heard = S::default();
-            heard.join_noting(ours, store, theirs, scope, note);
-            if !heard.is_empty() {
-                self.0.insert(key.clone(), heard);
+            let mut received = S::default();
+            received.join_reporting(ours, store, theirs, scope, report);
+            if !received.is_empty() {
+                self.0.insert(key.clone(), received);
             }
         }
     }
@@ -508,33 +538,39 @@ impl<K: Ord + Clone, R: Replica, S: DotStore<R>> DotStore<R> for DotMap<K, S> {
         self.0.values().for_each(|store| store.dots(visit));
     }
 
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope) {
-        self.join_noting(ours, other, theirs, scope, &mut |_, _| {});
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    ) {
+        self.join_reporting(ours, other, theirs, scope, &mut |_, _| {});
     }
 
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
         for (key, store) in other.0.iter() {
-            self.join_key_noting(key, (ours, store, theirs), scope, note);
+            self.join_key_reporting(key, (ours, store, theirs), scope, report);
         }
         if scope == Scope::Whole {
-            let nothing = S::default();
+            let empty = S::default();
             self.0.retain(|key, kept| {
                 if !other.0.contains_key(key) {
-                    kept.join_noting(ours, &nothing, theirs, scope, note);
+                    kept.join_reporting(ours, &empty, theirs, scope, report);
                 }
                 !kept.is_empty()
             });
         }
     }
 
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>) {
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>) {
         for (key, store) in other.0.iter() {
             self.0.entry(key.clone()).merge(ours, store, theirs);
         }

@@ -30,7 +30,7 @@ use purlin_core::Dot;
 
 pub use self::edit::Insertion;
 use self::{
-    bunch::{Bunch, HangingKey, Run, RunKey, window_of},
+    bunch::{Bunch, ChildKey, Run, RunKey, window_of},
     order::Segment,
 };
 use crate::{
@@ -65,7 +65,7 @@ pub enum TextError {
         bytes: usize,
     },
     /// The text was edited at too many separate positions. Remove it and write it again.
-    #[error("text written in {bunches} places reaches limit {BUNCHES_MAX}")]
+    #[error("text has {bunches} edit positions, limit {BUNCHES_MAX}: remove it and write it again")]
     TooManyBunches {
         /// The number of bunches in the text.
         bunches: usize,
@@ -77,7 +77,7 @@ pub enum TextError {
 pub struct TextStore<R> {
     bunches: TreeMap<Dot<R>, Bunch<R>>,
     /// The bunches by their position in the tree.
-    hanging: TreeMap<HangingKey<R>, ()>,
+    children: TreeMap<ChildKey<R>, ()>,
     runs: TreeMap<RunKey<R>, Run>,
     /// An index of the runs by `(replica, window, bunch counter)`. A remote delete carries only
     /// dots, and uses this index to find its runs.
@@ -89,15 +89,15 @@ pub struct TextStore<R> {
 
 impl<R: Replica> TextStore<R> {
     fn put_bunch(&mut self, dot: Dot<R>, bunch: Bunch<R>) {
-        if let Some(hangs) = bunch.hangs(&dot) {
-            self.hanging.insert(hangs, ());
+        if let Some(child_key) = bunch.child_key(&dot) {
+            self.children.insert(child_key, ());
         }
         self.bunches.insert(dot, bunch);
     }
 
     fn remove_bunch(&mut self, dot: &Dot<R>) {
-        if let Some(hangs) = self.bunches.remove(dot).and_then(|bunch| bunch.hangs(dot)) {
-            self.hanging.remove(&hangs);
+        if let Some(child_key) = self.bunches.remove(dot).and_then(|bunch| bunch.child_key(dot)) {
+            self.children.remove(&child_key);
         }
     }
 
@@ -126,7 +126,7 @@ impl<R> Default for TextStore<R> {
     fn default() -> Self {
         Self {
             bunches: TreeMap::default(),
-            hanging: TreeMap::default(),
+            children: TreeMap::default(),
             runs: TreeMap::default(),
             windows: TreeMap::default(),
             order: OnceLock::new(),
@@ -181,7 +181,7 @@ impl<R: Replica> Text<R> {
     ) -> Result<Delta<R, TextStore<R>>, TextError> {
         let insertion = self.store().insertion(replica, at, text)?;
         Ok(match insertion.dots() {
-            0 => self.withdraw_with(|_| Dots::default()),
+            0 => self.remove_with(|_| Dots::default()),
             dots => self.write_with(replica, dots, |store, first| store.insert(insertion, first)),
         })
     }
@@ -192,7 +192,7 @@ impl<R: Replica> Text<R> {
     /// [`TextError::OutOfRange`]; nothing was changed.
     pub fn delete(&mut self, range: Range<usize>) -> Result<Delta<R, TextStore<R>>, TextError> {
         let mut done = Ok(());
-        let delta = self.withdraw_with(|store| match store.delete(range) {
+        let delta = self.remove_with(|store| match store.delete(range) {
             Ok(dots) => dots,
             Err(error) => {
                 done = Err(error);
@@ -211,7 +211,7 @@ impl<R: Replica> Text<R> {
     /// Removes the metadata of deleted text that is in `stable`, the dots seen by every replica.
     /// Sound only if no update concurrent with the deletes can still arrive.
     pub fn prune(&mut self, stable: &CausalContext<R>) {
-        self.change_unseen(|store| store.prune(stable));
+        self.change_locally(|store| store.prune(stable));
     }
 }
 

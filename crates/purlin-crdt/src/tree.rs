@@ -67,21 +67,21 @@ enum Items<T> {
 /// those skipped by earlier calls.
 pub(crate) trait Seek<T> {
     /// Returns how many of `items` are before the position.
-    fn pass(&mut self, items: &[T]) -> usize;
+    fn skip_items(&mut self, items: &[T]) -> usize;
 
     /// Returns how many of `nodes` lie entirely before the position.
-    fn pass_nodes(&mut self, nodes: &[Arc<Node<T>>]) -> usize;
+    fn skip_nodes(&mut self, nodes: &[Arc<Node<T>>]) -> usize;
 }
 
 /// Seeks the first item that does not compare as less.
-pub(crate) struct By<F>(pub(crate) F);
+pub(crate) struct SeekBy<F>(pub(crate) F);
 
-impl<T, F: Fn(&T) -> Ordering> Seek<T> for By<F> {
-    fn pass(&mut self, items: &[T]) -> usize {
+impl<T, F: Fn(&T) -> Ordering> Seek<T> for SeekBy<F> {
+    fn skip_items(&mut self, items: &[T]) -> usize {
         items.partition_point(|item| (self.0)(item).is_lt())
     }
 
-    fn pass_nodes(&mut self, nodes: &[Arc<Node<T>>]) -> usize {
+    fn skip_nodes(&mut self, nodes: &[Arc<Node<T>>]) -> usize {
         nodes.partition_point(|node| (self.0)(node.last()).is_lt())
     }
 }
@@ -179,7 +179,7 @@ impl<T> FromIterator<T> for Tree<T> {
         if items.is_empty() {
             return Self::default();
         }
-        Self { root: Some(Arc::new(Node::whole(Items::Leaf(items)))) }
+        Self { root: Some(Arc::new(Node::build(Items::Leaf(items)))) }
     }
 }
 
@@ -214,7 +214,7 @@ impl<T> Node<T> {
     }
 
     /// Builds a subtree from `items`, adding levels if they do not fit in one node.
-    fn whole(mut items: Items<T>) -> Self {
+    fn build(mut items: Items<T>) -> Self {
         while items.width() > WIDTH {
             let nodes = items.split().into_iter().map(|items| Arc::new(Self::new(items)));
             items = Items::Inner(nodes.collect());
@@ -264,13 +264,13 @@ impl<T: Clone> Node<T> {
     ) -> R {
         let done = match &mut self.items {
             Items::Leaf(items) => {
-                let at = seek.map_or(items.len(), |seek| seek.pass(items));
+                let at = seek.map_or(items.len(), |seek| seek.skip_items(items));
                 change(items, at)
             }
             Items::Inner(nodes) => {
-                let (at, seek) = next_down(nodes, seek);
+                let (at, seek) = child_at(nodes, seek);
                 let done = Arc::make_mut(&mut nodes[at]).edit(seek, change);
-                settle(nodes, at);
+                rebalance(nodes, at);
                 done
             }
         };
@@ -282,11 +282,11 @@ impl<T: Clone> Node<T> {
         self.sum = OnceLock::new();
         match &mut self.items {
             Items::Leaf(items) => {
-                let at = seek.pass(items);
+                let at = seek.skip_items(items);
                 items.get_mut(at)
             }
             Items::Inner(nodes) => {
-                let at = seek.pass_nodes(nodes);
+                let at = seek.skip_nodes(nodes);
                 Arc::make_mut(nodes.get_mut(at)?).get_mut(seek)
             }
         }
@@ -294,11 +294,11 @@ impl<T: Clone> Node<T> {
 }
 
 /// Returns the index of the child that contains the position, and the seek to continue with.
-fn next_down<'a, T, S: Seek<T>>(
+fn child_at<'a, T, S: Seek<T>>(
     nodes: &[Arc<Node<T>>],
     seek: Option<&'a mut S>,
 ) -> (usize, Option<&'a mut S>) {
-    let at = seek.map(|seek| (seek.pass_nodes(nodes), seek));
+    let at = seek.map(|seek| (seek.skip_nodes(nodes), seek));
     match at {
         Some((at, seek)) if at < nodes.len() => (at, Some(seek)),
         // The position is after all items, so use the end of the last child.
@@ -307,7 +307,7 @@ fn next_down<'a, T, S: Seek<T>>(
 }
 
 /// Rebalances the child at `at` after a change, by removing, splitting or merging it.
-fn settle<T: Clone>(nodes: &mut Vec<Arc<Node<T>>>, at: usize) {
+fn rebalance<T: Clone>(nodes: &mut Vec<Arc<Node<T>>>, at: usize) {
     let width = nodes[at].items.width();
     if width == 0 {
         nodes.remove(at);
@@ -349,8 +349,8 @@ impl<T> Tree<T> {
         let mut node = self.root.as_deref()?;
         loop {
             match &node.items {
-                Items::Leaf(items) => return items.get(seek.pass(items)),
-                Items::Inner(nodes) => node = nodes.get(seek.pass_nodes(nodes))?,
+                Items::Leaf(items) => return items.get(seek.skip_items(items)),
+                Items::Inner(nodes) => node = nodes.get(seek.skip_nodes(nodes))?,
             }
         }
     }
@@ -367,15 +367,15 @@ impl<T> Tree<T> {
     }
 
     /// Iterates over the items for which both predicates are false. `is_before` must hold for a
-    /// prefix of the items and `is_behind` for a suffix. Either may be empty.
+    /// prefix of the items and `is_after` for a suffix. Either may be empty.
     pub(crate) fn range(
         &self,
         is_before: impl Fn(&T) -> bool,
-        is_behind: impl Fn(&T) -> bool,
+        is_after: impl Fn(&T) -> bool,
     ) -> Iter<'_, T> {
         let mut parts = VecDeque::new();
         if let Some(root) = &self.root {
-            cut(root, &is_before, &is_behind, &mut parts);
+            collect_range(root, &is_before, &is_after, &mut parts);
         }
         Iter { parts }
     }
@@ -394,7 +394,7 @@ impl<T: Clone> Tree<T> {
         let done = node.edit(Some(seek), change);
         if node.items.width() > WIDTH {
             let items = std::mem::replace(&mut node.items, Items::Leaf(Vec::new()));
-            *node = Node::whole(items);
+            *node = Node::build(items);
         }
         while let Items::Inner(nodes) = &root.items
             && nodes.len() == 1
@@ -419,27 +419,27 @@ impl<T: Clone> Tree<T> {
     }
 }
 
-fn cut<'a, T>(
+fn collect_range<'a, T>(
     node: &'a Node<T>,
     is_before: &impl Fn(&T) -> bool,
-    is_behind: &impl Fn(&T) -> bool,
+    is_after: &impl Fn(&T) -> bool,
     parts: &mut VecDeque<Part<'a, T>>,
 ) {
     match &node.items {
         Items::Leaf(items) => {
             let from = items.partition_point(is_before);
-            let to = items.partition_point(|item| !is_behind(item));
+            let to = items.partition_point(|item| !is_after(item));
             if from < to {
                 parts.push_back(Part::Items(&items[from..to]));
             }
         }
         Items::Inner(nodes) => {
             let from = nodes.partition_point(|node| is_before(node.last()));
-            let to = nodes.partition_point(|node| !is_behind(node.first()));
+            let to = nodes.partition_point(|node| !is_after(node.first()));
             for (at, node) in nodes.iter().enumerate().take(to).skip(from) {
                 // Only the first and the last child can have items outside the range.
                 if at == from || at + 1 == to {
-                    cut(node, is_before, is_behind, parts);
+                    collect_range(node, is_before, is_after, parts);
                 } else {
                     parts.push_back(Part::Node(node));
                 }
@@ -462,7 +462,7 @@ enum Part<'a, T> {
 impl<T> Iter<'_, T> {
     /// Replaces the first part with its content if it is a node. Otherwise drops the part, which
     /// must be an empty slice.
-    fn open(&mut self) {
+    fn expand_front(&mut self) {
         if let Some(Part::Node(node)) = self.parts.pop_front() {
             match &node.items {
                 Items::Leaf(items) => self.parts.push_front(Part::Items(items)),
@@ -486,7 +486,7 @@ impl<'a, T> Iterator for Iter<'a, T> {
                 return Some(first);
             }
             // The first part is an empty slice or a node that must be expanded.
-            self.open();
+            self.expand_front();
         }
     }
 }
@@ -541,8 +541,8 @@ impl<K: Ord, V: PartialEq> TreeMap<K, V> {
         loop {
             match (ours.parts.front(), theirs.parts.front()) {
                 (None, None) => return found,
-                (Some(Part::Items([])), _) => ours.open(),
-                (_, Some(Part::Items([]))) => theirs.open(),
+                (Some(Part::Items([])), _) => ours.expand_front(),
+                (_, Some(Part::Items([]))) => theirs.expand_front(),
                 (Some(Part::Node(mine)), Some(Part::Node(their)))
                     if std::ptr::eq(*mine, *their) =>
                 {
@@ -551,10 +551,10 @@ impl<K: Ord, V: PartialEq> TreeMap<K, V> {
                 }
                 // Expand the larger node first, so that shared nodes line up.
                 (Some(Part::Node(mine)), Some(Part::Node(their))) if mine.len < their.len => {
-                    theirs.open();
+                    theirs.expand_front();
                 }
-                (Some(Part::Node(_)), _) => ours.open(),
-                (_, Some(Part::Node(_))) => theirs.open(),
+                (Some(Part::Node(_)), _) => ours.expand_front(),
+                (_, Some(Part::Node(_))) => theirs.expand_front(),
                 (mine, their) => {
                     let first = |part: Option<&Part<'a, (K, V)>>| match part {
                         Some(Part::Items(items)) => items.first(),
@@ -582,11 +582,11 @@ impl<K: Ord, V: PartialEq> TreeMap<K, V> {
 pub(crate) type Entries<'a, K, V> =
     std::iter::Map<Iter<'a, (K, V)>, fn(&'a (K, V)) -> (&'a K, &'a V)>;
 
-fn by<K, V, Q: Ord + ?Sized>(key: &Q) -> By<impl Fn(&(K, V)) -> Ordering>
+fn seek_key<K, V, Q: Ord + ?Sized>(key: &Q) -> SeekBy<impl Fn(&(K, V)) -> Ordering>
 where
     K: std::borrow::Borrow<Q>,
 {
-    By(move |(held, _): &(K, V)| key.cmp(held.borrow()).reverse())
+    SeekBy(move |(held, _): &(K, V)| key.cmp(held.borrow()).reverse())
 }
 
 impl<K: Ord, V> TreeMap<K, V> {
@@ -603,7 +603,7 @@ impl<K: Ord, V> TreeMap<K, V> {
     where
         K: std::borrow::Borrow<Q>,
     {
-        let (held, value) = self.0.get(&mut by::<K, V, Q>(key))?;
+        let (held, value) = self.0.get(&mut seek_key::<K, V, Q>(key))?;
         key.cmp(held.borrow()).is_eq().then_some(value)
     }
 
@@ -638,9 +638,9 @@ impl<K: Ord, V> TreeMap<K, V> {
     pub(crate) fn range(
         &self,
         is_before: impl Fn(&K) -> bool,
-        is_behind: impl Fn(&K) -> bool,
+        is_after: impl Fn(&K) -> bool,
     ) -> Entries<'_, K, V> {
-        let range = self.0.range(|(key, _)| is_before(key), |(key, _)| is_behind(key));
+        let range = self.0.range(|(key, _)| is_before(key), |(key, _)| is_after(key));
         range.map(|(key, value)| (key, value))
     }
 
@@ -652,7 +652,7 @@ impl<K: Ord, V> TreeMap<K, V> {
 
 impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        self.0.edit(&mut by::<K, V, K>(&key), |entries, at| match entries.get_mut(at) {
+        self.0.edit(&mut seek_key::<K, V, K>(&key), |entries, at| match entries.get_mut(at) {
             Some((held, kept)) if *held == key => Some(std::mem::replace(kept, value)),
             Some(_) | None => {
                 entries.insert(at, (key.clone(), value));
@@ -667,7 +667,7 @@ impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
     {
         // Check first, so that no nodes are copied when the key is absent.
         self.get(key)?;
-        Some(self.0.edit(&mut by::<K, V, Q>(key), |entries, at| entries.remove(at).1))
+        Some(self.0.edit(&mut seek_key::<K, V, Q>(key), |entries, at| entries.remove(at).1))
     }
 
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -675,7 +675,7 @@ impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
         K: std::borrow::Borrow<Q>,
     {
         self.get(key)?;
-        self.0.get_mut(&mut by::<K, V, Q>(key)).map(|(_, value)| value)
+        self.0.get_mut(&mut seek_key::<K, V, Q>(key)).map(|(_, value)| value)
     }
 
     /// Returns the value under `key`, inserting the default if the key is absent.
@@ -686,7 +686,7 @@ impl<K: Ord + Clone, V: Clone> TreeMap<K, V> {
         if !self.contains_key(&key) {
             self.insert(key.clone(), V::default());
         }
-        self.get_mut(&key).expect("it was put in if it was not there")
+        self.get_mut(&key).expect("the key was inserted above")
     }
 
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
@@ -703,21 +703,21 @@ mod tests {
     use super::*;
 
     #[derive(Debug, Clone)]
-    enum Act {
+    enum Action {
         Insert(u16, u8),
         Remove(u16),
         Change(u16),
         /// Takes a clone, which must never change.
-        Show,
+        Snapshot,
     }
 
-    fn acts() -> impl Strategy<Value = Vec<Act>> {
+    fn actions() -> impl Strategy<Value = Vec<Action>> {
         let key = 0..400_u16;
         let act = prop_oneof![
-            6 => (key.clone(), any::<u8>()).prop_map(|(key, value)| Act::Insert(key, value)),
-            4 => key.clone().prop_map(Act::Remove),
-            2 => key.prop_map(Act::Change),
-            1 => Just(Act::Show),
+            6 => (key.clone(), any::<u8>()).prop_map(|(key, value)| Action::Insert(key, value)),
+            4 => key.clone().prop_map(Action::Remove),
+            2 => key.prop_map(Action::Change),
+            1 => Just(Action::Snapshot),
         ];
         prop::collection::vec(act, 0..600)
     }
@@ -738,26 +738,26 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_is_a_sorted_map_and_clones_stay_as_they_were(acts in acts(), from in 0..400_u16, to in 0..400_u16) {
+        fn a_tree_map_behaves_like_a_persistent_sorted_map(actions in actions(), from in 0..400_u16, to in 0..400_u16) {
             let (mut tree, mut model) = (TreeMap::default(), BTreeMap::new());
-            let mut shown = Vec::new();
-            for act in acts {
+            let mut snapshots = Vec::new();
+            for act in actions {
                 match act {
-                    Act::Insert(key, value) => {
+                    Action::Insert(key, value) => {
                         prop_assert_eq!(tree.insert(key, value), model.insert(key, value));
                     }
-                    Act::Remove(key) => prop_assert_eq!(tree.remove(&key), model.remove(&key)),
-                    Act::Change(key) => {
+                    Action::Remove(key) => prop_assert_eq!(tree.remove(&key), model.remove(&key)),
+                    Action::Change(key) => {
                         *tree.entry(key) ^= 1;
                         *model.entry(key).or_default() ^= 1;
                     }
-                    Act::Show => shown.push((tree.clone(), model.clone())),
+                    Action::Snapshot => snapshots.push((tree.clone(), model.clone())),
                 }
                 prop_assert_eq!(tree.sum(sum).count, model.len());
             }
             let bytes: usize = model.iter().map(|(key, value)| sum(key, value).bytes).sum();
             prop_assert_eq!(tree.sum(sum), Sum { count: model.len(), bytes, latest: None });
-            for (then, before) in &shown {
+            for (then, before) in &snapshots {
                 let mut keys: Vec<u16> = before.keys().chain(model.keys()).copied().collect();
                 keys.sort_unstable();
                 keys.dedup();
@@ -768,8 +768,8 @@ mod tests {
                 let found: Vec<_> = found.map(|(key, a, b)| (*key, a.copied(), b.copied())).collect();
                 prop_assert_eq!(found, wanted);
             }
-            shown.push((tree, model));
-            for (tree, model) in shown {
+            snapshots.push((tree, model));
+            for (tree, model) in snapshots {
                 prop_assert!(tree.iter().eq(&model));
                 prop_assert!(tree.iter().rev().eq(model.iter().rev()));
                 prop_assert_eq!((tree.len(), tree.is_empty()), (model.len(), model.is_empty()));

@@ -22,7 +22,7 @@ trait Subject: Lattice + Clone + PartialEq + Debug + Default {
     type Op: Clone + Debug;
     type Update: Clone + Lattice;
     fn apply(&mut self, replica: u8, at: HlcTimestamp, op: &Self::Op) -> Self::Update;
-    fn take(&mut self, update: &Self::Update);
+    fn receive(&mut self, update: &Self::Update);
 }
 
 #[derive(Debug, Clone)]
@@ -41,12 +41,12 @@ enum Step<Op> {
 fn steps<Op: Clone + Debug + 'static>(
     op: impl Strategy<Value = Op> + 'static,
 ) -> impl Strategy<Value = Vec<Step<Op>>> {
-    let who = 0..REPLICAS;
+    let replica = 0..REPLICAS;
     let step = prop_oneof![
-        4 => (who.clone(), op).prop_map(|(at, op)| Step::Apply(at, op)),
-        3 => (who.clone(), any::<usize>()).prop_map(|(to, n)| Step::Deliver(to, n)),
-        1 => (who.clone(), any::<usize>(), any::<usize>()).prop_map(|(to, a, b)| Step::DeliverBatch(to, a, b)),
-        1 => (who.clone(), who).prop_map(|(to, from)| Step::Join(to, from)),
+        4 => (replica.clone(), op).prop_map(|(at, op)| Step::Apply(at, op)),
+        3 => (replica.clone(), any::<usize>()).prop_map(|(to, n)| Step::Deliver(to, n)),
+        1 => (replica.clone(), any::<usize>(), any::<usize>()).prop_map(|(to, a, b)| Step::DeliverBatch(to, a, b)),
+        1 => (replica.clone(), replica).prop_map(|(to, from)| Step::Join(to, from)),
     ];
     prop::collection::vec(step, 0..40)
 }
@@ -70,22 +70,26 @@ fn run<S: Subject>(steps: &[Step<S::Op>]) -> History<S> {
                 // Joining the delta into the previous state must have the same effect as the
                 // operation.
                 let mut redone = before;
-                redone.take(&update);
+                redone.receive(&update);
                 assert_eq!(redone, replicas[usize::from(*at)], "delta of {op:?}");
                 updates.push(update);
             }
             Step::Deliver(to, n) if !updates.is_empty() => {
                 let update = &updates[n % updates.len()];
-                replicas[usize::from(*to)].take(update);
+                replicas[usize::from(*to)].receive(update);
             }
             Step::DeliverBatch(to, a, b) if !updates.is_empty() => {
                 let mut batch = updates[a % updates.len()].clone();
                 batch.join(&updates[b % updates.len()]);
                 let mut apart = replicas[usize::from(*to)].clone();
-                apart.take(&updates[a % updates.len()]);
-                apart.take(&updates[b % updates.len()]);
-                replicas[usize::from(*to)].take(&batch);
-                assert_eq!(replicas[usize::from(*to)], apart, "a batch is the sum of its parts");
+                apart.receive(&updates[a % updates.len()]);
+                apart.receive(&updates[b % updates.len()]);
+                replicas[usize::from(*to)].receive(&batch);
+                assert_eq!(
+                    replicas[usize::from(*to)],
+                    apart,
+                    "a batch has the same effect as its deltas"
+                );
             }
             Step::Join(to, from) => {
                 let other = replicas[usize::from(*from)].clone();
@@ -114,16 +118,16 @@ fn laws<S: Subject>(steps: &[Step<S::Op>]) -> S {
     let all = joined(&joined(a, b), c);
     // Join every delta once into an empty replica, in order and in reverse.
     let mut forward = S::default();
-    updates.iter().for_each(|update| forward.take(update));
+    updates.iter().for_each(|update| forward.receive(update));
     let mut backward = S::default();
-    updates.iter().rev().for_each(|update| backward.take(update));
-    assert_eq!(forward, all, "deltas end where states end");
-    assert_eq!(backward, all, "in any order");
+    updates.iter().rev().for_each(|update| backward.receive(update));
+    assert_eq!(forward, all, "joining deltas equals joining states");
+    assert_eq!(backward, all, "the order of deltas does not matter");
     all
 }
 
 macro_rules! subject {
-    ($type:ty, $op:ty, $update:ty, |$state:ident, $replica:ident, $at:ident, $o:ident| $apply:expr, $take:ident) => {
+    ($type:ty, $op:ty, $update:ty, |$state:ident, $replica:ident, $at:ident, $o:ident| $apply:expr, $receive:ident) => {
         impl Subject for $type {
             type Op = $op;
             type Update = $update;
@@ -132,8 +136,8 @@ macro_rules! subject {
                 let $state = self;
                 $apply
             }
-            fn take(&mut self, update: &$update) {
-                self.$take(update);
+            fn receive(&mut self, update: &$update) {
+                self.$receive(update);
             }
         }
     };
@@ -273,20 +277,20 @@ subject!(
 );
 
 /// An operation in the naive model, with the earlier operations that its replica had seen.
-struct Did<Op> {
+struct ModelOp<Op> {
     op: Op,
     seen: BTreeSet<usize>,
 }
 
 /// Replays steps on sets of operation numbers: the definition of "seen", without any CRDT.
-fn model<Op: Clone>(steps: &[Step<Op>]) -> Vec<Did<Op>> {
+fn model<Op: Clone>(steps: &[Step<Op>]) -> Vec<ModelOp<Op>> {
     let mut seen = vec![BTreeSet::new(); usize::from(REPLICAS)];
-    let mut done: Vec<Did<Op>> = Vec::new();
+    let mut done: Vec<ModelOp<Op>> = Vec::new();
     for step in steps {
         match step {
             Step::Apply(at, op) => {
                 let mine = &mut seen[usize::from(*at)];
-                done.push(Did { op: op.clone(), seen: mine.clone() });
+                done.push(ModelOp { op: op.clone(), seen: mine.clone() });
                 mine.insert(done.len() - 1);
             }
             // A delta carries only its own operation, including the dots that it removed.
@@ -310,41 +314,41 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn g_counter(steps in steps(any::<u8>())) {
+    fn g_counter_obeys_the_laws(steps in steps(any::<u8>())) {
         let end = laws::<GCounter<u8>>(&steps);
-        let sum: u128 = model(&steps).iter().map(|did| u128::from(did.op)).sum();
+        let sum: u128 = model(&steps).iter().map(|applied| u128::from(applied.op)).sum();
         prop_assert_eq!(end.value(), sum);
     }
 
     #[test]
-    fn pn_counter(steps in steps(any::<i8>())) {
+    fn pn_counter_obeys_the_laws(steps in steps(any::<i8>())) {
         let end = laws::<PnCounter<u8>>(&steps);
-        let sum: i128 = model(&steps).iter().map(|did| i128::from(did.op)).sum();
+        let sum: i128 = model(&steps).iter().map(|applied| i128::from(applied.op)).sum();
         prop_assert_eq!(end.value(), sum);
     }
 
     #[test]
-    fn resettable_counter(steps in steps(prop::option::weighted(0.8, any::<i8>()))) {
+    fn resettable_counter_obeys_the_laws(steps in steps(prop::option::weighted(0.8, any::<i8>()))) {
         let end = laws::<ResettableCounter<u8>>(&steps);
         if steps.iter().all(|step| !matches!(step, Step::Apply(_, None))) {
-            let sum: i128 = model(&steps).iter().filter_map(|did| did.op).map(i128::from).sum();
+            let sum: i128 = model(&steps).iter().filter_map(|applied| applied.op).map(i128::from).sum();
             prop_assert_eq!(end.value(), sum);
         }
     }
 
     #[test]
-    fn g_set(steps in steps(any::<u8>())) {
+    fn g_set_obeys_the_laws(steps in steps(any::<u8>())) {
         let end = laws::<GSet<u8>>(&steps);
-        let all: BTreeSet<u8> = model(&steps).iter().map(|did| did.op).collect();
+        let all: BTreeSet<u8> = model(&steps).iter().map(|applied| applied.op).collect();
         prop_assert_eq!(end.iter().copied().collect::<BTreeSet<_>>(), all);
     }
 
     #[test]
-    fn or_set(steps in steps(set_ops())) {
+    fn or_set_obeys_the_laws(steps in steps(set_ops())) {
         let end = laws::<OrSet<u8, u8>>(&steps);
         let done = model(&steps);
         // An add survives unless a remove of the same element had seen it.
-        let expected: BTreeSet<u8> = done.iter().enumerate().filter_map(|(n, did)| match did.op {
+        let expected: BTreeSet<u8> = done.iter().enumerate().filter_map(|(n, applied)| match applied.op {
             SetOp::Insert(e) => {
                 let removed = done.iter().any(|later| {
                     matches!(later.op, SetOp::Remove(other) if other == e) && later.seen.contains(&n)
@@ -358,8 +362,8 @@ proptest! {
         // tracks only direct observation, so it may keep an add that the re-add replaced.
         prop_assert!(read.is_subset(&expected), "resurrected: read {read:?}, model {expected:?}");
         for element in &expected {
-            let last_unseen = done.iter().enumerate().any(|(n, did)| {
-                matches!(did.op, SetOp::Insert(e) if e == *element)
+            let last_unseen = done.iter().enumerate().any(|(n, applied)| {
+                matches!(applied.op, SetOp::Insert(e) if e == *element)
                     && !done.iter().any(|later| {
                         matches!(later.op, SetOp::Insert(e) | SetOp::Remove(e) if e == *element)
                             && later.seen.contains(&n)
@@ -370,36 +374,36 @@ proptest! {
     }
 
     #[test]
-    fn rw_set(steps in steps(set_ops())) {
+    fn rw_set_obeys_the_laws(steps in steps(set_ops())) {
         let end = laws::<RwSet<u8, u8>>(&steps);
         let done = model(&steps);
         for element in 0..4_u8 {
             // The operations on this element that no other operation on it had seen.
-            let last: Vec<_> = done.iter().enumerate().filter(|(n, did)| {
-                matches!(did.op, SetOp::Insert(e) | SetOp::Remove(e) if e == element)
+            let last: Vec<_> = done.iter().enumerate().filter(|(n, applied)| {
+                matches!(applied.op, SetOp::Insert(e) | SetOp::Remove(e) if e == element)
                     && !done.iter().any(|later| {
                         matches!(later.op, SetOp::Insert(e) | SetOp::Remove(e) if e == element)
                             && later.seen.contains(n)
                     })
-            }).map(|(_, did)| matches!(did.op, SetOp::Insert(_))).collect();
+            }).map(|(_, applied)| matches!(applied.op, SetOp::Insert(_))).collect();
             let expected = !last.is_empty() && last.iter().all(|&is_insert| is_insert);
             prop_assert_eq!(end.contains(&element), expected, "element {}", element);
         }
     }
 
     #[test]
-    fn lww_register(steps in steps(any::<u8>())) {
+    fn lww_register_obeys_the_laws(steps in steps(any::<u8>())) {
         let end = laws::<LwwRegister<u8>>(&steps);
-        prop_assert_eq!(end.get().copied(), model(&steps).last().map(|did| did.op));
+        prop_assert_eq!(end.get().copied(), model(&steps).last().map(|applied| applied.op));
     }
 
     #[test]
-    fn mv_register(steps in steps(prop::option::weighted(0.8, any::<u8>()))) {
+    fn mv_register_obeys_the_laws(steps in steps(prop::option::weighted(0.8, any::<u8>()))) {
         let end = laws::<MvRegister<u8, u8>>(&steps);
         let done = model(&steps);
         let unseen = |n: usize| !done.iter().any(|later| later.seen.contains(&n));
         let mut expected: Vec<u8> = done.iter().enumerate()
-            .filter(|&(n, _)| unseen(n)).filter_map(|(_, did)| did.op).collect();
+            .filter(|&(n, _)| unseen(n)).filter_map(|(_, applied)| applied.op).collect();
         let mut read: Vec<u8> = end.values().copied().collect();
         expected.sort_unstable();
         read.sort_unstable();
@@ -407,16 +411,16 @@ proptest! {
     }
 
     #[test]
-    fn ew_flag(steps in steps(any::<bool>())) {
+    fn ew_flag_obeys_the_laws(steps in steps(any::<bool>())) {
         let end = laws::<EwFlag<u8>>(&steps);
         let done = model(&steps);
         let unseen = |n: usize| !done.iter().any(|later| later.seen.contains(&n));
-        let expected = done.iter().enumerate().any(|(n, did)| did.op && unseen(n));
+        let expected = done.iter().enumerate().any(|(n, applied)| applied.op && unseen(n));
         prop_assert_eq!(end.is_enabled(), expected);
     }
 
     #[test]
-    fn dw_flag(steps in steps(any::<bool>())) {
+    fn dw_flag_obeys_the_laws(steps in steps(any::<bool>())) {
         let end = laws::<DwFlag<u8>>(&steps);
         let done = model(&steps);
         let last: Vec<bool> = (0..done.len())
@@ -426,13 +430,13 @@ proptest! {
     }
 
     #[test]
-    fn aw_lww_map(steps in steps(map_ops())) {
+    fn aw_lww_map_obeys_the_laws(steps in steps(map_ops())) {
         let end = laws::<AwLwwMap<u8, u8, u8>>(&steps);
         let done = model(&steps);
         for key in 0..4_u8 {
             let touches = |op: &MapOp| matches!(op, MapOp::Insert(k, _) | MapOp::Remove(k) if *k == key)
                 || matches!(op, MapOp::Clear);
-            let expected = done.iter().enumerate().rev().find_map(|(n, did)| match did.op {
+            let expected = done.iter().enumerate().rev().find_map(|(n, applied)| match applied.op {
                 MapOp::Insert(k, value) if k == key => {
                     let gone = done.iter().any(|later| touches(&later.op) && later.seen.contains(&n));
                     (!gone).then_some(value)
@@ -444,7 +448,7 @@ proptest! {
     }
 
     #[test]
-    fn text(steps in steps(text_ops())) {
+    fn text_obeys_the_laws(steps in steps(text_ops())) {
         // The visible text is compared with a naive model in `text.rs`.
         let end = laws::<Text<u8>>(&steps);
         let bytes = postcard::to_stdvec(&end).unwrap();
@@ -454,12 +458,12 @@ proptest! {
     }
 
     #[test]
-    fn nested_or_map(steps in steps(map_ops())) {
+    fn nested_or_map_obeys_the_laws(steps in steps(map_ops())) {
         laws::<Nested>(&steps);
     }
 
     #[test]
-    fn a_state_that_travels_in_pieces_loses_nothing_and_raises_nothing(steps in steps(map_ops()), piece in 1..4_usize) {
+    fn joining_a_state_in_pieces_equals_joining_it_whole(steps in steps(map_ops()), piece in 1..4_usize) {
         let History { replicas, .. } = run::<AwLwwMap<u8, u8, u8>>(&steps);
         let from = &replicas[0];
         let mut to = replicas[1].clone();
@@ -472,14 +476,14 @@ proptest! {
             let before: Vec<_> = to.iter().map(|(key, _)| *key).filter(|key| !range.contains(key)).collect();
             to.causal_mut().join_piece(&entries, range.iter().copied(), from.causal().context());
             let after: Vec<_> = to.iter().map(|(key, _)| *key).filter(|key| !range.contains(key)).collect();
-            prop_assert_eq!(before, after, "a piece says nothing about other keys");
+            prop_assert_eq!(before, after, "a piece does not affect other keys");
         }
         to.causal_mut().absorb(from.causal().context());
         prop_assert_eq!(to, whole);
     }
 
     #[test]
-    fn nested_maps_travel_in_pieces_too(steps in steps(map_ops())) {
+    fn joining_a_nested_map_in_pieces_equals_joining_it_whole(steps in steps(map_ops())) {
         let History { replicas, .. } = run::<Nested>(&steps);
         let (from, mut to) = (&replicas[0], replicas[1].clone());
         let whole = joined(&to, from);
@@ -504,7 +508,7 @@ proptest! {
 }
 
 #[test]
-fn a_counter_at_its_end_says_so_and_keeps_its_value() {
+fn an_overflowing_increment_is_refused() {
     let mut counter = PnCounter::<u8>::default();
     counter.add(&1, i64::MAX).unwrap();
     counter.add(&1, i64::MAX).unwrap();
@@ -533,7 +537,10 @@ fn a_thousand_puts_are_a_thousand_keys_on_every_replica() {
 }
 
 /// Joins each state into the other and returns the encoded size of the result.
-fn settled<S: Lattice + serde::Serialize + PartialEq + Debug>(a: &mut S, b: &mut S) -> usize {
+fn converged_bytes<S: Lattice + serde::Serialize + PartialEq + Debug>(
+    a: &mut S,
+    b: &mut S,
+) -> usize {
     a.join(b);
     b.join(a);
     assert_eq!(a, b);
@@ -541,7 +548,7 @@ fn settled<S: Lattice + serde::Serialize + PartialEq + Debug>(a: &mut S, b: &mut
 }
 
 #[test]
-fn a_removed_element_leaves_nothing_but_its_place_in_the_context() {
+fn a_removed_element_leaves_no_tombstone() {
     // After 10,000 adds and removes, only one counter for each of the two replicas may remain.
     const BYTES_MAX: usize = 16;
     let clock = Hlc::new(&NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1)));
@@ -566,9 +573,9 @@ fn a_removed_element_leaves_nothing_but_its_place_in_the_context() {
         nested.join_delta(&other_nested.remove_key(key));
         if n % 1_000 == 999 {
             let bytes = [
-                settled(&mut set, &mut other_set),
-                settled(&mut map, &mut other_map),
-                settled(&mut nested, &mut other_nested),
+                converged_bytes(&mut set, &mut other_set),
+                converged_bytes(&mut map, &mut other_map),
+                converged_bytes(&mut nested, &mut other_nested),
             ];
             assert!(bytes.iter().all(|&bytes| bytes <= BYTES_MAX), "after {n}: {bytes:?}");
             let gaps =

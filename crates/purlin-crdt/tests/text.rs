@@ -13,7 +13,7 @@ type Doc = Text<u8>;
 type Update = Delta<u8, TextStore<u8>>;
 
 /// Joins each text into the other and asserts that they converge.
-fn meet(a: &mut Doc, b: &mut Doc) {
+fn converge(a: &mut Doc, b: &mut Doc) {
     a.join(b);
     b.join(a);
     assert_eq!(a, b);
@@ -29,14 +29,14 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let who = 0..3_u8;
+    let replica = 0..3_u8;
     let step = prop_oneof![
-        4 => (who.clone(), any::<u16>(), 1..6_u8).prop_map(|(who, at, n)| Step::Insert(who, at, n)),
+        4 => (replica.clone(), any::<u16>(), 1..6_u8).prop_map(|(replica, at, n)| Step::Insert(replica, at, n)),
         // Extra inserts at the start and the end, where users often type.
-        2 => (who.clone(), prop_oneof![Just(0), Just(u16::MAX)], 1..3_u8)
-            .prop_map(|(who, at, n)| Step::Insert(who, at, n)),
-        2 => (who.clone(), any::<u16>(), 1..8_u8).prop_map(|(who, at, n)| Step::Delete(who, at, n)),
-        2 => (who.clone(), who).prop_map(|(to, from)| Step::Join(to, from)),
+        2 => (replica.clone(), prop_oneof![Just(0), Just(u16::MAX)], 1..3_u8)
+            .prop_map(|(replica, at, n)| Step::Insert(replica, at, n)),
+        2 => (replica.clone(), any::<u16>(), 1..8_u8).prop_map(|(replica, at, n)| Step::Delete(replica, at, n)),
+        2 => (replica.clone(), replica).prop_map(|(to, from)| Step::Join(to, from)),
     ];
     prop::collection::vec(step, 0..60)
 }
@@ -52,7 +52,7 @@ fn is_subsequence(part: &[char], whole: &[char]) -> bool {
 }
 
 /// Returns `count` characters not used before, so that each can be located in a text.
-fn fresh(next: &mut u32, count: u8) -> String {
+fn unique_chars(next: &mut u32, count: u8) -> String {
     (0..count)
         .map(|_| {
             *next += 1;
@@ -65,25 +65,25 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
     #[test]
-    fn characters_keep_their_places_and_only_knowing_deletes_take_them(steps in steps()) {
+    fn concurrent_edits_preserve_all_undeleted_characters_in_order(steps in steps()) {
         let mut docs = vec![Doc::default(); 3];
         let mut next = 0;
         let (mut inserted, mut deleted) = (Vec::new(), Vec::new());
-        let mut looks: Vec<Vec<char>> = Vec::new();
+        let mut snapshots: Vec<Vec<char>> = Vec::new();
         for step in &steps {
             let earlier = docs.clone();
             match *step {
-                Step::Insert(who, at, count) => {
-                    let doc = &mut docs[usize::from(who)];
-                    let (text, at) = (fresh(&mut next, count), scaled(at, doc.chars()));
+                Step::Insert(replica, at, count) => {
+                    let doc = &mut docs[usize::from(replica)];
+                    let (text, at) = (unique_chars(&mut next, count), scaled(at, doc.chars()));
                     let mut expected: Vec<char> = doc.to_string().chars().collect();
                     expected.splice(at..at, text.chars());
                     inserted.extend(text.chars());
-                    drop(doc.insert(&who, at, &text).unwrap());
+                    drop(doc.insert(&replica, at, &text).unwrap());
                     prop_assert_eq!(doc.to_string(), expected.iter().collect::<String>());
                 }
-                Step::Delete(who, at, count) => {
-                    let doc = &mut docs[usize::from(who)];
+                Step::Delete(replica, at, count) => {
+                    let doc = &mut docs[usize::from(replica)];
                     let begin = scaled(at, doc.chars());
                     let end = doc.chars().min(begin + usize::from(count));
                     let mut expected: Vec<char> = doc.to_string().chars().collect();
@@ -107,10 +107,10 @@ proptest! {
                 prop_assert_eq!(doc.store().bytes(), text.iter().map(|c| c.len_utf8()).sum::<usize>());
                 // The incrementally updated reading order must equal a rebuilt one.
                 let bytes = postcard::to_stdvec(doc.store()).unwrap();
-                let anew: TextStore<u8> = postcard::from_bytes(&bytes).unwrap();
-                prop_assert_eq!(anew.to_string(), doc.to_string());
-                prop_assert_eq!((anew.chars(), anew.bytes()), (doc.chars(), doc.store().bytes()));
-                looks.push(text);
+                let decoded: TextStore<u8> = postcard::from_bytes(&bytes).unwrap();
+                prop_assert_eq!(decoded.to_string(), doc.to_string());
+                prop_assert_eq!((decoded.chars(), decoded.bytes()), (doc.chars(), doc.store().bytes()));
+                snapshots.push(text);
             }
         }
         let mut all = docs[0].clone();
@@ -120,15 +120,15 @@ proptest! {
         let mut read = end.clone();
         expected.sort_unstable();
         read.sort_unstable();
-        prop_assert_eq!(read, expected, "what nobody deleted knowingly is there, and nothing else");
-        for look in looks {
-            let left: Vec<char> = look.into_iter().filter(|it| end.contains(it)).collect();
+        prop_assert_eq!(read, expected, "exactly the undeleted characters remain");
+        for snapshot in snapshots {
+            let left: Vec<char> = snapshot.into_iter().filter(|it| end.contains(it)).collect();
             prop_assert!(is_subsequence(&left, &end), "{left:?} in {end:?}");
         }
     }
 
     #[test]
-    fn runs_typed_at_one_place_at_the_same_time_never_mix(
+    fn concurrent_inserts_at_one_position_never_interleave(
         before in 0..4_usize, after in 0..4_usize,
         backward in prop::collection::vec(any::<bool>(), 3), lengths in prop::collection::vec(1..70_usize, 3),
         others in any::<bool>(),
@@ -140,13 +140,13 @@ proptest! {
         drop(start.delete(at - before..at + after).unwrap());
         let at = at - before;
         let mut docs = Vec::new();
-        for who in 0..3_u8 {
-            let n = usize::from(who);
-            let writer = if others { who } else { 9_u8.saturating_sub(who) };
+        for replica in 0..3_u8 {
+            let n = usize::from(replica);
+            let writer = if others { replica } else { 9_u8.saturating_sub(replica) };
             let mut doc = start.clone();
             for typed in 0..lengths[n] {
-                let place = if backward[n] { at } else { at + typed };
-                drop(doc.insert(&writer, place, &char::from(b'a' + who).to_string()).unwrap());
+                let position = if backward[n] { at } else { at + typed };
+                drop(doc.insert(&writer, position, &char::from(b'a' + replica).to_string()).unwrap());
             }
             docs.push(doc);
         }
@@ -182,11 +182,11 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_text_is_refused_or_still_a_text(steps in steps(), at in any::<usize>(), bit in 0..8_u8) {
+    fn a_corrupt_text_is_refused_or_stays_editable(steps in steps(), at in any::<usize>(), bit in 0..8_u8) {
         let mut doc = Doc::default();
         for step in &steps {
-            if let Step::Insert(who, at, count) = *step {
-                drop(doc.insert(&who, scaled(at, doc.chars()), &"x".repeat(usize::from(count))).unwrap());
+            if let Step::Insert(replica, at, count) = *step {
+                drop(doc.insert(&replica, scaled(at, doc.chars()), &"x".repeat(usize::from(count))).unwrap());
             }
         }
         let mut bytes = postcard::to_stdvec(&doc).unwrap();
@@ -203,17 +203,17 @@ proptest! {
 }
 
 #[test]
-fn two_people_type_at_once_and_each_word_stays_whole() {
+fn concurrently_typed_words_stay_intact() {
     let (mut ada, mut bob) = (Doc::default(), Doc::default());
     drop(ada.insert(&1, 0, "Milk").unwrap());
-    meet(&mut ada, &mut bob);
+    converge(&mut ada, &mut bob);
     for (n, letter) in " and Eggs".chars().enumerate() {
         drop(ada.insert(&1, 4 + n, &letter.to_string()).unwrap());
     }
     for (n, letter) in " and Bread".chars().enumerate() {
         drop(bob.insert(&2, 4 + n, &letter.to_string()).unwrap());
     }
-    meet(&mut ada, &mut bob);
+    converge(&mut ada, &mut bob);
     let text = ada.to_string();
     assert!(
         ["Milk and Eggs and Bread", "Milk and Bread and Eggs"].contains(&text.as_str()),
@@ -222,18 +222,18 @@ fn two_people_type_at_once_and_each_word_stays_whole() {
 }
 
 #[test]
-fn an_insert_into_text_deleted_meanwhile_stays_in_its_place() {
+fn an_insert_into_a_concurrently_deleted_range_keeps_its_position() {
     let (mut ada, mut bob) = (Doc::default(), Doc::default());
     drop(ada.insert(&1, 0, "one two three").unwrap());
-    meet(&mut ada, &mut bob);
+    converge(&mut ada, &mut bob);
     drop(ada.delete(4..8).unwrap());
     drop(bob.insert(&2, 7, "-and-a-half").unwrap());
-    meet(&mut ada, &mut bob);
+    converge(&mut ada, &mut bob);
     assert_eq!(ada.to_string(), "one -and-a-halfthree");
 }
 
 #[test]
-fn deltas_alone_do_what_states_do() {
+fn reordered_deltas_reproduce_the_text() {
     let mut writer = Doc::default();
     let mut updates: Vec<Update> = Vec::new();
     for (at, text) in [(0, "hello"), (5, " world"), (5, ","), (0, "> "), (0, "> ")] {
@@ -251,7 +251,7 @@ fn deltas_alone_do_what_states_do() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_its_bound_and_changes_nothing() {
+fn a_refused_edit_changes_nothing() {
     let mut doc = Doc::default();
     drop(doc.insert(&1, 0, "abc").unwrap());
     let before = doc.clone();
@@ -264,11 +264,11 @@ fn what_does_not_fit_is_refused_with_its_bound_and_changes_nothing() {
     );
     assert_eq!(doc, before);
     drop(doc.insert(&1, 0, "").unwrap());
-    assert_eq!(doc, before, "nothing takes no dot");
+    assert_eq!(doc, before, "an empty insert uses no dot");
 }
 
 #[test]
-fn typing_in_either_direction_and_deleting_again_makes_no_deep_tree_and_keeps_little() {
+fn sequential_typing_leaves_little_metadata() {
     let mut doc = Doc::default();
     for n in 0..2_000 {
         drop(doc.insert(&1, n, "x").unwrap());
@@ -293,15 +293,15 @@ fn typing_in_either_direction_and_deleting_again_makes_no_deep_tree_and_keeps_li
 }
 
 #[test]
-fn pruning_what_everybody_has_seen_moves_no_character() {
+fn pruning_stable_bunches_moves_no_character() {
     let (mut ada, mut bob) = (Doc::default(), Doc::default());
     for n in 0..200 {
         let at = (n * 7) % (ada.chars() + 1);
         drop(ada.insert(&1, at, "ab").unwrap());
-        meet(&mut ada, &mut bob);
+        converge(&mut ada, &mut bob);
         let at = (n * 11) % bob.chars();
         drop(bob.delete(at..at + 1).unwrap());
-        meet(&mut ada, &mut bob);
+        converge(&mut ada, &mut bob);
     }
     let (text, bunches) = (ada.to_string(), ada.store().bunches());
     let seen = ada.context().clone();
@@ -309,12 +309,12 @@ fn pruning_what_everybody_has_seen_moves_no_character() {
     assert!(ada.store().bunches() < bunches);
     assert_eq!(ada.to_string(), text);
     drop(bob.insert(&2, 50, "here").unwrap());
-    meet(&mut ada, &mut bob);
+    converge(&mut ada, &mut bob);
     assert_eq!(ada.to_string().find("here"), Some(50));
 }
 
 #[test]
-fn writers_that_take_turns_make_a_deep_tree_that_is_still_read() {
+fn a_deep_tree_of_alternating_writers_stays_readable() {
     let (mut ada, mut bob) = (Doc::default(), Doc::default());
     for n in 0..1_500 {
         let end = ada.chars();
@@ -329,11 +329,11 @@ fn writers_that_take_turns_make_a_deep_tree_that_is_still_read() {
 }
 
 #[test]
-fn a_text_written_in_too_many_places_says_so() {
+fn an_insert_beyond_the_bunch_limit_is_refused() {
     let bunch = |counter: u64| ((1_u8, counter), (None::<u8>, 0_u8));
     let bunches: Vec<_> = (1..=u64::try_from(BUNCHES_MAX).unwrap()).map(bunch).collect();
-    let (runs, nothing) = (Vec::<u8>::new(), Vec::<u8>::new());
-    let seen = vec![(1_u8, BUNCHES_MAX, nothing)];
+    let (runs, empty) = (Vec::<u8>::new(), Vec::<u8>::new());
+    let seen = vec![(1_u8, BUNCHES_MAX, empty)];
     let bytes = postcard::to_stdvec(&((bunches, runs), seen)).unwrap();
     let mut doc: Doc = postcard::from_bytes(&bytes).unwrap();
     let refused = doc.insert(&1, 0, "x").unwrap_err();

@@ -5,19 +5,23 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 use bytes::Bytes;
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{
-    DotFun, DotMap, DotSet, DotStore, Knows, TextStore,
+    DotFun, DotLookup, DotMap, DotSet, DotStore, TextStore,
     mutator::{
         self, Switch,
         counter::{self, Accounts},
         nested::NestedMap,
     },
-    store::{Moved, Scope, Sum, dots_of},
+    store::{DotChange, Scope, Sum, dots_of},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::Written;
+
 /// A value with its write timestamp and, if it is ephemeral, its expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Written {
+pub struct StampedValue {
     /// The timestamp of the write, which also identifies the writer.
     pub at: HlcTimestamp,
     /// When the value expires.
@@ -32,20 +36,20 @@ pub struct Written {
 /// key with different kinds, both values are readable after the heal. A writer never adds a second
 /// kind to a key that it has observed.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Cell(Option<Arc<Shape>>);
+pub struct Cell(Option<Arc<Repr>>);
 
 /// The representation of a cell: compact for the common case, boxed otherwise. Equal cells have the
-/// same canonical form: see [`Parts::shaped`].
+/// same canonical form: see [`Parts::into_cell`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Shape {
+enum Repr {
     /// A single register write and the counter of its dot. The dot's incarnation is taken from the
     /// write's timestamp.
-    One(u64, Written),
+    One(u64, StampedValue),
     /// Anything else.
     Parts(Box<Parts>),
 }
 
-fn dot_of(counter: u64, written: &Written) -> Dot<NodeTag> {
+fn dot_of(counter: u64, written: &StampedValue) -> Dot<NodeTag> {
     Dot { node: written.at.node(), counter }
 }
 
@@ -69,7 +73,7 @@ macro_rules! kinds {
 
             /// Returns the name of the kind, such as `multi_value`.
             #[must_use]
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$kind => $word,)*
                 }
@@ -144,7 +148,7 @@ macro_rules! kinds {
                 if parts.kinds() == held {
                     Ok(parts)
                 } else {
-                    Err(serde::de::Error::custom("parts of a cell repeat or stand out of order"))
+                    Err(serde::de::Error::custom("duplicate or unsorted parts in a cell"))
                 }
             }
         }
@@ -160,30 +164,30 @@ macro_rules! kinds {
 
             fn join(
                 &mut self,
-                ours: &impl Knows<NodeTag>,
+                ours: &impl DotLookup<NodeTag>,
                 other: &Self,
-                theirs: &impl Knows<NodeTag>,
+                theirs: &impl DotLookup<NodeTag>,
                 scope: Scope,
             ) {
                 $($(self.$part.join(ours, &other.$part, theirs, scope);)?)*
             }
 
-            fn join_noting(
+            fn join_reporting(
                 &mut self,
-                ours: &impl Knows<NodeTag>,
+                ours: &impl DotLookup<NodeTag>,
                 other: &Self,
-                theirs: &impl Knows<NodeTag>,
+                theirs: &impl DotLookup<NodeTag>,
                 scope: Scope,
-                note: &mut dyn FnMut(Moved, &Dot<NodeTag>),
+                report: &mut dyn FnMut(DotChange, &Dot<NodeTag>),
             ) {
-                $($(self.$part.join_noting(ours, &other.$part, theirs, scope, note);)?)*
+                $($(self.$part.join_reporting(ours, &other.$part, theirs, scope, report);)?)*
             }
 
             fn merge(
                 &mut self,
-                ours: &impl Knows<NodeTag>,
+                ours: &impl DotLookup<NodeTag>,
                 other: &Self,
-                theirs: &impl Knows<NodeTag>,
+                theirs: &impl DotLookup<NodeTag>,
             ) {
                 $($(self.$part.merge(ours, &other.$part, theirs);)?)*
             }
@@ -197,7 +201,7 @@ macro_rules! kinds {
 
 kinds! {
     /// A last-writer-wins register, ordered by hybrid logical time.
-    Register = "register", register: DotFun<NodeTag, Written>;
+    Register = "register", register: DotFun<NodeTag, StampedValue>;
     /// A register that keeps all concurrent values.
     MultiValue = "multi_value", multi_value: DotFun<NodeTag, Bytes>;
     /// A counter that can be incremented and decremented.
@@ -205,7 +209,7 @@ kinds! {
     /// A set in which an add wins over a concurrent remove.
     Set = "set", set: DotMap<Bytes, DotSet<NodeTag>>;
     /// Fields with values, each like a register; an update wins over a concurrent remove.
-    Map = "map", map: DotMap<Bytes, DotFun<NodeTag, Written>>;
+    Map = "map", map: DotMap<Bytes, DotFun<NodeTag, StampedValue>>;
     /// A grow-only counter.
     GrowCounter = "grow_counter", grow_counter: DotFun<NodeTag, u64>;
     /// A counter that can be reset to zero. Concurrent increments survive the reset.
@@ -220,14 +224,14 @@ kinds! {
     /// A switch in which disabling wins over concurrent enabling.
     DisableWins = "disable_wins", disable_wins: Switch<NodeTag>;
     /// Nested maps. An update wins over a concurrent remove of any enclosing map.
-    NestedMap = "nested_map", nested_map: NestedMap<NodeTag, Bytes, Written>;
+    NestedMap = "nested_map", nested_map: NestedMap<NodeTag, Bytes, StampedValue>;
     /// Text that can be edited concurrently.
     Text = "text", text: TextStore<NodeTag>;
 }
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -240,7 +244,7 @@ impl FromStr for Kind {
     type Err = UnknownKind;
 
     fn from_str(word: &str) -> Result<Self, UnknownKind> {
-        let known = Self::ALL.iter().find(|kind| kind.word() == word);
+        let known = Self::ALL.iter().find(|kind| kind.as_str() == word);
         known.copied().ok_or_else(|| UnknownKind(word.to_owned()))
     }
 }
@@ -270,7 +274,7 @@ pub type Path = Vec<Bytes>;
 
 impl Parts {
     /// Converts the parts to a cell in canonical form.
-    fn shaped(self) -> Cell {
+    fn into_cell(self) -> Cell {
         if DotStore::is_empty(&self) {
             return Cell(None);
         }
@@ -278,11 +282,11 @@ impl Parts {
         let mut written = self.register.iter();
         let shape = match (written.next(), written.next()) {
             (Some((&dot, written)), None) if is_register && dot.node == written.at.node() => {
-                Shape::One(dot.counter, written.clone())
+                Repr::One(dot.counter, written.clone())
             }
             _ => {
                 drop(written);
-                Shape::Parts(Box::new(self))
+                Repr::Parts(Box::new(self))
             }
         };
         Cell(Some(Arc::new(shape)))
@@ -297,31 +301,31 @@ impl DotStore<NodeTag> for Cell {
     fn dots(&self, visit: &mut dyn FnMut(&Dot<NodeTag>)) {
         match self.0.as_deref() {
             None => {}
-            Some(Shape::One(counter, written)) => visit(&dot_of(*counter, written)),
-            Some(Shape::Parts(parts)) => parts.dots(visit),
+            Some(Repr::One(counter, written)) => visit(&dot_of(*counter, written)),
+            Some(Repr::Parts(parts)) => parts.dots(visit),
         }
     }
 
     fn join(
         &mut self,
-        ours: &impl Knows<NodeTag>,
+        ours: &impl DotLookup<NodeTag>,
         other: &Self,
-        theirs: &impl Knows<NodeTag>,
+        theirs: &impl DotLookup<NodeTag>,
         scope: Scope,
     ) {
-        self.join_noting(ours, other, theirs, scope, &mut |_, _| {});
+        self.join_reporting(ours, other, theirs, scope, &mut |_, _| {});
     }
 
     /// Reports each dot once, even if the cell stores it in several places.
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<NodeTag>,
+        ours: &impl DotLookup<NodeTag>,
         other: &Self,
-        theirs: &impl Knows<NodeTag>,
+        theirs: &impl DotLookup<NodeTag>,
         scope: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<NodeTag>),
+        report: &mut dyn FnMut(DotChange, &Dot<NodeTag>),
     ) {
-        if self.join_ones(ours, other, theirs, note) {
+        if self.join_single_writes(ours, other, theirs, report) {
             return;
         }
         let other = other.clone().into_parts();
@@ -330,28 +334,33 @@ impl DotStore<NodeTag> for Cell {
             // of the whole cell shows whether that dot is gone. A resettable counter has only a few
             // accounts per incarnation.
             if parts.resettable_counter.is_empty() && other.resettable_counter.is_empty() {
-                parts.join_noting(ours, &other, theirs, scope, note);
+                parts.join_reporting(ours, &other, theirs, scope, report);
                 return;
             }
             let before = dots_of(parts);
             parts.join(ours, &other, theirs, scope);
             let after = dots_of(parts);
-            let went = before.iter().filter(|dot| !after.contains(dot));
-            went.for_each(|dot| note(Moved::Went, &dot));
-            let came = after.iter().filter(|dot| !before.contains(dot));
-            came.for_each(|dot| note(Moved::Came, &dot));
+            let removed = before.iter().filter(|dot| !after.contains(dot));
+            removed.for_each(|dot| report(DotChange::Removed, &dot));
+            let added = after.iter().filter(|dot| !before.contains(dot));
+            added.for_each(|dot| report(DotChange::Added, &dot));
         });
     }
 
-    fn merge(&mut self, ours: &impl Knows<NodeTag>, other: &Self, theirs: &impl Knows<NodeTag>) {
-        if !self.join_ones(ours, other, theirs, &mut |_, _| {}) {
+    fn merge(
+        &mut self,
+        ours: &impl DotLookup<NodeTag>,
+        other: &Self,
+        theirs: &impl DotLookup<NodeTag>,
+    ) {
+        if !self.join_single_writes(ours, other, theirs, &mut |_, _| {}) {
             let other = other.clone().into_parts();
             self.edit(|parts| parts.merge(ours, &other, theirs));
         }
     }
 
     fn emptied(&self) -> Self {
-        self.parts().map_or_else(Self::default, |parts| parts.emptied().shaped())
+        self.parts().map_or_else(Self::default, |parts| parts.emptied().into_cell())
     }
 }
 
@@ -372,22 +381,22 @@ impl Serialize for Cell {
 
 impl<'de> Deserialize<'de> for Cell {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        Parts::deserialize(input).map(Parts::shaped)
+        Parts::deserialize(input).map(Parts::into_cell)
     }
 }
 
 /// Construction and mutation.
 impl Cell {
     /// A register with one write.
-    pub(crate) fn one(dot: Dot<NodeTag>, written: Written) -> Self {
+    pub(crate) fn one(dot: Dot<NodeTag>, written: StampedValue) -> Self {
         if dot.node == written.at.node() {
-            return Self(Some(Arc::new(Shape::One(dot.counter, written))));
+            return Self(Some(Arc::new(Repr::One(dot.counter, written))));
         }
-        Parts { register: DotFun::one(dot, written), ..Parts::default() }.shaped()
+        Parts { register: DotFun::one(dot, written), ..Parts::default() }.into_cell()
     }
 
     pub(crate) fn of(parts: Parts) -> Self {
-        parts.shaped()
+        parts.into_cell()
     }
 
     /// Whether both are clones of the same cell. Compares pointers, not contents.
@@ -403,63 +412,66 @@ impl Cell {
     pub(crate) fn edit<T>(&mut self, change: impl FnOnce(&mut Parts) -> T) -> T {
         let mut parts = std::mem::take(self).into_parts();
         let done = change(&mut parts);
-        *self = parts.shaped();
+        *self = parts.into_cell();
         done
     }
 
     /// Returns the write if the cell holds only a single register write.
-    pub(crate) fn as_one(&self) -> Option<(Dot<NodeTag>, &Written)> {
+    pub(crate) fn as_single_write(&self) -> Option<(Dot<NodeTag>, &StampedValue)> {
         match self.0.as_deref() {
-            Some(Shape::One(counter, written)) => Some((dot_of(*counter, written), written)),
-            Some(Shape::Parts(_)) | None => None,
+            Some(Repr::One(counter, written)) => Some((dot_of(*counter, written), written)),
+            Some(Repr::Parts(_)) | None => None,
         }
     }
 
     /// Returns the parts, unless the cell is empty or a single register write.
     pub(crate) fn parts(&self) -> Option<&Parts> {
         match self.0.as_deref() {
-            Some(Shape::Parts(parts)) => Some(parts),
-            Some(Shape::One(..)) | None => None,
+            Some(Repr::Parts(parts)) => Some(parts),
+            Some(Repr::One(..)) | None => None,
         }
     }
 
     fn into_parts(self) -> Parts {
         match self.0.map(Arc::unwrap_or_clone) {
             None => Parts::default(),
-            Some(Shape::One(counter, written)) => {
+            Some(Repr::One(counter, written)) => {
                 let dot = dot_of(counter, &written);
                 Parts { register: DotFun::one(dot, written), ..Parts::default() }
             }
-            Some(Shape::Parts(parts)) => *parts,
+            Some(Repr::Parts(parts)) => *parts,
         }
     }
 
     /// Joins without copying in the common case, where each cell is empty or a single register
     /// write. Returns `false` and changes nothing if the general join is needed.
-    fn join_ones(
+    fn join_single_writes(
         &mut self,
-        ours: &impl Knows<NodeTag>,
+        ours: &impl DotLookup<NodeTag>,
         other: &Self,
-        theirs: &impl Knows<NodeTag>,
-        note: &mut dyn FnMut(Moved, &Dot<NodeTag>),
+        theirs: &impl DotLookup<NodeTag>,
+        report: &mut dyn FnMut(DotChange, &Dot<NodeTag>),
     ) -> bool {
         if self.parts().is_some() || other.parts().is_some() {
             return false;
         }
-        let (mine, heard) = (self.as_one().map(|(dot, _)| dot), other.as_one().map(|(dot, _)| dot));
+        let (mine, received) = (
+            self.as_single_write().map(|(dot, _)| dot),
+            other.as_single_write().map(|(dot, _)| dot),
+        );
         let keeps = mine.is_some_and(|dot| !theirs.contains(&dot));
-        let takes = heard.is_some_and(|dot| !ours.contains(&dot));
-        match (mine, heard) {
-            (Some(mine), Some(heard)) if mine == heard => return true,
+        let takes = received.is_some_and(|dot| !ours.contains(&dot));
+        match (mine, received) {
+            (Some(mine), Some(received)) if mine == received => return true,
             (Some(_), Some(_)) if keeps && takes => return false,
             _ if keeps => return true,
             _ if takes => {
                 *self = other.clone();
-                heard.iter().for_each(|dot| note(Moved::Came, dot));
+                received.iter().for_each(|dot| report(DotChange::Added, dot));
             }
             _ => *self = Self::default(),
         }
-        mine.iter().for_each(|dot| note(Moved::Went, dot));
+        mine.iter().for_each(|dot| report(DotChange::Removed, dot));
         true
     }
 }
@@ -467,19 +479,19 @@ impl Cell {
 impl Cell {
     /// Returns the kinds in the cell: one, unless concurrent writes used different kinds.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> {
-        let one = self.as_one().map(|_| Kind::Register);
+        let one = self.as_single_write().map(|_| Kind::Register);
         one.into_iter().chain(self.parts().into_iter().flat_map(Parts::kinds))
     }
 
     /// Returns the register's value, which is the latest of its concurrent writes.
     #[must_use]
-    pub fn register(&self) -> Option<&Written> {
+    pub fn register(&self) -> Option<&StampedValue> {
         self.concurrent().max()
     }
 
     /// Every concurrent write of the register; [`Cell::register`] is the latest of them.
-    pub fn concurrent(&self) -> impl Iterator<Item = &Written> {
-        let one = self.as_one().map(|(_, written)| written);
+    pub fn concurrent(&self) -> impl Iterator<Item = &StampedValue> {
+        let one = self.as_single_write().map(|(_, written)| written);
         one.into_iter().chain(self.parts().into_iter().flat_map(|parts| parts.register.values()))
     }
 
@@ -501,14 +513,14 @@ impl Cell {
     }
 
     /// The map's fields with their latest values, in order.
-    pub fn fields(&self) -> impl Iterator<Item = (&Bytes, &Written)> {
+    pub fn fields(&self) -> impl Iterator<Item = (&Bytes, &StampedValue)> {
         let fields = self.parts().into_iter().flat_map(|parts| parts.map.iter());
         fields.filter_map(|(field, written)| Some((field, written.values().max()?)))
     }
 
     /// The value of `field` of the map.
     #[must_use]
-    pub fn field(&self, field: &[u8]) -> Option<&Written> {
+    pub fn field(&self, field: &[u8]) -> Option<&StampedValue> {
         self.parts()?.map.get(field)?.values().max()
     }
 
@@ -520,7 +532,7 @@ impl Cell {
 
     /// Returns the value of the grow-only counter.
     #[must_use]
-    pub fn grown(&self) -> u128 {
+    pub fn grow_count(&self) -> u128 {
         self.parts().map_or(0, |parts| counter::counts(&parts.grow_counter).map(u128::from).sum())
     }
 
@@ -541,31 +553,31 @@ impl Cell {
     }
 
     /// The values of the nested map with their paths, in order.
-    pub fn leaves(&self) -> impl Iterator<Item = (&Path, &Written)> {
+    pub fn leaves(&self) -> impl Iterator<Item = (&Path, &StampedValue)> {
         let leaves = self.parts().into_iter().flat_map(|parts| parts.nested_map.iter());
         leaves.filter_map(|(path, written)| Some((path, written.values().max()?)))
     }
 
     /// The value at `path` of the nested map.
     #[must_use]
-    pub fn leaf(&self, path: &Path) -> Option<&Written> {
+    pub fn leaf(&self, path: &Path) -> Option<&StampedValue> {
         self.parts()?.nested_map.get(path)?.values().max()
     }
 
     /// Returns the map fields whose latest value differs from `before`, in order, with the new
     /// value. The cost depends on the number of changes, not on the size of the maps.
     #[must_use]
-    pub fn changed_fields(&self, before: &Self) -> Vec<(Bytes, Option<Written>)> {
-        let (nothing, now) = (Parts::default(), self.parts());
-        let now = now.unwrap_or(&nothing);
-        changed_in(&before.parts().unwrap_or(&nothing).map, &now.map)
+    pub fn changed_fields(&self, before: &Self) -> Vec<(Bytes, Option<StampedValue>)> {
+        let (empty, now) = (Parts::default(), self.parts());
+        let now = now.unwrap_or(&empty);
+        changed_in(&before.parts().unwrap_or(&empty).map, &now.map)
     }
 
     /// Returns the elements that were added to the set since `before`, and those that were removed.
     #[must_use]
     pub fn changed_elements(&self, before: &Self) -> (Vec<Bytes>, Vec<Bytes>) {
-        let nothing = Parts::default();
-        let [before, now] = [before, self].map(|cell| &cell.parts().unwrap_or(&nothing).set);
+        let empty = Parts::default();
+        let [before, now] = [before, self].map(|cell| &cell.parts().unwrap_or(&empty).set);
         let (mut added, mut removed) = (Vec::new(), Vec::new());
         for difference in before.differences(now) {
             match difference {
@@ -579,10 +591,10 @@ impl Cell {
 
     /// Like [`Cell::changed_fields`], for the paths of the nested map.
     #[must_use]
-    pub fn changed_leaves(&self, before: &Self) -> Vec<(Path, Option<Written>)> {
-        let (nothing, now) = (Parts::default(), self.parts());
-        let now = now.unwrap_or(&nothing);
-        changed_in(&before.parts().unwrap_or(&nothing).nested_map, &now.nested_map)
+    pub fn changed_leaves(&self, before: &Self) -> Vec<(Path, Option<StampedValue>)> {
+        let (empty, now) = (Parts::default(), self.parts());
+        let now = now.unwrap_or(&empty);
+        changed_in(&before.parts().unwrap_or(&empty).nested_map, &now.nested_map)
     }
 
     /// The text. `None` when there is none; text whose characters were all deleted is empty.
@@ -592,7 +604,7 @@ impl Cell {
     }
 
     /// Returns all writes that have a timestamp.
-    pub(crate) fn writes(&self) -> impl Iterator<Item = &Written> {
+    pub(crate) fn writes(&self) -> impl Iterator<Item = &StampedValue> {
         let fields = self.parts().into_iter().flat_map(|parts| parts.map.iter());
         let leaves = self.parts().into_iter().flat_map(|parts| parts.nested_map.iter());
         let inner = fields.map(|(_, it)| it).chain(leaves.map(|(_, it)| it));
@@ -631,14 +643,14 @@ impl Cell {
     #[must_use]
     pub fn writers(&self) -> BTreeSet<NodeTag> {
         let mut writers = BTreeSet::new();
-        let mut note = |dot: &Dot<NodeTag>| {
+        let mut report = |dot: &Dot<NodeTag>| {
             writers.insert(dot.node);
         };
         match self.parts() {
-            None => self.dots(&mut note),
+            None => self.dots(&mut report),
             // A text has a dot for each character, but few writers.
             Some(parts) => {
-                Parts { text: TextStore::default(), ..parts.clone() }.dots(&mut note);
+                Parts { text: TextStore::default(), ..parts.clone() }.dots(&mut report);
                 writers.extend(parts.text.writers());
             }
         }
@@ -650,14 +662,17 @@ impl Cell {
         let Some(parts) = self.parts() else {
             return if kind == Kind::Register { self.clone() } else { Self::default() };
         };
-        parts.only(kind).shaped()
+        parts.only(kind).into_cell()
     }
 }
 
-type Values<K> = DotMap<K, DotFun<NodeTag, Written>>;
+type Values<K> = DotMap<K, DotFun<NodeTag, StampedValue>>;
 
-fn changed_in<K: Ord + Clone>(before: &Values<K>, now: &Values<K>) -> Vec<(K, Option<Written>)> {
-    let latest = |written: Option<&DotFun<NodeTag, Written>>| written?.values().max().cloned();
+fn changed_in<K: Ord + Clone>(
+    before: &Values<K>,
+    now: &Values<K>,
+) -> Vec<(K, Option<StampedValue>)> {
+    let latest = |written: Option<&DotFun<NodeTag, StampedValue>>| written?.values().max().cloned();
     let changed = before.differences(now).into_iter().filter_map(|(key, before, now)| {
         let now = latest(now);
         (latest(before) != now).then(|| (key.clone(), now))
@@ -671,7 +686,7 @@ fn bytes(bytes: usize) -> Sum {
 
 /// Returns the entry count, size and latest timestamp of the map and of the nested map.
 fn sums(parts: &Parts) -> [Sum; 2] {
-    let sum = |name: usize, written: &DotFun<NodeTag, Written>| Sum {
+    let sum = |name: usize, written: &DotFun<NodeTag, StampedValue>| Sum {
         count: 1,
         bytes: name + written.values().map(|it| it.value.len()).sum::<usize>(),
         latest: written.values().map(|it| it.at).max(),

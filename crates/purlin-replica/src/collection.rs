@@ -16,14 +16,18 @@ use bytes::Bytes;
 use purlin_core::{HlcTimestamp, hlc::NodeTag};
 
 use crate::{
-    cell::{Cell, Kind, Wins, Written},
+    cell::{Cell, Kind, StampedValue, Wins},
     replica::{ReplicaSet, StateError},
     slot::Slot,
     store::WriteError,
 };
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::is_in;
+
 /// Separates a collection's name from the keys of its entries.
-const DIVIDER: u8 = 0;
+const SEPARATOR: u8 = 0;
 
 /// The letter of each kind of collection.
 const LETTERS: [(u8, Kind); 4] =
@@ -120,7 +124,7 @@ impl ReplicaSet {
     pub fn kinds_of(&self, name: &[u8]) -> Vec<Kind> {
         let mut kinds = self.kinds(name);
         for (letter, kind) in LETTERS {
-            let prefix = [name, &[DIVIDER, letter]].concat();
+            let prefix = [name, &[SEPARATOR, letter]].concat();
             if !kinds.contains(&kind) && !self.scan(&prefix, None, 1).is_empty() {
                 kinds.push(kind);
             }
@@ -133,7 +137,7 @@ impl ReplicaSet {
     /// # Errors
     /// [`WriteError::WrongKind`] inside [`StateError`]; [`StateError::Name`], [`StateError::Key`].
     pub fn expect_kind(&self, name: &[u8], wanted: Kind) -> Result<(), StateError> {
-        if name.contains(&DIVIDER) {
+        if name.contains(&SEPARATOR) {
             return Err(StateError::Name);
         }
         let key = Slot::new(Bytes::copy_from_slice(name))?;
@@ -152,23 +156,23 @@ impl ReplicaSet {
     pub fn catalogue(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Vec<NamedState> {
         let mut rows: Vec<NamedState> = Vec::new();
         // Start after the name and after all entries of a collection of that name.
-        let mut place = after.map(|name| [name, &[DIVIDER, u8::MAX]].concat());
-        while let Some((key, cell)) = self.scan(prefix, place.as_deref(), 1).pop() {
-            let row = match key.iter().position(|&byte| byte == DIVIDER) {
+        let mut cursor = after.map(|name| [name, &[SEPARATOR, u8::MAX]].concat());
+        while let Some((key, cell)) = self.scan(prefix, cursor.as_deref(), 1).pop() {
+            let row = match key.iter().position(|&byte| byte == SEPARATOR) {
                 Some(end) if end + 1 < key.len() => {
                     let group = key.slice(..end + 2);
-                    place = Some([&key[..=end], &[key[end + 1] + 1]].concat());
+                    cursor = Some([&key[..=end], &[key[end + 1] + 1]].concat());
                     self.summary(&group)
                 }
                 Some(_) | None => {
-                    place = Some(key.to_vec());
+                    cursor = Some(key.to_vec());
                     NamedState::of(key, &cell)
                 }
             };
             let is_full = rows.len() == limit;
             match rows.last_mut().filter(|last| last.name == row.name) {
                 // A name that holds two kinds gets a single row.
-                Some(last) => last.take_in(row),
+                Some(last) => last.merge(row),
                 None if is_full => break,
                 None => rows.push(row),
             }
@@ -187,7 +191,7 @@ impl ReplicaSet {
             writers: BTreeSet::new(),
         };
         for (key, cell) in self.scan(group, None, COUNTED_MAX) {
-            row.entries += usize::from(is_in(&cell));
+            row.entries += usize::from(is_present(&cell));
             row.bytes += key.len() - group.len() + cell.bytes();
             row.last = row.last.max(cell.last_written());
             row.writers.extend(cell.writers());
@@ -200,7 +204,7 @@ impl ReplicaSet {
 /// Returns `None` if the key does not belong to a collection.
 #[must_use]
 pub fn entry_of(key: &Bytes) -> Option<(Bytes, Kind, Bytes)> {
-    let end = key.iter().position(|&byte| byte == DIVIDER)?;
+    let end = key.iter().position(|&byte| byte == SEPARATOR)?;
     let kind = kind_of(*key.get(end + 1)?)?;
     Some((key.slice(..end), kind, key.slice(end + 2..)))
 }
@@ -218,7 +222,7 @@ impl NamedState {
         }
     }
 
-    fn take_in(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         for kind in other.kinds {
             if !self.kinds.contains(&kind) {
                 self.kinds.push(kind);
@@ -246,7 +250,7 @@ impl Map {
 
     /// The value of `key`, with when it was written and by whom.
     #[must_use]
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Written> {
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<StampedValue> {
         let in_cell = self.0.cell().field(key.as_ref()).cloned();
         self.0.get(key.as_ref()).max(in_cell)
     }
@@ -267,14 +271,14 @@ impl Map {
     /// Returns up to `limit` entries in key order, after the key `after`. The result is not a
     /// snapshot.
     #[must_use]
-    pub fn entries(&self, after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, Written)> {
+    pub fn entries(&self, after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, StampedValue)> {
         let page = self.0.page(after, limit);
         let cell = self.0.cell();
         let mut in_cell = cell.fields().filter(|(key, _)| is_after(key, after)).peekable();
         if in_cell.peek().is_none() {
             return page;
         }
-        let mut all: BTreeMap<Bytes, Written> = page.into_iter().collect();
+        let mut all: BTreeMap<Bytes, StampedValue> = page.into_iter().collect();
         for (key, written) in in_cell {
             let kept = all.entry(key.clone()).or_insert_with(|| written.clone());
             if *kept < *written {
@@ -310,7 +314,7 @@ impl Set {
     /// Whether `element` is in the set, as seen here.
     #[must_use]
     pub fn contains(&self, element: impl AsRef<[u8]>) -> bool {
-        self.0.set.get(&self.0.key(element.as_ref())).is_some_and(|cell| is_in(&cell))
+        self.0.set.get(&self.0.key(element.as_ref())).is_some_and(|cell| is_present(&cell))
             || self.0.kind == Kind::Set && self.0.cell().contains(element.as_ref())
     }
 
@@ -344,14 +348,14 @@ impl Set {
     #[must_use]
     pub fn elements(&self, after: Option<&[u8]>, limit: usize) -> Vec<Bytes> {
         let mut elements = Vec::new();
-        let mut place = after.map(|element| self.0.key(element));
+        let mut cursor = after.map(|element| self.0.key(element));
         // Tombstones are skipped, so filling a page can take several scans.
         while elements.len() < limit {
-            let page = self.0.set.scan(&self.0.prefix, place.as_deref(), limit);
+            let page = self.0.set.scan(&self.0.prefix, cursor.as_deref(), limit);
             let Some((last, _)) = page.last() else { break };
-            place = Some(last.clone());
+            cursor = Some(last.clone());
             let is_last = page.len() < limit;
-            let found = page.into_iter().filter(|(_, cell)| is_in(cell));
+            let found = page.into_iter().filter(|(_, cell)| is_present(cell));
             elements.extend(found.map(|(key, _)| key.slice(self.0.prefix.len()..)));
             if is_last {
                 break;
@@ -408,18 +412,18 @@ fn is_after(key: &[u8], after: Option<&[u8]>) -> bool {
 
 /// Whether an element's cell marks the element as present in its set.
 #[must_use]
-pub fn is_in(cell: &Cell) -> bool {
+pub fn is_present(cell: &Cell) -> bool {
     cell.register().is_some() || cell.is_on(Wins::Disabling)
 }
 
 impl Entries {
     fn new(set: &ReplicaSet, name: &[u8], kind: Kind) -> Result<Self, StateError> {
-        if name.contains(&DIVIDER) {
+        if name.contains(&SEPARATOR) {
             return Err(StateError::Name);
         }
         Slot::new(Bytes::copy_from_slice(name))?;
         let letter = letter_of(kind).expect("every kind of collection has a letter");
-        Ok(Self { set: set.clone(), kind, prefix: [name, &[DIVIDER, letter]].concat().into() })
+        Ok(Self { set: set.clone(), kind, prefix: [name, &[SEPARATOR, letter]].concat().into() })
     }
 
     fn name(&self) -> &[u8] {
@@ -450,7 +454,8 @@ impl Entries {
     }
 
     fn only_grows(&self) -> StateError {
-        let key = Slot::new(Bytes::copy_from_slice(self.name())).expect("it was one at the start");
+        let key = Slot::new(Bytes::copy_from_slice(self.name()))
+            .expect("the name was validated in Entries::new");
         WriteError::OnlyGrows { key, kind: self.kind }.into()
     }
 
@@ -463,7 +468,7 @@ impl Entries {
         self.set.put(self.key(entry), value, None)
     }
 
-    fn get(&self, entry: &[u8]) -> Option<Written> {
+    fn get(&self, entry: &[u8]) -> Option<StampedValue> {
         self.set.get(&self.key(entry))?.register().cloned()
     }
 
@@ -471,7 +476,7 @@ impl Entries {
         self.set.remove(self.key(entry))
     }
 
-    fn page(&self, after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, Written)> {
+    fn page(&self, after: Option<&[u8]>, limit: usize) -> Vec<(Bytes, StampedValue)> {
         let after = after.map(|entry| self.key(entry));
         let page = self.set.scan(&self.prefix, after.as_deref(), limit);
         let entry = |(key, cell): (Bytes, Cell)| {

@@ -33,7 +33,7 @@ impl Leaf {
 
     /// The leaf of slots with this hash.
     pub(crate) fn of_hash(hash: u64) -> Self {
-        Self(u16::try_from(hash >> 48).expect("16 bits"))
+        Self(u16::try_from(hash >> 48).expect("the shift leaves 16 bits"))
     }
 
     /// The branch it belongs to.

@@ -18,7 +18,7 @@ use purlin_crdt::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cell::{Cell, Kind, Path, Wins, Written},
+    cell::{Cell, Kind, Path, StampedValue, Wins},
     kinds::check_path,
     replica::{ReplicaSet, StateError},
     slot::Slot,
@@ -113,7 +113,7 @@ fn items_of(cell: &Cell) -> Vec<Item> {
             Kind::Map => items.extend(
                 cell.fields().map(|(field, it)| Item::Field(field.clone(), it.value.clone())),
             ),
-            Kind::GrowCounter => items.push(Item::GrowCounter(cell.grown())),
+            Kind::GrowCounter => items.push(Item::GrowCounter(cell.grow_count())),
             Kind::ResettableCounter => items.push(Item::ResettableCounter(cell.since_reset())),
             Kind::EnableWins => items.push(Item::EnableWins),
             Kind::DisableWins => items.push(Item::DisableWins(cell.is_on(Wins::Disabling))),
@@ -167,7 +167,7 @@ impl Item {
         slot: Slot,
         at: HlcTimestamp,
     ) -> Result<Option<Update>, WriteError> {
-        let stamped = |value| Written { at, expires: None, value };
+        let stamped = |value| StampedValue { at, expires: None, value };
         macro_rules! mutate {
             ($part:ident, $mutator:expr) => {
                 store.mutate(slot, |parts| &mut parts.$part, $mutator)
@@ -176,7 +176,11 @@ impl Item {
         Ok(Some(match self {
             Self::Text(text) => return store.replace_text(&slot, &text),
             Self::Register(value, expires) => {
-                mutate!(register, |values, dot| assign(values, dot, Written { at, expires, value }))
+                mutate!(register, |values, dot| assign(
+                    values,
+                    dot,
+                    StampedValue { at, expires, value }
+                ))
             }
             Self::MultiValue(value) => mutate!(multi_value, |values, dot| {
                 let (written, none) = (DotFun::one(dot, value), Dots::default());

@@ -15,6 +15,10 @@ use purlin_core::WallTime;
 use purlin_ring::key_hash;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::{Asker, Because};
+
 /// The most rules a flag may have.
 pub const RULES_MAX: usize = 64;
 /// The most actors, groups or values one condition may list.
@@ -72,7 +76,7 @@ pub enum Rollout {
 /// The subject for which a flag is evaluated.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Asker {
+pub struct EvaluationContext {
     /// The actor, such as a user's id. Without an actor to hash, percentage rollouts evaluate to
     /// off.
     pub actor: Option<String>,
@@ -85,16 +89,16 @@ pub struct Asker {
 /// The result of evaluating a flag, with the reason for logging and debugging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evaluation {
-    /// Whether the feature is on for the asker.
+    /// Whether the feature is on for the context.
     pub on: bool,
     /// The reason for the result.
-    pub because: Because,
+    pub because: EvaluationReason,
 }
 
 /// The reason for an evaluation result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Because {
+pub enum EvaluationReason {
     /// There is no flag of that name.
     Unknown,
     /// The kill switch is on.
@@ -110,7 +114,7 @@ pub enum Because {
 #[non_exhaustive]
 pub enum FlagError {
     /// A list or text is too long.
-    #[error("flag field {field} has {len}, more than the limit {max}")]
+    #[error("flag field {field} has length {len}, more than the limit {max}")]
     TooLong {
         /// The field.
         field: &'static str,
@@ -120,12 +124,12 @@ pub enum FlagError {
         max: usize,
     },
     /// A percentage exceeds 100 %.
-    #[error("{0} basis points exceed limit {BASIS_POINTS}, which is everybody")]
+    #[error("{0} basis points exceed limit {BASIS_POINTS} (100 %)")]
     BasisPoints(u16),
     /// The name is empty, is too long, begins with `audit/`, or contains characters other than
     /// letters, digits, `-`, `_`, `.` and `/`.
     #[error(
-        "flag name {0:?} is not 1 to {TEXT_BYTES_MAX} letters, digits, `-`, `_`, `.` or `/`, and not under `audit/`"
+        "invalid flag name {0:?}: use 1 to {TEXT_BYTES_MAX} letters, digits, `-`, `_`, `.` or `/`, not starting with `audit/`"
     )]
     Name(String),
 }
@@ -170,59 +174,59 @@ impl Flag {
         Ok(())
     }
 
-    /// Whether the feature `name` is on for `asker` at `now`.
+    /// Whether the feature `name` is on for `context` at `now`.
     ///
-    /// The result depends only on the flag, the asker and the time. Costs one hash and one pass
+    /// The result depends only on the flag, the context and the time. Costs one hash and one pass
     /// over the rules.
     #[must_use]
-    pub fn evaluate(&self, name: &str, asker: &Asker, now: WallTime) -> Evaluation {
+    pub fn evaluate(&self, name: &str, context: &EvaluationContext, now: WallTime) -> Evaluation {
         if self.killed {
-            return Evaluation { on: false, because: Because::Killed };
+            return Evaluation { on: false, because: EvaluationReason::Killed };
         }
-        let rule = self.rules.iter().position(|rule| rule.is_about(asker, now));
+        let rule = self.rules.iter().position(|rule| rule.matches(context, now));
         let (rollout, because) = match rule {
-            Some(at) => (self.rules[at].then, Because::Rule(at)),
-            None => (self.otherwise, Because::Otherwise),
+            Some(at) => (self.rules[at].then, EvaluationReason::Rule(at)),
+            None => (self.otherwise, EvaluationReason::Otherwise),
         };
-        Evaluation { on: rollout.includes(name, asker), because }
+        Evaluation { on: rollout.includes(name, context), because }
     }
 }
 
 impl Rule {
-    fn is_about(&self, asker: &Asker, now: WallTime) -> bool {
+    fn matches(&self, context: &EvaluationContext, now: WallTime) -> bool {
         let in_time =
             self.from.is_none_or(|from| from <= now) && self.until.is_none_or(|until| now < until);
-        let everybody = self.actors.is_empty() && self.groups.is_empty();
-        let listed = asker.actor.as_ref().is_some_and(|actor| self.actors.contains(actor))
-            || !self.groups.is_disjoint(&asker.groups);
+        let matches_all = self.actors.is_empty() && self.groups.is_empty();
+        let listed = context.actor.as_ref().is_some_and(|actor| self.actors.contains(actor))
+            || !self.groups.is_disjoint(&context.groups);
         let fits = self.attributes.iter().all(|(name, values)| {
-            asker.attributes.get(name).is_some_and(|value| values.contains(value))
+            context.attributes.get(name).is_some_and(|value| values.contains(value))
         });
-        in_time && (everybody || listed) && fits
+        in_time && (matches_all || listed) && fits
     }
 }
 
 impl Rollout {
-    fn includes(self, flag: &str, asker: &Asker) -> bool {
+    fn includes(self, flag: &str, context: &EvaluationContext) -> bool {
         match self {
             Self::Off => false,
             Self::On => true,
             Self::BasisPoints(points) => {
-                asker.actor.as_ref().is_some_and(|actor| place(flag, actor) < points)
+                context.actor.as_ref().is_some_and(|actor| bucket(flag, actor) < points)
             }
         }
     }
 }
 
 /// Returns the rollout bucket of `actor` for `flag`, from 0 up to [`BASIS_POINTS`].
-fn place(flag: &str, actor: &str) -> u16 {
+fn bucket(flag: &str, actor: &str) -> u16 {
     let mut text = Vec::with_capacity(flag.len() + actor.len() + 1);
     text.extend_from_slice(flag.as_bytes());
     text.push(0);
     text.extend_from_slice(actor.as_bytes());
     // Scale the upper 32 bits to the range instead of taking a modulo, to spread actors evenly.
     let upper = key_hash(&text).0 >> 32;
-    u16::try_from((upper * u64::from(BASIS_POINTS)) >> 32).expect("below the number of points")
+    u16::try_from((upper * u64::from(BASIS_POINTS)) >> 32).expect("a bucket is below BASIS_POINTS")
 }
 
 #[cfg(test)]
@@ -231,8 +235,8 @@ mod tests {
 
     use super::*;
 
-    fn actor(name: &str) -> Asker {
-        Asker { actor: Some(name.to_owned()), ..Asker::default() }
+    fn actor(name: &str) -> EvaluationContext {
+        EvaluationContext { actor: Some(name.to_owned()), ..EvaluationContext::default() }
     }
 
     fn share(points: u16) -> Flag {
@@ -242,7 +246,7 @@ mod tests {
     const NOW: WallTime = WallTime::from_millis(1_000);
 
     #[test]
-    fn a_percentage_reaches_about_its_share_and_another_flag_other_actors() {
+    fn each_percentage_rollout_selects_an_independent_share_of_actors() {
         let on = |flag: &str| -> BTreeSet<u32> {
             (0..20_000)
                 .filter(|n| share(1_000).evaluate(flag, &actor(&n.to_string()), NOW).on)
@@ -255,16 +259,16 @@ mod tests {
     }
 
     #[test]
-    fn the_kill_switch_stands_above_every_rule() {
+    fn the_kill_switch_overrides_every_rule() {
         let rule = Rule { then: Rollout::On, ..Rule::default() };
         let flag =
             Flag { killed: true, rules: vec![rule], otherwise: Rollout::On, ..Flag::default() };
-        let answer = flag.evaluate("f", &actor("a"), NOW);
-        assert_eq!(answer, Evaluation { on: false, because: Because::Killed });
+        let evaluation = flag.evaluate("f", &actor("a"), NOW);
+        assert_eq!(evaluation, Evaluation { on: false, because: EvaluationReason::Killed });
     }
 
     #[test]
-    fn the_first_matching_rule_decides_and_a_schedule_ends() {
+    fn the_first_active_matching_rule_decides() {
         let staff = Rule {
             groups: BTreeSet::from(["staff".to_owned()]),
             until: Some(WallTime::from_millis(2_000)),
@@ -273,24 +277,25 @@ mod tests {
         };
         let flag =
             Flag { rules: vec![staff, Rule::default()], otherwise: Rollout::On, ..Flag::default() };
-        let asker = Asker { groups: BTreeSet::from(["staff".to_owned()]), ..actor("a") };
-        assert_eq!(flag.evaluate("f", &asker, NOW).because, Because::Rule(0));
-        assert!(flag.evaluate("f", &asker, NOW).on);
-        let later = flag.evaluate("f", &asker, WallTime::from_millis(2_000));
-        assert_eq!(later, Evaluation { on: false, because: Because::Rule(1) });
+        let context =
+            EvaluationContext { groups: BTreeSet::from(["staff".to_owned()]), ..actor("a") };
+        assert_eq!(flag.evaluate("f", &context, NOW).because, EvaluationReason::Rule(0));
+        assert!(flag.evaluate("f", &context, NOW).on);
+        let later = flag.evaluate("f", &context, WallTime::from_millis(2_000));
+        assert_eq!(later, Evaluation { on: false, because: EvaluationReason::Rule(1) });
     }
 
     #[test]
     fn without_an_actor_a_percentage_is_off() {
-        assert!(!share(BASIS_POINTS).evaluate("f", &Asker::default(), NOW).on);
+        assert!(!share(BASIS_POINTS).evaluate("f", &EvaluationContext::default(), NOW).on);
         assert!(share(BASIS_POINTS).evaluate("f", &actor("a"), NOW).on);
     }
 
     #[test]
-    fn bounds_are_named() {
+    fn errors_state_the_exceeded_limit() {
         assert_eq!(
             share(10_001).check("f").unwrap_err().to_string(),
-            "10001 basis points exceed limit 10000, which is everybody"
+            "10001 basis points exceed limit 10000 (100 %)"
         );
         assert!(matches!(Flag::default().check("a b"), Err(FlagError::Name(_))));
         let flag = Flag { rules: vec![Rule::default(); RULES_MAX + 1], ..Flag::default() };

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cell::Cell,
-    flag::{Asker, Because, Evaluation, Flag, FlagError},
+    flag::{Evaluation, EvaluationContext, EvaluationReason, Flag, FlagError},
     replica::{ReplicaSet, StateError},
 };
 
@@ -152,7 +152,7 @@ impl Flags {
             self.put_killed(name, flag.killed)?;
         }
         let version = self.set.put_field(name.to_owned(), DEFINITION, json(&flag))?;
-        self.note(name, FlagChange::Set(Box::new(flag)), reason)?;
+        self.append_audit(name, FlagChange::Set(Box::new(flag)), reason)?;
         Ok(version)
     }
 
@@ -165,7 +165,7 @@ impl Flags {
             return Err(FlagsError::Unknown(name.to_owned()));
         }
         self.put_killed(name, killed)?;
-        self.note(name, FlagChange::Killed(killed), reason)
+        self.append_audit(name, FlagChange::Killed(killed), reason)
     }
 
     fn put_killed(&self, name: &str, killed: bool) -> Result<(), FlagsError> {
@@ -181,7 +181,7 @@ impl Flags {
     pub fn remove(&self, name: &str, reason: &Reason) -> Result<bool, FlagsError> {
         let removed = self.set.remove(name.to_owned())?;
         if removed {
-            self.note(name, FlagChange::Removed, reason)?;
+            self.append_audit(name, FlagChange::Removed, reason)?;
         }
         Ok(removed)
     }
@@ -218,12 +218,12 @@ impl Flags {
         found
     }
 
-    /// Whether the feature `name` is on for `asker`, and why. An unknown flag is off.
+    /// Whether the feature `name` is on for `context`, and why. An unknown flag is off.
     #[must_use]
-    pub fn evaluate(&self, name: &str, asker: &Asker) -> Evaluation {
+    pub fn evaluate(&self, name: &str, context: &EvaluationContext) -> Evaluation {
         match self.get(name) {
-            Some(found) => found.flag.evaluate(name, asker, self.clock.wall()),
-            None => Evaluation { on: false, because: Because::Unknown },
+            Some(found) => found.flag.evaluate(name, context, self.clock.wall()),
+            None => Evaluation { on: false, because: EvaluationReason::Unknown },
         }
     }
 
@@ -237,13 +237,18 @@ impl Flags {
         entries
     }
 
-    fn note(&self, name: &str, change: FlagChange, reason: &Reason) -> Result<(), FlagsError> {
+    fn append_audit(
+        &self,
+        name: &str,
+        change: FlagChange,
+        reason: &Reason,
+    ) -> Result<(), FlagsError> {
         let key = Bytes::from(audit_key(name));
         let at = self.set.now()?;
         let entry = AuditEntry {
             at: at.millis(),
-            who: cut(&reason.who),
-            why: cut(&reason.why),
+            who: truncate(&reason.who),
+            why: truncate(&reason.why),
             node: self.node.clone(),
             change,
         };
@@ -263,7 +268,7 @@ fn audit_key(name: &str) -> Vec<u8> {
     [AUDIT, name.as_bytes()].concat()
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(crate::flag::TEXT_BYTES_MAX).collect()
 }
 

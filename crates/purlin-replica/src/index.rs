@@ -47,7 +47,7 @@ impl<V> Index<V> {
     /// Calls `read` on the value under `key`. Keep `read` short: while it runs, no replaced value
     /// of any index is dropped.
     pub fn read<T>(&self, key: &[u8], read: impl FnOnce(&V) -> T) -> Option<T> {
-        self.values.pin().get(&Sought(key)).map(read)
+        self.values.pin().get(&KeyRef(key)).map(read)
     }
 
     /// Inserts `value` under `key`. Returns `true` if the key is new.
@@ -57,7 +57,7 @@ impl<V> Index<V> {
 
     /// Removes `key`. Returns `true` if it was present.
     pub fn remove(&self, key: &[u8]) -> bool {
-        self.values.pin().remove(&Sought(key)).is_some()
+        self.values.pin().remove(&KeyRef(key)).is_some()
     }
 }
 
@@ -101,21 +101,21 @@ impl Eq for Key {}
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        Sought(self.bytes()).hash(state);
+        KeyRef(self.bytes()).hash(state);
     }
 }
 
 /// A borrowed key for lookups.
-struct Sought<'a>(&'a [u8]);
+struct KeyRef<'a>(&'a [u8]);
 
-impl Hash for Sought<'_> {
+impl Hash for KeyRef<'_> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // Omit the length prefix, which matters only when several values are hashed together.
         state.write(self.0);
     }
 }
 
-impl Equivalent<Key> for Sought<'_> {
+impl Equivalent<Key> for KeyRef<'_> {
     fn equivalent(&self, key: &Key) -> bool {
         *self.0 == *key.bytes()
     }
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_map() {
+    fn an_index_behaves_like_a_map() {
         let (index, mut model, mut rng) = (Index::default(), BTreeMap::new(), Rng::from_seed(1));
         for n in 0..50_000 {
             let key = format!("k{}", rng.below(5_000));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_all_lengths_are_told_apart() {
+    fn keys_of_different_lengths_are_distinct() {
         let index = Index::default();
         let key = |length: usize| -> Arc<[u8]> { vec![0; length].into() };
         assert!((0..100).all(|length| index.insert(key(length), length)));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_beside_a_writer_finds_every_key_that_is_only_ever_replaced() {
+    fn a_concurrent_reader_never_misses_a_key_that_is_being_replaced() {
         let (index, done) = (Index::default(), AtomicBool::new(false));
         let key = |n: u64| -> Arc<[u8]> { n.to_be_bytes().into() };
         assert!((0..100).all(|n| index.insert(key(n), 0_u64)));
@@ -179,7 +179,8 @@ mod tests {
             let mut last = [0; 100];
             while !done.load(Ordering::Acquire) {
                 for (n, last) in (0..).zip(&mut last) {
-                    let found = index.read(&key(n), |value| *value).expect("it is never removed");
+                    let found =
+                        index.read(&key(n), |value| *value).expect("the key is never removed");
                     assert!(found >= *last, "{n}: {found} after {last}");
                     *last = found;
                 }

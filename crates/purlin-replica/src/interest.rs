@@ -63,22 +63,22 @@ impl Interest {
         if let Some(long) = prefixes.iter().find(|prefix| prefix.len() > KEY_BYTES_MAX) {
             return Err(InterestError::TooLong(long.len()));
         }
-        let interest = Self::formed(prefixes);
+        let interest = Self::canonical(prefixes);
         match interest.0.len() {
             many if many > PREFIXES_MAX => Err(InterestError::TooMany(many)),
             _ => Ok(interest),
         }
     }
 
-    fn formed(mut prefixes: Vec<Bytes>) -> Self {
+    fn canonical(mut prefixes: Vec<Bytes>) -> Self {
         prefixes.sort_unstable();
-        let mut formed: Vec<Bytes> = Vec::with_capacity(prefixes.len());
+        let mut canonical: Vec<Bytes> = Vec::with_capacity(prefixes.len());
         for prefix in prefixes {
-            if !formed.last().is_some_and(|last| prefix.starts_with(last)) {
-                formed.push(prefix);
+            if !canonical.last().is_some_and(|last| prefix.starts_with(last)) {
+                canonical.push(prefix);
             }
         }
-        Self(formed)
+        Self(canonical)
     }
 
     /// Its prefixes, in order.
@@ -121,13 +121,13 @@ impl Interest {
     pub fn intersection(&self, other: &Self) -> Self {
         let ours = self.0.iter().filter(|prefix| other.covers(prefix));
         let theirs = other.0.iter().filter(|prefix| self.covers(prefix));
-        Self::formed(ours.chain(theirs).cloned().collect())
+        Self::canonical(ours.chain(theirs).cloned().collect())
     }
 
     /// Returns the keys that either interest covers.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
-        Self::formed(self.0.iter().chain(&other.0).cloned().collect())
+        Self::canonical(self.0.iter().chain(&other.0).cloned().collect())
     }
 }
 
@@ -144,7 +144,7 @@ impl fmt::Display for Interest {
             (_, true) => f.write_str("no key"),
             (false, false) => {
                 let prefixes = self.0.iter().map(|prefix| String::from_utf8_lossy(prefix));
-                write!(f, "keys from {}", prefixes.collect::<Vec<_>>().join(", "))
+                write!(f, "keys starting with {}", prefixes.collect::<Vec<_>>().join(", "))
             }
         }
     }
@@ -156,7 +156,7 @@ impl<'de> Deserialize<'de> for Interest {
         let given = Vec::<Bytes>::deserialize(input)?;
         match Self::prefixes(given.clone()) {
             Ok(interest) if interest.0 == given => Ok(interest),
-            Ok(_) => Err(serde::de::Error::custom("prefixes out of order, or one within another")),
+            Ok(_) => Err(serde::de::Error::custom("unsorted or overlapping prefixes")),
             Err(error) => Err(serde::de::Error::custom(error)),
         }
     }
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_named() {
+    fn errors_state_the_exceeded_limit() {
         let many = (0..=PREFIXES_MAX).map(|n| format!("{n:05}"));
         assert_eq!(
             Interest::prefixes(many).unwrap_err().to_string(),
@@ -186,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_set_of_its_keys(a in interest(), b in interest(), key in "[ab]{1,5}") {
+        fn an_interest_behaves_like_a_set_of_keys(a in interest(), b in interest(), key in "[ab]{1,5}") {
             let in_a = a.iter().any(|prefix| key.as_bytes().starts_with(prefix));
             let in_b = b.iter().any(|prefix| key.as_bytes().starts_with(prefix));
             let key = key.as_bytes();

@@ -11,11 +11,11 @@ use purlin_core::hlc::NodeTag;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    context::{CausalHistory, ScopedContexts},
     digest::Leaf,
     interest::Interest,
-    knowledge::{Claims, Knowledge},
     store::{Entries, Store, Update, cell_weight},
-    sync::KnownLives,
+    sync::KnownIncarnations,
     wire::Piece,
 };
 
@@ -53,12 +53,12 @@ pub enum Record {
         /// The keys that both replicas keep. The piece applies only to these keys.
         keys: Interest,
         /// The other replica's causal contexts.
-        theirs: Claims,
+        theirs: ScopedContexts,
     },
     /// Another replica's causal contexts, merged after all pieces of its state have arrived.
-    Absorb(Claims, Option<NodeTag>),
+    Absorb(ScopedContexts, Option<NodeTag>),
     /// The exact causal context at this position in the log.
-    Known(Knowledge),
+    Known(CausalHistory),
     /// A snapshot part: all entries in a range of leaves at this position in the log.
     Part(Part),
     /// More keys are kept from here on.
@@ -66,13 +66,13 @@ pub enum Record {
     /// Only these keys are kept from here on.
     Narrowed(Interest),
     /// The known incarnations at this position in the log.
-    Lives(KnownLives),
+    Lives(KnownIncarnations),
     /// An ended incarnation was pruned: its writes are causally stable and none is still stored.
     Pruned(NodeTag),
     /// Starts a snapshot with the exact causal context at this position in the log. The context
     /// applies only once the snapshot is complete. Earlier appends may have failed, and a dot that
     /// is in the context but not in the store counts as removed.
-    Rewriting(Knowledge),
+    Rewriting(CausalHistory),
 }
 
 /// How many kinds of records this release knows.
@@ -142,14 +142,14 @@ impl Record {
             Some((OLDEST..=VERSION, rest)) => postcard::from_bytes(rest)
                 .map_err(|error| RecordError::Undecodable(error.to_string())),
             Some((&version, _)) => Err(RecordError::Version(version)),
-            None => Err(RecordError::Undecodable("it is empty".to_owned())),
+            None => Err(RecordError::Undecodable("the record is empty".to_owned())),
         }
     }
 }
 
 impl Store {
     /// Replays `record`.
-    pub(crate) fn redo(&mut self, record: &Record) {
+    pub(crate) fn replay(&mut self, record: &Record) {
         match record {
             Record::Update(update) => drop(self.join(update)),
             Record::Piece { piece, keys, theirs } => {
@@ -157,14 +157,14 @@ impl Store {
                 drop(self.join_piece(keys, &from, to.as_ref(), &piece.entries, theirs));
             }
             Record::Absorb(theirs, author) => self.absorb(theirs, *author),
-            Record::Known(known) => self.set_known(known.clone()),
+            Record::Known(known) => self.set_history(known.clone()),
             Record::Part(part) => self.restore(part.from, part.to, &part.entries),
             Record::Widened(keys) => {
-                self.known_mut().widen(keys.clone());
+                self.history_mut().widen(keys.clone());
             }
             Record::Narrowed(keys) => drop(self.narrow(keys)),
-            Record::Pruned(life) => {
-                self.known_mut().prune(*life);
+            Record::Pruned(incarnation) => {
+                self.history_mut().prune(*incarnation);
             }
             // These records do not change the store. `Sync::recover` handles them.
             Record::Lives(_) | Record::Rewriting(_) => {}
@@ -200,12 +200,12 @@ mod tests {
 
     use super::*;
     use crate::{
-        cell::{Cell, Written},
+        cell::{Cell, StampedValue},
         slot::Slot,
     };
 
     #[derive(Debug, Clone)]
-    enum Act {
+    enum Action {
         Put(u8),
         Remove(u8),
         /// The other replica writes a key.
@@ -218,14 +218,14 @@ mod tests {
         Forget(u8),
     }
 
-    fn acts() -> impl Strategy<Value = Vec<Act>> {
+    fn actions() -> impl Strategy<Value = Vec<Action>> {
         let act = prop_oneof![
-            4 => (0..20_u8).prop_map(Act::Put),
-            2 => (0..20_u8).prop_map(Act::Remove),
-            3 => (0..20_u8).prop_map(Act::Theirs),
-            1 => Just(Act::Pull),
-            4 => Just(Act::Compact),
-            2 => any::<u8>().prop_map(Act::Forget),
+            4 => (0..20_u8).prop_map(Action::Put),
+            2 => (0..20_u8).prop_map(Action::Remove),
+            3 => (0..20_u8).prop_map(Action::Theirs),
+            1 => Just(Action::Pull),
+            4 => Just(Action::Compact),
+            2 => any::<u8>().prop_map(Action::Forget),
         ];
         prop::collection::vec(act, 0..80)
     }
@@ -260,20 +260,22 @@ mod tests {
             }
         }
 
-        fn written(&self) -> Written {
+        fn written(&self) -> StampedValue {
             let at = self.clock.now(WallTime::from_millis(1)).unwrap();
-            Written { at, expires: None, value: vec![7].into() }
+            StampedValue { at, expires: None, value: vec![7].into() }
         }
 
-        fn act(&mut self, act: &Act) {
+        fn act(&mut self, act: &Action) {
             match act {
-                Act::Put(n) => {
+                Action::Put(n) => {
                     let written = self.written();
                     let update = self.here.put(slot(*n), written).unwrap();
                     self.log.push(Record::Update(update));
                 }
-                Act::Remove(n) => self.log.extend(self.here.remove(&slot(*n)).map(Record::Update)),
-                Act::Theirs(n) => {
+                Action::Remove(n) => {
+                    self.log.extend(self.here.remove(&slot(*n)).map(Record::Update))
+                }
+                Action::Theirs(n) => {
                     let written = self.written();
                     let update = self.there.put(slot(*n), written).unwrap();
                     // Writes to even keys are delivered immediately. The rest wait for a pull.
@@ -282,8 +284,8 @@ mod tests {
                         self.log.push(Record::Update(update));
                     }
                 }
-                Act::Pull => {
-                    let theirs = self.there.known().claims().clone();
+                Action::Pull => {
+                    let theirs = self.there.history().contexts().clone();
                     let all = Interest::all();
                     for (slot, cell) in self.there.iter() {
                         let (leaf, from) = (Leaf::of(slot), Some(slot.clone()));
@@ -297,12 +299,12 @@ mod tests {
                     self.here.absorb(&theirs, None);
                     self.log.push(Record::Absorb(theirs, None));
                 }
-                Act::Compact => {
+                Action::Compact => {
                     let (from, leaf) = match self.writing.take() {
                         Some(writing) => writing,
                         None => {
                             let from = self.log.len();
-                            self.log.push(Record::Known(self.here.known().clone()));
+                            self.log.push(Record::Known(self.here.history().clone()));
                             (from, Leaf(0))
                         }
                     };
@@ -315,7 +317,7 @@ mod tests {
                     }
                 }
                 // Segment boundaries are arbitrary, so some records before the snapshot may remain.
-                Act::Forget(some) => {
+                Action::Forget(some) => {
                     let may = self.complete.saturating_sub(self.forgotten);
                     self.forgotten += may * usize::from(*some) / 255;
                 }
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_another_release_is_named_and_not_guessed_at() {
+    fn an_unsupported_record_is_refused_with_its_version() {
         let bytes = Record::Pruned(NodeTag(1)).encode();
         let with = |at: usize, value: u8| {
             let mut bytes = bytes.clone();
@@ -340,19 +342,19 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_left_of_the_log_makes_the_same_state_again(acts in acts()) {
+        fn replaying_a_compacted_log_restores_the_state(actions in actions()) {
             let mut world = World::new();
-            acts.iter().for_each(|act| world.act(act));
+            actions.iter().for_each(|act| world.act(act));
             let mut again = Store::new(NodeTag(0));
             for record in &world.log[world.forgotten..] {
                 let record = Record::decode(&record.encode()).unwrap();
-                again.redo(&record);
+                again.replay(&record);
             }
             let entries = |store: &Store| -> Vec<(Slot, Cell)> {
                 store.iter().map(|(slot, cell)| (slot.clone(), cell.clone())).collect()
             };
             prop_assert_eq!(entries(&again), entries(&world.here));
-            prop_assert_eq!(again.known(), world.here.known());
+            prop_assert_eq!(again.history(), world.here.history());
             let all = Interest::all();
             prop_assert_eq!(again.digests(&all).root(), world.here.digests(&all).root());
         }

@@ -14,7 +14,7 @@ use purlin_crdt::{
 };
 
 use crate::{
-    cell::{Cell, Kind, Parts, Path, Wins, Written},
+    cell::{Cell, Kind, Parts, Path, StampedValue, Wins},
     replica::{ReplicaSet, StateError},
     slot::{KEY_BYTES_MAX, Slot},
     store::{PATH_KEYS_MAX, Store, Update, VALUE_BYTES_MAX, WriteError},
@@ -30,7 +30,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn grow(&mut self, slot: Slot, by: u64) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::GrowCounter, 0)?;
+        self.check_writable(&slot, Kind::GrowCounter, 0)?;
         let me = self.me();
         let count =
             self.parts(&slot).map_or(0, |parts| counter::own_count(&parts.grow_counter, &me));
@@ -50,7 +50,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn add_resettable(&mut self, slot: Slot, by: i64) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::ResettableCounter, 0)?;
+        self.check_writable(&slot, Kind::ResettableCounter, 0)?;
         let empty = Accounts::default();
         let accounts = self.parts(&slot).map_or(&empty, |parts| &parts.resettable_counter);
         let addition = Addition::new(accounts, &self.me(), by).map_err(|sum| overflow(sum, by))?;
@@ -67,7 +67,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`].
     pub fn reset(&mut self, slot: Slot) -> Result<Option<Update>, WriteError> {
-        self.writable(&slot, Kind::ResettableCounter, 0)?;
+        self.check_writable(&slot, Kind::ResettableCounter, 0)?;
         if self.parts(&slot).is_none() {
             return Ok(None);
         }
@@ -86,7 +86,7 @@ impl Store {
         wins: Wins,
         on: bool,
     ) -> Result<Option<Update>, WriteError> {
-        self.writable(&slot, wins.kind(), 0)?;
+        self.check_writable(&slot, wins.kind(), 0)?;
         let switch = |switch: &mut _, dot| mutator::switch(switch, dot, on);
         Ok(Some(match wins {
             Wins::Enabling if !on => return self.remove_kind(&slot, Kind::EnableWins),
@@ -105,7 +105,7 @@ impl Store {
         &mut self,
         slot: Slot,
         path: Path,
-        written: Written,
+        written: StampedValue,
     ) -> Result<Update, WriteError> {
         check_path(&path)?;
         let held = self.get(&slot).map_or(0, Cell::bytes);
@@ -120,7 +120,7 @@ impl Store {
             }
             bytes -= Cell::of(Parts { nested_map, ..Parts::default() }).bytes();
         }
-        self.writable(&slot, Kind::NestedMap, bytes)?;
+        self.check_writable(&slot, Kind::NestedMap, bytes)?;
         Ok(self.mutate(
             slot,
             |parts| &mut parts.nested_map,
@@ -135,13 +135,13 @@ impl Store {
     /// [`WriteError::WrongKind`], [`WriteError::Path`].
     pub fn remove_at(&mut self, slot: &Slot, path: &Path) -> Result<Option<Update>, WriteError> {
         check_path(path)?;
-        self.writable(slot, Kind::NestedMap, 0)?;
+        self.check_writable(slot, Kind::NestedMap, 0)?;
         let Some(parts) = self.get(slot).and_then(Cell::parts) else { return Ok(None) };
         let nested_map = nested::subtree(&parts.nested_map, path);
         if nested_map.is_empty() {
             return Ok(None);
         }
-        Ok(Some(self.withdraw(slot, Cell::of(Parts { nested_map, ..Parts::default() }))))
+        Ok(Some(self.remove_observed(slot, Cell::of(Parts { nested_map, ..Parts::default() }))))
     }
 
     /// Replaces the characters in `range` with `text`. Returns `None` if nothing changes.
@@ -154,10 +154,10 @@ impl Store {
         range: Range<usize>,
         text: &str,
     ) -> Result<Option<Update>, WriteError> {
-        self.writable(slot, Kind::Text, 0)?;
+        self.check_writable(slot, Kind::Text, 0)?;
         let me = self.me();
-        let nothing = TextStore::default();
-        let present = self.get(slot).and_then(Cell::text).unwrap_or(&nothing);
+        let empty = TextStore::default();
+        let present = self.get(slot).and_then(Cell::text).unwrap_or(&empty);
         // Insert after the deleted characters, where the insertion may extend an existing run.
         let insertion = present.replacement(&me, range.clone(), text)?;
         let mut done = None;
@@ -168,7 +168,7 @@ impl Store {
             }));
         }
         if !range.is_empty() {
-            let deleted = self.withdraw_in_place(slot, |present| {
+            let deleted = self.remove_in_place(slot, |present| {
                 present.edit(|it| it.text.delete(range)).expect("the range was checked above")
             });
             match &mut done {
@@ -240,7 +240,7 @@ impl ReplicaSet {
     pub fn grow(&self, key: impl Into<Bytes>, by: u64) -> Result<u128, StateError> {
         let key = key.into();
         self.write(key.clone(), |store, slot| store.grow(slot, by).map(Some))?;
-        Ok(self.get(&key).map_or(0, |cell| cell.grown()))
+        Ok(self.get(&key).map_or(0, |cell| cell.grow_count()))
     }
 
     /// Adds to a resettable counter and returns its value on this replica.

@@ -41,7 +41,7 @@ pub(crate) struct Leaves {
 }
 
 /// Returns the block index of a leaf's list and its index within the block.
-fn place(leaf: Leaf) -> (usize, usize) {
+fn locate(leaf: Leaf) -> (usize, usize) {
     (usize::from(leaf.0) / BLOCK, usize::from(leaf.0) % BLOCK)
 }
 
@@ -50,7 +50,7 @@ fn list_of<'a>(blocks: &'a mut Vec<Option<Block>>, slot: &Slot) -> &'a mut List 
     if blocks.is_empty() {
         blocks.resize_with(BLOCKS, || None);
     }
-    let (block, at) = place(Leaf::of(slot));
+    let (block, at) = locate(Leaf::of(slot));
     let block = blocks[block].get_or_insert_with(|| Box::new([List::EMPTY; BLOCK]));
     &mut block[at]
 }
@@ -77,7 +77,7 @@ impl Digests for Leaves {
     }
 
     fn leaves(&self, branch: u8) -> Option<[u64; FANOUT]> {
-        let (first, _) = place(Leaf::at(branch, 0));
+        let (first, _) = locate(Leaf::at(branch, 0));
         let blocks = self.blocks.get(first..first + FANOUT / BLOCK)?;
         // Most branches of a small replica have no allocated block.
         blocks.iter().find_map(Option::as_ref)?;
@@ -108,12 +108,12 @@ impl Leaves {
     /// Returns the stored slot for `key`, if the key has an entry.
     pub(crate) fn slot(&self, hash: u64, key: &[u8]) -> Option<&Slot> {
         let list = self.list(Leaf::of_hash(hash))?;
-        let found = list.entries.binary_search_by(|(held, _)| held.is_where(hash, key));
+        let found = list.entries.binary_search_by(|(held, _)| held.cmp_to(hash, key));
         found.ok().map(|at| &list.entries[at].0)
     }
 
     fn list(&self, leaf: Leaf) -> Option<&List> {
-        let (block, at) = place(leaf);
+        let (block, at) = locate(leaf);
         Some(&self.blocks.get(block)?.as_ref()?[at])
     }
 
@@ -143,7 +143,7 @@ impl Leaves {
 
     /// Drops `slot` locally, without producing a delta for other replicas.
     pub(crate) fn forget(&mut self, slot: &Slot) {
-        let (block, at) = place(Leaf::of(slot));
+        let (block, at) = locate(Leaf::of(slot));
         let Some(Some(block)) = self.blocks.get_mut(block) else { return };
         let list = &mut block[at];
         if let Ok(at) = list.find(slot) {
@@ -199,7 +199,7 @@ mod tests {
     use purlin_core::{Dot, Hlc, Incarnation, NodeId, NodeName, Rng, WallTime, hlc::NodeTag};
 
     use super::*;
-    use crate::cell::Written;
+    use crate::cell::StampedValue;
 
     #[test]
     fn branch_hashes_equal_those_of_a_digest_tree() {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_map_in_slot_order() {
+    fn leaves_behave_like_a_map_in_slot_order() {
         let node = NodeId::new(NodeName::parse("a").unwrap(), Incarnation(1));
         let at = Hlc::new(&node).now(WallTime::from_millis(1)).unwrap();
         let (mut leaves, mut model) = (Leaves::default(), BTreeMap::new());
@@ -226,7 +226,7 @@ mod tests {
                 model.remove(&slot);
             } else {
                 let dot = Dot { node: NodeTag(1), counter };
-                let written = Written { at, expires: None, value: counter.to_string().into() };
+                let written = StampedValue { at, expires: None, value: counter.to_string().into() };
                 let cell = Cell::one(dot, written);
                 leaves.set(&slot, cell.clone());
                 model.insert(slot, cell);

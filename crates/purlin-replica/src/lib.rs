@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //! - [`slot`], [`cell`]: keys, and the value of one key
-//! - [`interest`], [`knowledge`]: the keys that a replica stores, and their causal contexts
+//! - [`interest`], [`context`]: the keys that a replica stores, and their causal contexts
 //! - [`store`]: one replica's state, which produces and joins deltas
 //! - [`log`], [`digest`], [`wire`], [`sync`]: the replication protocol, without I/O
 //! - [`journal`]: the records that a durable replica persists
@@ -19,6 +19,8 @@
 
 pub mod cell;
 pub mod collection;
+pub mod context;
+mod deprecated;
 pub mod digest;
 mod expiry;
 mod export;
@@ -29,7 +31,6 @@ pub mod index;
 pub mod interest;
 pub mod journal;
 mod kinds;
-pub mod knowledge;
 mod leaves;
 pub mod log;
 mod pack;
@@ -41,10 +42,10 @@ mod view;
 mod watch_stream;
 pub mod wire;
 
-pub use cell::{Cell, Kind, Path, UnknownKind, Wins, Written};
+pub use cell::{Cell, Kind, Path, StampedValue, UnknownKind, Wins};
 pub use collection::{Map, NamedState, Set};
 pub use export::ExportedEntry;
-pub use flag::{Asker, Evaluation, Flag, FlagError, Rollout, Rule};
+pub use flag::{Evaluation, EvaluationContext, EvaluationReason, Flag, FlagError, Rollout, Rule};
 pub use flags::{Flags, FlagsError, Reason};
 pub use interest::{Interest, InterestError};
 pub use journal::JournalConfig;
@@ -55,3 +56,10 @@ pub use slot::{KEY_BYTES_MAX, KeyError};
 pub use store::{PATH_KEYS_MAX, VALUE_BYTES_MAX, WriteError};
 pub use sync::{Counters, Lag, SyncConfig};
 pub use watch_stream::{Lagged, WatchStream};
+
+#[doc(hidden)]
+pub use context as knowledge;
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use deprecated::{Asker, Written};

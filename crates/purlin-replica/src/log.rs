@@ -88,7 +88,7 @@ impl Log {
             return Next::Nothing;
         }
         let Some(skip) = seq.checked_sub(self.before) else { return Next::TooOld };
-        let skip = usize::try_from(skip).expect("less than the number of entries");
+        let skip = usize::try_from(skip).expect("the offset is below the number of entries");
         let (mut upto, mut bytes) = (seq, 0);
         let mut update: Option<Update> = None;
         for entry in self.entries.iter().skip(skip) {

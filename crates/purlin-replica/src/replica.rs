@@ -37,9 +37,9 @@ pub use self::{
     watchers::{Change, Origin},
 };
 use self::{
-    network::{Ear, follow_members, follow_peers},
-    persistence::{Flushed, Flushing, keep_small, note_fates},
-    recovery::Opened,
+    network::{ReplicaService, follow_members, follow_peers},
+    persistence::{FlushProgress, PendingAppend, run_compactions, track_appends},
+    recovery::Recovered,
     watchers::{ChangedKey, Channels},
 };
 use crate::{
@@ -48,7 +48,7 @@ use crate::{
     journal::JournalConfig,
     slot::Slot,
     store::Changed,
-    sync::{ContextSize, Counters, Input, Lag, Membership, Output, StillCatchingUp, Sync},
+    sync::{ContextSize, Counters, Input, InterestBacklogFull, Lag, Membership, Output, Sync},
     view::View,
     wire::Versions,
 };
@@ -113,7 +113,7 @@ struct Inner {
     wake: Notify,
     /// The timer task's next wake-up time, in nanoseconds on `clock`.
     sleeps_until: AtomicU64,
-    shown: AtomicU64,
+    published: AtomicU64,
     unsent: AtomicU64,
     unpersisted: AtomicU64,
     /// The node names of the incarnations recovered from the log at startup.
@@ -121,23 +121,23 @@ struct Inner {
     log: Option<Log>,
     journal: JournalConfig,
     /// The bytes appended since the last snapshot.
-    unwritten_bytes: AtomicUsize,
+    appended_bytes: AtomicUsize,
     /// The size of the last snapshot in bytes.
-    whole_bytes: AtomicUsize,
+    snapshot_bytes: AtomicUsize,
     /// Records handed to the log so far.
     recorded: AtomicU64,
     /// The number of failed appends that a snapshot covers, or `GAP` while one is not covered.
     refusals: AtomicU64,
-    flushing: mpsc::UnboundedSender<Flushing>,
-    flushed: watch::Sender<Flushed>,
+    pending_appends: mpsc::UnboundedSender<PendingAppend>,
+    flushed: watch::Sender<FlushProgress>,
     compact: Notify,
     /// The shutdown state. Changed only under the writer's lock.
-    ending: Ending,
+    shutdown: Shutdown,
 }
 
 /// The shutdown state of a set.
 #[derive(Debug, Default)]
-struct Ending {
+struct Shutdown {
     /// The node is leaving, so writes on behalf of users are not allowed.
     is_leaving: AtomicBool,
     /// Every write is refused.
@@ -185,16 +185,16 @@ impl ReplicaSet {
         let clock = Arc::clone(transport.clock());
         config.sync.durable = config.dir.is_some();
         let sync = Sync::new(config.sync, transport.node(), clock.now(), rng);
-        let opened = Opened::open(&config, journal, sync)?;
-        let Opened { mut sync, view, log, log_size, mut begun } = opened;
-        let earlier_writers = sync.known_lives().named(&transport.node().name);
-        let asked = sync.set_interest(clock.now(), config.interest.clone(), &mut begun);
-        if let Err(error) = asked {
+        let opened = Recovered::open(&config, journal, sync)?;
+        let Recovered { mut sync, view, log, log_size, mut begun } = opened;
+        let earlier_writers = sync.known_incarnations().named(&transport.node().name);
+        let requested = sync.set_interest(clock.now(), config.interest.clone(), &mut begun);
+        if let Err(error) = requested {
             // The previous interest stays in effect. The status report shows the difference.
-            tracing::error!(set = config.name, interest = %config.interest, %error, "as before");
+            tracing::error!(set = config.name, interest = %config.interest, %error, "keeping the previous interest");
         }
         // Bounded in practice, because the log limits the bytes queued for the disk.
-        let (flushing, fates) = mpsc::unbounded_channel();
+        let (pending_appends, appends) = mpsc::unbounded_channel();
         let inner = Arc::new(Inner {
             transport: transport.clone(),
             clock,
@@ -204,33 +204,33 @@ impl ReplicaSet {
             log,
             journal,
             // Count the recovered bytes, so that a node that restarts often still compacts.
-            unwritten_bytes: AtomicUsize::new(log_size.unwritten),
-            whole_bytes: AtomicUsize::new(log_size.whole),
+            appended_bytes: AtomicUsize::new(log_size.appended),
+            snapshot_bytes: AtomicUsize::new(log_size.snapshot),
             recorded: AtomicU64::new(0),
             refusals: AtomicU64::new(0),
-            flushing,
-            flushed: watch::Sender::new(Flushed::default()),
+            pending_appends,
+            flushed: watch::Sender::new(FlushProgress::default()),
             compact: Notify::new(),
-            ending: Ending::default(),
+            shutdown: Shutdown::default(),
             changes: Channels::default(),
             changed_keys: Channels::default(),
             closed: watch::Sender::new(false),
             wake: Notify::new(),
             sleeps_until: AtomicU64::new(0),
-            shown: AtomicU64::new(0),
+            published: AtomicU64::new(0),
             unsent: AtomicU64::new(0),
             unpersisted: AtomicU64::new(0),
             earlier_writers,
             config,
         });
-        inner.carry_out(&inner.sync.lock(), begun);
+        inner.apply_outputs(&inner.sync.lock(), begun);
         let events = transport.events();
-        transport.register(inner.config.service, Arc::new(Ear(Arc::downgrade(&inner))));
+        transport.register(inner.config.service, Arc::new(ReplicaService(Arc::downgrade(&inner))));
         tokio::spawn(follow_peers(Arc::downgrade(&inner), events));
-        tokio::spawn(keep_time(Arc::downgrade(&inner)));
+        tokio::spawn(run_timer(Arc::downgrade(&inner)));
         if inner.log.is_some() {
-            tokio::spawn(note_fates(Arc::downgrade(&inner), fates));
-            tokio::spawn(keep_small(Arc::downgrade(&inner)));
+            tokio::spawn(track_appends(Arc::downgrade(&inner), appends));
+            tokio::spawn(run_compactions(Arc::downgrade(&inner)));
         }
         Ok(Self { inner })
     }
@@ -306,14 +306,14 @@ impl ReplicaSet {
     /// still wants them is known to have them all, and are then dropped on this node only.
     ///
     /// # Errors
-    /// [`StillCatchingUp`] if too many earlier additions of keys are still being fetched. Nothing
+    /// [`InterestBacklogFull`] if too many earlier additions of keys are still being fetched. Nothing
     /// was changed.
-    pub fn set_interest(&self, interest: Interest) -> Result<(), StillCatchingUp> {
+    pub fn set_interest(&self, interest: Interest) -> Result<(), InterestBacklogFull> {
         let mut out = Vec::new();
         let mut sync = self.inner.sync.lock();
         let done = sync.set_interest(self.inner.clock.now(), interest, &mut out);
-        self.inner.carry_out(&sync, out);
-        self.inner.wake_in_time(&sync);
+        self.inner.apply_outputs(&sync, out);
+        self.inner.reschedule_timer(&sync);
         done
     }
 
@@ -338,13 +338,13 @@ impl ReplicaSet {
     }
 
     /// Returns a timestamp later than everything read or written here so far, and later than
-    /// `heard`, a timestamp received from another node outside this set. Subsequent local writes
+    /// `remote`, a timestamp received from another node outside this set. Subsequent local writes
     /// are ordered after it.
     ///
     /// # Errors
-    /// [`StateError::Clock`] if the clock cannot issue a timestamp or rejects `heard`.
-    pub fn now_after(&self, heard: HlcTimestamp) -> Result<HlcTimestamp, StateError> {
-        Ok(self.inner.hlc.observe(heard, self.inner.clock.wall())?)
+    /// [`StateError::Clock`] if the clock cannot issue a timestamp or rejects `remote`.
+    pub fn now_after(&self, remote: HlcTimestamp) -> Result<HlcTimestamp, StateError> {
+        Ok(self.inner.hlc.observe(remote, self.inner.clock.wall())?)
     }
 
     /// Returns the number of writes that this incarnation has made. [`ReplicaSet::seen`] returns
@@ -355,17 +355,17 @@ impl ReplicaSet {
     }
 
     /// Returns the counter up to which this replica has observed all writes of the incarnation
-    /// `life`, by any route. Those writes have been published to readers and watchers.
+    /// `incarnation`, by any route. Those writes have been published to readers and watchers.
     #[must_use]
-    pub fn seen(&self, life: NodeTag) -> u64 {
+    pub fn seen(&self, incarnation: NodeTag) -> u64 {
         let sync = self.inner.sync.lock();
-        sync.store().known().seen_of(life)
+        sync.store().history().seen_of(incarnation)
     }
 
     /// Returns the number of local and remote changes published to readers so far.
     #[must_use]
     pub fn changes(&self) -> u64 {
-        self.inner.shown.load(Ordering::Relaxed)
+        self.inner.published.load(Ordering::Relaxed)
     }
 
     /// Returns the kinds stored under `key`. Use it to resolve a key that holds two kinds after a
@@ -381,17 +381,17 @@ impl Inner {
         let (now, wall) = (self.clock.now(), self.clock.wall());
         let mut out = Vec::new();
         let mut sync = self.sync.lock();
-        if self.ending.is_closed.load(Ordering::Relaxed) {
+        if self.shutdown.is_closed.load(Ordering::Relaxed) {
             return;
         }
         sync.step(now, wall, input, &mut out);
-        self.carry_out(&sync, out);
-        self.wake_in_time(&sync);
+        self.apply_outputs(&sync, out);
+        self.reschedule_timer(&sync);
     }
 
     /// Wakes the timer task if a deadline precedes its scheduled wake-up. Most messages do not
     /// advance a deadline, and waking the task for each would cost more than handling them.
-    fn wake_in_time(&self, sync: &Sync) {
+    fn reschedule_timer(&self, sync: &Sync) {
         let now = self.clock.now();
         let due = nanos(sync.wake_at(now, self.clock.wall()));
         if due < self.sleeps_until.load(Ordering::Relaxed) {
@@ -401,29 +401,29 @@ impl Inner {
         }
     }
 
-    fn carry_out(&self, sync: &Sync, out: Vec<Output>) {
+    fn apply_outputs(&self, sync: &Sync, out: Vec<Output>) {
         for output in out {
             match output {
                 Output::Send(to, message) => self.send(&to, &message),
                 Output::Changed { from, changed } => {
                     self.observe(&changed);
-                    self.show_all(sync, &changed, &Origin::Told(from));
+                    self.publish_all(sync, &changed, &Origin::Told(from));
                 }
-                Output::Expired(changed) => self.show_all(sync, &changed, &Origin::Expired),
-                Output::Dropped(changed) => self.show_all(sync, &changed, &Origin::Dropped),
+                Output::Expired(changed) => self.publish_all(sync, &changed, &Origin::Expired),
+                Output::Dropped(changed) => self.publish_all(sync, &changed, &Origin::Dropped),
                 Output::Persist(record) => self.persist(&record),
                 Output::CaughtUp(node) => {
                     tracing::debug!(set = self.config.name, %node, "caught up");
                 }
                 Output::Refused(node, reason) => {
-                    tracing::warn!(set = self.config.name, %node, %reason, "writes refused");
+                    tracing::warn!(set = self.config.name, %node, %reason, "a neighbour refused our writes");
                 }
                 Output::Incompatible(node, theirs) => {
                     let (set, ours) = (self.config.name, Versions::OURS);
-                    tracing::warn!(set, %node, %theirs, %ours, "nothing is exchanged: no common version");
+                    tracing::warn!(set, %node, %theirs, %ours, "cannot replicate: no common protocol version");
                 }
                 Output::Revenant(node) => {
-                    tracing::error!(set = self.config.name, %node, "was taken to be over: restart it");
+                    tracing::error!(set = self.config.name, %node, "a node connected with an ended incarnation: restart it");
                 }
             }
         }
@@ -437,13 +437,13 @@ impl Inner {
         if let Some(latest) = latest
             && let Err(error) = self.hlc.observe(latest, self.clock.wall())
         {
-            tracing::warn!(set = self.config.name, %error, "clock");
+            tracing::warn!(set = self.config.name, %error, "the clock rejected a remote timestamp");
         }
     }
 }
 
 /// Wakes the core at its deadlines. Exits after the last handle is dropped.
-async fn keep_time(inner: Weak<Inner>) {
+async fn run_timer(inner: Weak<Inner>) {
     let mut last = Instant::ZERO;
     loop {
         let Some(strong) = inner.upgrade() else { return };

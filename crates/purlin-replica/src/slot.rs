@@ -26,7 +26,7 @@ pub struct Slot {
 
 impl Ord for Slot {
     fn cmp(&self, other: &Self) -> Ordering {
-        other.is_where(self.hash, &self.key).reverse()
+        other.cmp_to(self.hash, &self.key).reverse()
     }
 }
 
@@ -54,7 +54,7 @@ impl Slot {
     }
 
     /// Compares this slot with the slot that has the given hash and key.
-    pub(crate) fn is_where(&self, hash: u64, key: &[u8]) -> Ordering {
+    pub(crate) fn cmp_to(&self, hash: u64, key: &[u8]) -> Ordering {
         // Both usually point to the same allocation, so the bytes need not be loaded.
         let by_key =
             || if std::ptr::eq(&*self.key, key) { Ordering::Equal } else { (*self.key).cmp(key) };

@@ -6,50 +6,54 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{
-    CausalContext, Delta, DotMap, DotStore, Dots, Knows, TextError,
+    CausalContext, Delta, DotLookup, DotMap, DotStore, Dots, TextError,
     mutator::{self, Effect, assign, counter, under_key},
-    store::{Moved, Scope, dots_of},
+    store::{DotChange, Scope, dots_of},
 };
 use purlin_ring::key_hash;
 
 use crate::{
-    cell::{Cell, Kind, Parts, Written},
+    cell::{Cell, Kind, Parts, StampedValue},
+    context::{self, CausalHistory, ScopedContext},
     digest::{DigestTree, Digests, Leaf, digest},
     interest::Interest,
-    knowledge::{self, Claim, Knowledge},
     leaves::Leaves,
     slot::{KEY_BYTES_MAX, KeyError, Slot},
 };
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::Made;
 
 /// A delta that carries one or more writes to other replicas.
 pub type Update = Delta<NodeTag, DotMap<Slot, Cell>>;
 
 /// The result of a write, which can be converted to a delta if one is needed.
 #[derive(Debug)]
-pub enum Made {
+pub enum WriteEffect {
     /// An update.
     Update(Update),
     /// One write of a register.
     Put(Put),
 }
 
-impl From<Update> for Made {
+impl From<Update> for WriteEffect {
     fn from(update: Update) -> Self {
         Self::Update(update)
     }
 }
 
-impl From<Put> for Made {
+impl From<Put> for WriteEffect {
     fn from(put: Put) -> Self {
         Self::Put(put)
     }
 }
 
-impl From<Made> for Update {
-    fn from(made: Made) -> Self {
-        match made {
-            Made::Update(update) => update,
-            Made::Put(put) => put.into(),
+impl From<WriteEffect> for Update {
+    fn from(effect: WriteEffect) -> Self {
+        match effect {
+            WriteEffect::Update(update) => update,
+            WriteEffect::Put(put) => put.into(),
         }
     }
 }
@@ -101,7 +105,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// This node's share of the counter would leave the range of 64 bits.
-    #[error("adding {by} to this node's count of {count} leaves the range of 64 bits")]
+    #[error("adding {by} to this node's count of {count} overflows 64 bits")]
     Overflow {
         /// This node's count.
         count: i64,
@@ -109,7 +113,7 @@ pub enum WriteError {
         by: i64,
     },
     /// Elements cannot be removed from a grow-only set.
-    #[error("key {key:?} holds a {kind}, which nothing is removed from")]
+    #[error("key {key:?} holds a {kind}, which does not support removal")]
     OnlyGrows {
         /// The key.
         key: Slot,
@@ -121,8 +125,8 @@ pub enum WriteError {
     Text(#[from] TextError),
     /// A nested map path is empty, contains an empty key, or has too many keys or bytes.
     #[error(
-        "path of {keys} keys and {bytes} bytes; it has 1 to {PATH_KEYS_MAX} keys, none of them \
-         empty, of at most {KEY_BYTES_MAX} bytes together"
+        "invalid path of {keys} keys and {bytes} bytes: use 1 to {PATH_KEYS_MAX} non-empty keys \
+         of at most {KEY_BYTES_MAX} bytes in total"
     )]
     Path {
         /// The number of keys in the path.
@@ -131,7 +135,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// The key is outside this replica's interest. Write on a node that keeps it.
-    #[error("key {key:?} is outside of what this node keeps: {keeps}")]
+    #[error("key {key:?} is not stored on this node, which keeps {keeps}")]
     OutsideInterest {
         /// The key.
         key: Slot,
@@ -164,13 +168,13 @@ pub struct Changed {
 pub struct Store {
     me: NodeTag,
     entries: Leaves,
-    known: Knowledge,
+    history: CausalHistory,
     /// The counter of the last local write.
     written: u64,
     /// Digest trees of the keys shared with neighbours that have a different interest.
     shared: Vec<(Interest, DigestTree)>,
     /// The number of stored dots per incarnation.
-    alive: BTreeMap<NodeTag, u64>,
+    stored_dots: BTreeMap<NodeTag, u64>,
 }
 
 impl Store {
@@ -181,10 +185,10 @@ impl Store {
         Self {
             me,
             entries: Leaves::default(),
-            known: Knowledge::default(),
+            history: CausalHistory::default(),
             written: 0,
             shared: Vec::new(),
-            alive: BTreeMap::new(),
+            stored_dots: BTreeMap::new(),
         }
     }
 
@@ -221,22 +225,22 @@ impl Store {
     /// are still catching up.
     #[must_use]
     pub fn context(&self) -> &CausalContext<NodeTag> {
-        self.known.first()
+        self.history.first()
     }
 
     /// Returns all causal contexts, with the keys that each applies to.
     #[must_use]
-    pub fn known(&self) -> &Knowledge {
-        &self.known
+    pub fn history(&self) -> &CausalHistory {
+        &self.history
     }
 
-    pub(crate) fn known_mut(&mut self) -> &mut Knowledge {
-        &mut self.known
+    pub(crate) fn history_mut(&mut self) -> &mut CausalHistory {
+        &mut self.history
     }
 
     /// Replaces the causal contexts, for example with those from the journal.
-    pub(crate) fn set_known(&mut self, known: Knowledge) {
-        self.known = known;
+    pub(crate) fn set_history(&mut self, history: CausalHistory) {
+        self.history = history;
     }
 
     /// Returns the counter of the last local write.
@@ -244,12 +248,12 @@ impl Store {
         self.written
     }
 
-    /// Returns the number of stored dots of the incarnation `life`.
-    pub(crate) fn alive(&self, life: NodeTag) -> u64 {
-        self.alive.get(&life).copied().unwrap_or(0)
+    /// Returns the number of stored dots of the incarnation `incarnation`.
+    pub(crate) fn stored_dots(&self, incarnation: NodeTag) -> u64 {
+        self.stored_dots.get(&incarnation).copied().unwrap_or(0)
     }
 
-    /// Returns the digests for `keys` if [`Store::share`] registered them, and otherwise the
+    /// Returns the digests for `keys` if [`Store::update_shared_digests`] registered them, and otherwise the
     /// digests of all entries.
     pub(crate) fn digests(&self, keys: &Interest) -> &dyn Digests {
         match self.shared.iter().find(|(of, _)| of == keys) {
@@ -260,7 +264,7 @@ impl Store {
 
     /// Maintains an extra digest tree for each interest in `wanted`. Building a new tree scans all
     /// entries.
-    pub(crate) fn share(&mut self, mut wanted: Vec<Interest>) {
+    pub(crate) fn update_shared_digests(&mut self, mut wanted: Vec<Interest>) {
         wanted.sort_unstable();
         wanted.dedup();
         let mut had = std::mem::take(&mut self.shared);
@@ -296,13 +300,13 @@ impl Store {
         if let Some(cell) = before {
             each_dot_once(cell, |dot| {
                 delta ^= digest(slot, dot);
-                forget_dot(&mut self.alive, dot.node);
+                forget_dot(&mut self.stored_dots, dot.node);
             });
         }
         if let Some(cell) = after {
             each_dot_once(cell, |dot| {
                 delta ^= digest(slot, dot);
-                *self.alive.entry(dot.node).or_default() += 1;
+                *self.stored_dots.entry(dot.node).or_default() += 1;
             });
         }
         self.toggle(slot, delta);
@@ -312,7 +316,7 @@ impl Store {
         self.me
     }
 
-    pub(crate) fn writable(
+    pub(crate) fn check_writable(
         &self,
         slot: &Slot,
         asked: Kind,
@@ -360,24 +364,24 @@ impl Store {
         self.written += count;
         let mut fresh = Dots::default();
         fresh.insert_span(self.me, dot.counter, self.written);
-        self.known.insert_all(&fresh);
+        self.history.insert_all(&fresh);
         let (cell, mut context) = change(self.entries.entry(&slot), dot);
         let mut delta = 0;
         for replaced in context.iter() {
             delta ^= digest(&slot, &replaced);
-            forget_dot(&mut self.alive, replaced.node);
+            forget_dot(&mut self.stored_dots, replaced.node);
         }
         for written in fresh.iter() {
             delta ^= digest(&slot, &written);
         }
-        *self.alive.entry(self.me).or_default() += count;
+        *self.stored_dots.entry(self.me).or_default() += count;
         self.toggle(&slot, delta);
         context.join(&fresh);
         Update::new(Entries::one(slot, cell), context)
     }
 
     /// Removes part of the entry in place. `change` returns the removed dots.
-    pub(crate) fn withdraw_in_place(
+    pub(crate) fn remove_in_place(
         &mut self,
         slot: &Slot,
         change: impl FnOnce(&mut Cell) -> Dots<NodeTag>,
@@ -388,9 +392,9 @@ impl Store {
             self.entries.forget(slot);
         }
         let mut delta = 0;
-        for gone in context.iter() {
-            delta ^= digest(slot, &gone);
-            forget_dot(&mut self.alive, gone.node);
+        for removed in context.iter() {
+            delta ^= digest(slot, &removed);
+            forget_dot(&mut self.stored_dots, removed.node);
         }
         self.toggle(slot, delta);
         Update::new(Entries::one(slot.clone(), Cell::default()), context)
@@ -400,12 +404,16 @@ impl Store {
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
-    pub fn put(&mut self, slot: Slot, written: Written) -> Result<Update, WriteError> {
-        self.put_over(slot, written).map(Update::from)
+    pub fn put(&mut self, slot: Slot, written: StampedValue) -> Result<Update, WriteError> {
+        self.put_lazy(slot, written).map(Update::from)
     }
 
     /// Like [`Store::put`], but defers building the delta, which may not be needed.
-    pub(crate) fn put_over(&mut self, slot: Slot, written: Written) -> Result<Put, WriteError> {
+    pub(crate) fn put_lazy(
+        &mut self,
+        slot: Slot,
+        written: StampedValue,
+    ) -> Result<Put, WriteError> {
         let bytes = written.value.len();
         if bytes > VALUE_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
@@ -413,19 +421,19 @@ impl Store {
         // This is the most common write, so it does one lookup and builds only what the delta
         // needs.
         let present = self.entries.entry(&slot);
-        if present.as_one().is_none()
+        if present.as_single_write().is_none()
             && let Some(is) = present.kinds().find(|&kind| kind != Kind::Register)
         {
             return Err(WriteError::WrongKind { key: slot, is, asked: Kind::Register });
         }
         self.written += 1;
         let dot = Dot { node: self.me, counter: self.written };
-        self.known.insert(&dot);
+        self.history.insert(&dot);
         let mut delta = digest(&slot, &dot);
-        *self.alive.entry(self.me).or_default() += 1;
+        *self.stored_dots.entry(self.me).or_default() += 1;
         present.dots(&mut |replaced| {
             delta ^= digest(&slot, replaced);
-            forget_dot(&mut self.alive, replaced.node);
+            forget_dot(&mut self.stored_dots, replaced.node);
         });
         let cell = Cell::one(dot, written);
         let replaced = std::mem::replace(present, cell.clone());
@@ -443,24 +451,24 @@ impl Store {
     pub fn put_if(
         &mut self,
         slot: Slot,
-        written: Written,
+        written: StampedValue,
         expected: Option<HlcTimestamp>,
     ) -> Result<Update, WriteError> {
-        self.put_over_if(slot, written, expected).map(Update::from)
+        self.put_lazy_if(slot, written, expected).map(Update::from)
     }
 
     /// Like [`Store::put_if`], but defers building the delta, which may not be needed.
-    pub(crate) fn put_over_if(
+    pub(crate) fn put_lazy_if(
         &mut self,
         slot: Slot,
-        written: Written,
+        written: StampedValue,
         expected: Option<HlcTimestamp>,
     ) -> Result<Put, WriteError> {
         let is = self.live_version(&slot, written.at.millis());
         if is != expected {
             return Err(WriteError::Overwritten { key: slot, is, expected });
         }
-        self.put_over(slot, written)
+        self.put_lazy(slot, written)
     }
 
     /// Writes a multi-value register, replacing all observed values.
@@ -468,7 +476,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn set_value(&mut self, slot: Slot, value: Bytes) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::MultiValue, value.len())?;
+        self.check_writable(&slot, Kind::MultiValue, value.len())?;
         Ok(self.mutate(
             slot,
             |parts| &mut parts.multi_value,
@@ -481,7 +489,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn add(&mut self, slot: Slot, by: i64) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Counter, 0)?;
+        self.check_writable(&slot, Kind::Counter, 0)?;
         let count =
             self.parts(&slot).map_or(0, |parts| counter::own_count(&parts.counter, &self.me));
         let sum = count.checked_add(by).ok_or(WriteError::Overflow { count, by })?;
@@ -497,7 +505,7 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn insert(&mut self, slot: Slot, element: Bytes) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Set, element.len())?;
+        self.check_writable(&slot, Kind::Set, element.len())?;
         Ok(self.mutate(
             slot,
             |parts| &mut parts.set,
@@ -513,9 +521,9 @@ impl Store {
         &mut self,
         slot: Slot,
         field: Bytes,
-        written: Written,
+        written: StampedValue,
     ) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Map, field.len().max(written.value.len()))?;
+        self.check_writable(&slot, Kind::Map, field.len().max(written.value.len()))?;
         Ok(self.mutate(
             slot,
             |parts| &mut parts.map,
@@ -526,7 +534,7 @@ impl Store {
     /// Removes everything seen under `slot`, whatever its kind. `None` when there is nothing.
     pub fn remove(&mut self, slot: &Slot) -> Option<Update> {
         let present = self.get(slot)?.clone();
-        Some(self.withdraw(slot, present))
+        Some(self.remove_observed(slot, present))
     }
 
     /// Removes the observed value of one kind under `slot`. Returns `None` if the key is absent.
@@ -541,7 +549,7 @@ impl Store {
             return Err(WriteError::WrongKind { key: slot.clone(), is, asked: kind });
         }
         let seen = present.only(kind);
-        Ok(Some(self.withdraw(slot, seen)))
+        Ok(Some(self.remove_observed(slot, seen)))
     }
 
     /// Removes a register if its value, live at `now`, was written at `expected`.
@@ -572,17 +580,17 @@ impl Store {
     pub fn remove_element(&mut self, slot: &Slot, element: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.set.get(element)?.clone();
         let set = DotMap::one(element.clone(), seen);
-        Some(self.withdraw(slot, Cell::of(Parts { set, ..Parts::default() })))
+        Some(self.remove_observed(slot, Cell::of(Parts { set, ..Parts::default() })))
     }
 
     /// Removes a field from a map. Returns `None` if the field is absent.
     pub fn remove_field(&mut self, slot: &Slot, field: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.map.get(field)?.clone();
         let map = DotMap::one(field.clone(), seen);
-        Some(self.withdraw(slot, Cell::of(Parts { map, ..Parts::default() })))
+        Some(self.remove_observed(slot, Cell::of(Parts { map, ..Parts::default() })))
     }
 
-    pub(crate) fn withdraw(&mut self, slot: &Slot, seen: Cell) -> Update {
+    pub(crate) fn remove_observed(&mut self, slot: &Slot, seen: Cell) -> Update {
         let (emptied, dots) = Delta::removing(&seen).into_inner();
         let update = Update::new(Entries::one(slot.clone(), emptied), dots);
         drop(self.join(&update));
@@ -595,7 +603,7 @@ impl Store {
         for (slot, cell) in update.store().iter() {
             self.join_key(slot, cell, update.context(), Scope::Named, &mut changed);
         }
-        self.known.insert_all(update.context());
+        self.history.insert_all(update.context());
         changed
     }
 
@@ -608,22 +616,22 @@ impl Store {
         from: &Slot,
         to: Option<&Slot>,
         entries: &Entries,
-        theirs: &[Claim],
+        theirs: &[ScopedContext],
     ) -> Vec<Changed> {
         let here = self.range(from, to).map(|(slot, _)| slot);
         let absent: Vec<Slot> = here
             .filter(|slot| entries.get(*slot).is_none() && keys.covers(slot.key()))
             .cloned()
             .collect();
-        let (mut changed, nothing) = (Vec::new(), Cell::default());
+        let (mut changed, empty) = (Vec::new(), Cell::default());
         for slot in &absent {
-            let seen = knowledge::of_key(theirs, slot.key());
-            self.join_key(slot, &nothing, &seen, Scope::Whole, &mut changed);
+            let seen = context::for_key(theirs, slot.key());
+            self.join_key(slot, &empty, &seen, Scope::Whole, &mut changed);
         }
         for (slot, cell) in entries.iter().filter(|(slot, _)| keys.covers(slot.key())) {
-            let seen = knowledge::of_key(theirs, slot.key());
+            let seen = context::for_key(theirs, slot.key());
             self.join_key(slot, cell, &seen, Scope::Whole, &mut changed);
-            cell.dots(&mut |dot| self.known.insert(dot));
+            cell.dots(&mut |dot| self.history.insert(dot));
         }
         changed
     }
@@ -632,7 +640,7 @@ impl Store {
         &mut self,
         slot: &Slot,
         cell: &Cell,
-        theirs: &impl Knows<NodeTag>,
+        theirs: &impl DotLookup<NodeTag>,
         scope: Scope,
         changed: &mut Vec<Changed>,
     ) {
@@ -640,15 +648,21 @@ impl Store {
         // text.
         let kept = self.entries.entry(slot);
         let (mut delta, mut has_changed) = (0, false);
-        let alive = &mut self.alive;
-        kept.join_noting(&self.known.of(slot.key()), cell, theirs, scope, &mut |moved, dot| {
-            has_changed = true;
-            delta ^= digest(slot, dot);
-            match moved {
-                Moved::Came => *alive.entry(dot.node).or_default() += 1,
-                Moved::Went => forget_dot(alive, dot.node),
-            }
-        });
+        let stored_dots = &mut self.stored_dots;
+        kept.join_reporting(
+            &self.history.of(slot.key()),
+            cell,
+            theirs,
+            scope,
+            &mut |moved, dot| {
+                has_changed = true;
+                delta ^= digest(slot, dot);
+                match moved {
+                    DotChange::Added => *stored_dots.entry(dot.node).or_default() += 1,
+                    DotChange::Removed => forget_dot(stored_dots, dot.node),
+                }
+            },
+        );
         let now = (!kept.is_empty()).then(|| kept.clone());
         if now.is_none() {
             self.entries.forget(slot);
@@ -665,14 +679,14 @@ impl Store {
         let end = to.map(|leaf| leaf.range().0);
         let here: Vec<Slot> =
             self.range(&start, end.as_ref()).map(|(slot, _)| slot.clone()).collect();
-        let gone = here.into_iter().filter(|slot| entries.get(slot).is_none());
-        let gone: Vec<_> = gone.map(|slot| (slot, None)).collect();
+        let removed = here.into_iter().filter(|slot| entries.get(slot).is_none());
+        let removed: Vec<_> = removed.map(|slot| (slot, None)).collect();
         let kept = entries.iter().map(|(slot, cell)| (slot.clone(), Some(cell.clone())));
-        for (slot, cell) in gone.into_iter().chain(kept.collect::<Vec<_>>()) {
+        for (slot, cell) in removed.into_iter().chain(kept.collect::<Vec<_>>()) {
             let before = self.entries.get(&slot).cloned();
             self.change(&slot, before.as_ref(), cell.as_ref());
             if let Some(cell) = &cell {
-                cell.dots(&mut |dot| self.known.insert(dot));
+                cell.dots(&mut |dot| self.history.insert(dot));
             }
             self.set(&slot, cell);
         }
@@ -686,17 +700,17 @@ impl Store {
     }
 
     /// Merges another replica's causal contexts after all pieces of its state have arrived. See
-    /// [`Knowledge::absorb`] for `author`.
-    pub(crate) fn absorb(&mut self, theirs: &[Claim], author: Option<NodeTag>) {
-        self.known.absorb(theirs, author);
-        if self.known.is_whole() {
+    /// [`CausalHistory::absorb`] for `author`.
+    pub(crate) fn absorb(&mut self, theirs: &[ScopedContext], author: Option<NodeTag>) {
+        self.history.absorb(theirs, author);
+        if self.history.is_uniform() {
             return;
         }
         // Every stored dot has been observed. Adding it to all contexts makes them converge sooner.
         let mut dots = Vec::new();
         self.entries.iter().for_each(|(_, cell)| cell.dots(&mut |dot| dots.push(*dot)));
-        dots.iter().for_each(|dot| self.known.insert(dot));
-        self.known.melt();
+        dots.iter().for_each(|dot| self.history.insert(dot));
+        self.history.merge_equal();
     }
 
     /// Restricts the store to `keys`. Other entries are dropped on this replica only.
@@ -708,7 +722,7 @@ impl Store {
             self.change(slot, before.as_ref(), None);
             self.entries.forget(slot);
         }
-        self.known.narrow(keys);
+        self.history.narrow(keys);
         outside.into_iter().map(|slot| Changed { slot, now: None }).collect()
     }
 
@@ -742,18 +756,18 @@ impl Store {
 
 /// Visits each dot once, although a cell may store the same dot in several places.
 fn each_dot_once(cell: &Cell, mut visit: impl FnMut(&Dot<NodeTag>)) {
-    if let Some((dot, _)) = cell.as_one() {
+    if let Some((dot, _)) = cell.as_single_write() {
         visit(&dot);
     } else {
         dots_of(cell).iter().for_each(|dot| visit(&dot));
     }
 }
 
-fn forget_dot(alive: &mut BTreeMap<NodeTag, u64>, life: NodeTag) {
-    if let Some(dots) = alive.get_mut(&life) {
+fn forget_dot(stored_dots: &mut BTreeMap<NodeTag, u64>, incarnation: NodeTag) {
+    if let Some(dots) = stored_dots.get_mut(&incarnation) {
         *dots -= 1;
         if *dots == 0 {
-            alive.remove(&life);
+            stored_dots.remove(&incarnation);
         }
     }
 }

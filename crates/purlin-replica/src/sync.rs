@@ -18,10 +18,10 @@
 //! Almeida et al. 2018, §6 (delta intervals with acknowledgement); Enes et al. 2019 (what to
 //! forward); DeCandia et al. 2007 (digest trees).
 
-mod arrival;
 mod compare;
-mod keeping;
-mod lives;
+mod delivery;
+mod greeting;
+mod incarnations;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -33,22 +33,29 @@ use std::{
 
 use purlin_core::{Instant, NodeId, Rng, WallTime, hlc::NodeTag};
 
-use self::{arrival::Missed, compare::Pull, lives::Lives};
+use self::{compare::Pull, delivery::MissedWrites, incarnations::Incarnations};
 pub use self::{
-    keeping::StillCatchingUp,
-    lives::{KnownLives, Membership},
+    greeting::InterestBacklogFull,
+    incarnations::{KnownIncarnations, Membership},
 };
 use crate::{
     cell::Cell,
+    context::{CausalHistory, ScopedContext},
     expiry::Expiries,
     interest::Interest,
     journal::Record,
-    knowledge::{Claim, Knowledge},
     log::{Log, Seq},
     slot::Slot,
-    store::{Changed, Entries, Made, Store, Update, WriteError, cell_weight},
+    store::{Changed, Entries, Store, Update, WriteEffect, WriteError, cell_weight},
     wire::{Message, MessageError, Versions},
 };
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::KnownLives;
+
+#[doc(hidden)]
+pub use InterestBacklogFull as StillCatchingUp;
 
 /// The maximum number of expired entries removed in one step. If more remain, the next step is due
 /// immediately. Expired entries are already hidden from readers, and removing thousands at once
@@ -192,18 +199,18 @@ struct Peer {
     confirmed: Seq,
     in_flight: Option<InFlight>,
     /// Writes that the peer can get only by anti-entropy. Cleared once it is known to have them.
-    missed: Option<Missed>,
+    missed: Option<MissedWrites>,
     /// The earliest time to send the next batch.
     send_at: Instant,
     pull: Option<Pull>,
     /// Whether to start anti-entropy with the peer as soon as no session with it is running.
     compare: bool,
     last_caught_up: Option<Instant>,
-    standing: Standing,
+    handshake: Handshake,
     /// The interest from the peer's latest greeting.
-    theirs: Option<Theirs>,
+    theirs: Option<PeerInterest>,
     /// The number of our latest greeting that the peer has acknowledged.
-    heard: u32,
+    acknowledged: u32,
     /// When to resend the greeting if the peer has not answered.
     greet_at: Option<Instant>,
     /// The keys that both replicas keep.
@@ -217,24 +224,24 @@ struct Peer {
 
 impl Peer {
     /// Whether the peer is ready for deltas, given that our current greeting has this number.
-    fn takes(&self, number: u32) -> bool {
-        let speaks = matches!(self.standing, Standing::Speaks(_));
-        speaks && self.heard == number && self.theirs.is_some()
+    fn accepts_deltas(&self, number: u32) -> bool {
+        let is_agreed = matches!(self.handshake, Handshake::Agreed(_));
+        is_agreed && self.acknowledged == number && self.theirs.is_some()
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum Handshake {
     /// The peer has not answered our greeting yet.
-    Greeted,
+    Pending,
     /// The negotiated protocol version.
-    Speaks(u8),
+    Agreed(u8),
     /// The peer supports none of our versions.
     Incompatible(Versions),
 }
 
 #[derive(Debug)]
-struct Theirs {
+struct PeerInterest {
     number: u32,
     keeps: Interest,
     wants: Interest,
@@ -301,10 +308,10 @@ pub struct Sync {
     keeps: Interest,
     wants: Interest,
     keeps_own: bool,
-    lives: Lives,
+    incarnations: Incarnations,
     /// During recovery, the causal context and buffered records of a snapshot that is not yet
     /// complete.
-    rewriting: Option<(Knowledge, Vec<Record>)>,
+    open_snapshot: Option<(CausalHistory, Vec<Record>)>,
 }
 
 impl Sync {
@@ -323,12 +330,12 @@ impl Sync {
             sessions: 0,
             rng,
             counters: Counters::default(),
-            rewriting: None,
+            open_snapshot: None,
             number: 1,
             keeps: Interest::all(),
             wants: Interest::all(),
             keeps_own: true,
-            lives: Lives::default(),
+            incarnations: Incarnations::default(),
             config,
         }
     }
@@ -338,43 +345,43 @@ impl Sync {
     pub fn recover(&mut self, record: &Record) {
         match record {
             Record::Rewriting(known) => {
-                self.end_rewriting(false);
-                self.rewriting = Some((known.clone(), Vec::new()));
+                self.end_snapshot(false);
+                self.open_snapshot = Some((known.clone(), Vec::new()));
             }
             // A new incarnation started here, so any open snapshot was never finished.
             Record::Known(_) => {
-                self.end_rewriting(false);
-                self.redo(record);
+                self.end_snapshot(false);
+                self.replay(record);
             }
-            other => match &mut self.rewriting {
-                None => self.redo(other),
+            other => match &mut self.open_snapshot {
+                None => self.replay(other),
                 Some((_, held)) => {
                     held.push(other.clone());
                     if matches!(other, Record::Part(part) if part.to.is_none()) {
-                        self.end_rewriting(true);
+                        self.end_snapshot(true);
                     }
                 }
             },
         }
     }
 
-    fn redo(&mut self, record: &Record) {
+    fn replay(&mut self, record: &Record) {
         match record {
-            Record::Lives(known) => self.recover_lives(known),
-            other => self.store.redo(other),
+            Record::Lives(known) => self.recover_incarnations(known),
+            other => self.store.replay(other),
         }
     }
 
     /// Applies a buffered snapshot and the changes interleaved with it. If the snapshot is
     /// incomplete, skips the causal contexts that may cover missing entries.
-    fn end_rewriting(&mut self, is_whole: bool) {
-        let Some((known, held)) = self.rewriting.take() else { return };
-        if is_whole {
-            self.store.redo(&Record::Known(known));
+    fn end_snapshot(&mut self, is_complete: bool) {
+        let Some((known, held)) = self.open_snapshot.take() else { return };
+        if is_complete {
+            self.store.replay(&Record::Known(known));
         }
         for record in held {
-            if is_whole || !matches!(record, Record::Absorb(..)) {
-                self.redo(&record);
+            if is_complete || !matches!(record, Record::Absorb(..)) {
+                self.replay(&record);
             }
         }
     }
@@ -383,30 +390,37 @@ impl Sync {
     /// interest. An empty replica uses `wants`. Any other keeps its recovered interest until
     /// [`Sync::set_interest`].
     pub fn begin(&mut self, wants: &Interest, out: &mut Vec<Output>) {
-        self.end_rewriting(false);
+        self.end_snapshot(false);
         if self.store.is_empty() && self.store.context().is_empty() {
-            self.store.set_known(Knowledge::nothing_of(wants.clone()));
+            self.store.set_history(CausalHistory::empty_for(wants.clone()));
         }
-        self.begin_life();
+        self.begin_incarnation();
         let slots: Vec<Slot> = self.store.iter().map(|(slot, _)| slot.clone()).collect();
-        slots.iter().for_each(|slot| self.note_expiry(slot));
-        let claims = self.store.known().claims();
-        self.keeps = claims.iter().fold(Interest::none(), |all, claim| all.union(&claim.keys));
+        slots.iter().for_each(|slot| self.update_expiry(slot));
+        let contexts = self.store.history().contexts();
+        self.keeps =
+            contexts.iter().fold(Interest::none(), |all, context| all.union(&context.keys));
         self.wants = self.keeps.clone();
-        for record in self.remembered() {
+        for record in self.startup_records() {
             self.persist(out, || record);
         }
     }
 
-    fn remembered(&self) -> [Record; 2] {
-        [Record::Known(self.store.known().clone()), Record::Lives(self.known_lives().clone())]
+    fn startup_records(&self) -> [Record; 2] {
+        [
+            Record::Known(self.store.history().clone()),
+            Record::Lives(self.known_incarnations().clone()),
+        ]
     }
 
     /// Returns the records that start a snapshot. They hold the causal context, so that replay
     /// recognises later duplicate deltas.
     #[must_use]
-    pub fn rewriting(&self) -> [Record; 2] {
-        [Record::Rewriting(self.store.known().clone()), Record::Lives(self.known_lives().clone())]
+    pub fn snapshot_header(&self) -> [Record; 2] {
+        [
+            Record::Rewriting(self.store.history().clone()),
+            Record::Lives(self.known_incarnations().clone()),
+        ]
     }
 
     fn persist(&self, out: &mut Vec<Output>, record: impl FnOnce() -> Record) {
@@ -435,13 +449,13 @@ impl Sync {
             node: node.clone(),
             writes: last - peer.confirmed.min(last),
             caught_up: peer.last_caught_up.map(|at| now - at),
-            version: match peer.standing {
-                Standing::Speaks(version) => Some(version),
-                Standing::Greeted | Standing::Incompatible(_) => None,
+            version: match peer.handshake {
+                Handshake::Agreed(version) => Some(version),
+                Handshake::Pending | Handshake::Incompatible(_) => None,
             },
-            incompatible: match peer.standing {
-                Standing::Incompatible(versions) => Some(versions),
-                Standing::Greeted | Standing::Speaks(_) => None,
+            incompatible: match peer.handshake {
+                Handshake::Incompatible(versions) => Some(versions),
+                Handshake::Pending | Handshake::Agreed(_) => None,
             },
             keeps: peer.theirs.as_ref().map(|theirs| theirs.keeps.clone()),
             refused: peer.refused.clone(),
@@ -458,12 +472,12 @@ impl Sync {
     /// Returns the size of the causal metadata.
     #[must_use]
     pub fn context_size(&self) -> ContextSize {
-        let known = self.store.known();
-        let largest = |of: fn(&Claim) -> usize| known.claims().iter().map(of).max();
+        let known = self.store.history();
+        let largest = |of: fn(&ScopedContext) -> usize| known.contexts().iter().map(of).max();
         ContextSize {
-            lives: largest(|claim| claim.seen.lives()).unwrap_or(0),
-            gaps: largest(|claim| claim.seen.gaps()).unwrap_or(0),
-            claims: known.claims().len(),
+            lives: largest(|context| context.seen.incarnations()).unwrap_or(0),
+            gaps: largest(|context| context.seen.gaps()).unwrap_or(0),
+            claims: known.contexts().len(),
             pruned: known.pruned().len(),
         }
     }
@@ -473,7 +487,7 @@ impl Sync {
     /// # Errors
     /// [`WriteError::OutsideInterest`] if the key is not kept here or is about to be dropped, or
     /// the error from `change`. Nothing was changed.
-    pub fn write<M: Into<Made>>(
+    pub fn write<M: Into<WriteEffect>>(
         &mut self,
         now: Instant,
         slot: &Slot,
@@ -484,14 +498,14 @@ impl Sync {
             let (key, keeps) = (slot.clone(), self.wants.clone());
             return Err(WriteError::OutsideInterest { key, keeps });
         }
-        let Some(made) = change(&mut self.store)? else { return Ok(false) };
+        let Some(effect) = change(&mut self.store)? else { return Ok(false) };
         let ends = |cell: &Cell| cell.register().is_some_and(|written| written.expires.is_some());
         if !self.expiries.is_empty() || self.store.get(slot).is_some_and(ends) {
-            self.note_expiry(slot);
+            self.update_expiry(slot);
         }
         // Without a journal or neighbours, no delta is needed. Future neighbours use anti-entropy.
         if self.config.durable || !self.peers.is_empty() {
-            let update = Update::from(made.into());
+            let update = Update::from(effect.into());
             self.persist(out, || Record::Update(update.clone()));
             self.enqueue(update, None);
             self.flush(now, out);
@@ -505,13 +519,13 @@ impl Sync {
             Input::Up(node) => self.handle_up(now, node, out),
             Input::Down(node) => {
                 self.peers.remove(&node);
-                self.share();
+                self.update_shared_digests();
                 self.trim();
             }
             Input::Members(membership) => self.handle_members(membership, out),
             Input::Heard(from, message) => self.handle_message(now, wall, &from, message, out),
-            Input::Malformed(from, MessageError::Version(heard)) => {
-                self.handle_unreadable(&from, heard, out);
+            Input::Malformed(from, MessageError::Version(version)) => {
+                self.handle_unreadable(&from, version, out);
             }
             Input::Malformed(..) => self.counters.malformed += 1,
             Input::Woke => self.handle_woke(now, wall, out),
@@ -525,7 +539,9 @@ impl Sync {
         let peers = self.peers.values().flat_map(|peer| {
             let send = match &peer.in_flight {
                 Some(sent) => Some(sent.resend_at),
-                None if peer.confirmed < last && peer.takes(self.number) => Some(peer.send_at),
+                None if peer.confirmed < last && peer.accepts_deltas(self.number) => {
+                    Some(peer.send_at)
+                }
                 None => None,
             };
             let pull = peer.pull.as_ref().map(|pull| pull.give_up_at);
@@ -540,7 +556,7 @@ impl Sync {
 
     fn handle_up(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
         let tag = NodeTag::of(&node);
-        if self.lives.is_over(tag) || self.store.known().is_pruned(tag) {
+        if self.incarnations.has_ended(tag) || self.store.history().is_pruned(tag) {
             // Other replicas were notified that this incarnation ended, so its later writes would
             // count as deleted. It keeps those writes, and can detect this because they are never
             // confirmed.
@@ -558,9 +574,9 @@ impl Sync {
             pull: None,
             compare: true,
             last_caught_up: None,
-            standing: Standing::Greeted,
+            handshake: Handshake::Pending,
             theirs: None,
-            heard: 0,
+            acknowledged: 0,
             greet_at: None,
             shared: Interest::none(),
             covered: BTreeSet::new(),
@@ -571,8 +587,8 @@ impl Sync {
         peer.send_at = Instant::ZERO;
         peer.pull = None;
         peer.compare = true;
-        if matches!(peer.standing, Standing::Incompatible(_)) {
-            peer.standing = Standing::Greeted;
+        if matches!(peer.handshake, Handshake::Incompatible(_)) {
+            peer.handshake = Handshake::Pending;
         }
         self.greet(now, &node, out);
         self.compare(now, &node, out);
@@ -580,7 +596,7 @@ impl Sync {
     }
 
     fn handle_woke(&mut self, now: Instant, wall: WallTime, out: &mut Vec<Output>) {
-        let mut silent = Vec::new();
+        let mut unacknowledged = Vec::new();
         for (node, peer) in &mut self.peers {
             if peer.in_flight.as_ref().is_some_and(|sent| sent.resend_at <= now) {
                 peer.in_flight = None;
@@ -590,10 +606,10 @@ impl Sync {
                 peer.compare = true;
             }
             if peer.greet_at.is_some_and(|at| at <= now) {
-                silent.push(node.clone());
+                unacknowledged.push(node.clone());
             }
         }
-        for node in &silent {
+        for node in &unacknowledged {
             self.greet(now, node, out);
         }
         self.expire(wall, out);
@@ -645,7 +661,7 @@ impl Sync {
         self.expiries.first()
     }
 
-    fn note_expiry(&mut self, slot: &Slot) {
+    fn update_expiry(&mut self, slot: &Slot) {
         let expires = self.store.get(slot).and_then(Cell::register).and_then(|it| it.expires);
         self.expiries.set(slot, expires);
     }
@@ -666,31 +682,31 @@ impl Sync {
             Message::Greet(greeting) => self.handle_greeting(now, from, greeting, out),
             Message::Unreadable { speaks, .. } => self.set_incompatible(from, speaks, out),
             Message::Updates { upto, update, by, whole } => {
-                let heard = stream::Heard { upto, by, whole };
-                self.handle_updates(now, wall, from, heard, update, out);
+                let header = stream::BatchHeader { upto, by, whole };
+                self.handle_updates(now, wall, from, header, update, out);
             }
             Message::Confirm { upto } => self.handle_confirm(now, from, upto, out),
             Message::Refuse { reason, .. } => self.handle_refuse(from, reason, out),
             Message::Behind => self.compare(now, from, out),
             Message::Compare { session, terms, root, seen, ended } => {
-                let asked = compare::Asked { session, terms, root };
-                self.handle_compare(now, from, &asked, &seen, &ended, out);
+                let request = compare::CompareRequest { session, terms, root };
+                self.handle_compare(now, from, &request, &seen, &ended, out);
             }
             Message::Equal { session, ended } => {
                 // `Equal` means that our causal context covers the peer's.
-                self.note_covered(from, &[], &ended);
+                self.record_ended(from, &[], &ended);
                 self.handle_equal(now, from, session, out);
             }
             Message::Branches { session, seen, ended, hashes } => {
-                self.note_covered(from, &seen, &ended);
+                self.record_ended(from, &seen, &ended);
                 self.handle_branches(now, from, session, seen, hashes, out);
             }
             Message::Fetch { session, terms, branch, hashes, from: at } => {
                 self.handle_fetch(now, from, session, terms, branch, &hashes, at, out);
             }
             Message::Pieces { session, branch, pieces, next } => {
-                let answer = compare::Answer { session, branch, next };
-                self.handle_pieces(now, wall, from, answer, pieces, out);
+                let response = compare::PiecesHeader { session, branch, next };
+                self.handle_pieces(now, wall, from, response, pieces, out);
             }
         }
     }
@@ -700,10 +716,10 @@ impl Sync {
             return;
         }
         for (_, peer) in self.peers.iter_mut().filter(|(node, _)| *node != from) {
-            peer.pull.iter_mut().for_each(|pull| pull.doubt(&changed));
+            peer.pull.iter_mut().for_each(|pull| pull.mark_for_recheck(&changed));
         }
         for one in &changed {
-            self.note_expiry(&one.slot);
+            self.update_expiry(&one.slot);
             let kinds = one.now.as_ref().map_or(0, |cell| cell.kinds().count());
             self.counters.mixed += u64::from(kinds > 1);
         }

@@ -28,12 +28,12 @@ impl View {
     /// Builds a view of all entries of `store`.
     pub(crate) fn of(store: &Store) -> Self {
         let view = Self::default();
-        store.iter().for_each(|(slot, cell)| view.show(slot, Some(cell)));
+        store.iter().for_each(|(slot, cell)| view.publish(slot, Some(cell)));
         view
     }
 
     /// Publishes `now` as the value of `slot`. `None` removes the entry.
-    pub(crate) fn show(&self, slot: &Slot, now: Option<&Cell>) {
+    pub(crate) fn publish(&self, slot: &Slot, now: Option<&Cell>) {
         match now {
             Some(cell) => {
                 if self.entries.insert(Arc::clone(slot.shared_key()), cell.clone()) {
@@ -49,7 +49,7 @@ impl View {
     }
 
     /// Returns the last value published for `slot`, even if it has expired.
-    pub(crate) fn shown(&self, slot: &Slot) -> Option<Cell> {
+    pub(crate) fn published(&self, slot: &Slot) -> Option<Cell> {
         self.entries.read(slot.key(), Cell::clone)
     }
 
@@ -100,10 +100,10 @@ mod tests {
     use purlin_core::{Dot, Hlc, Incarnation, NodeId, NodeName, Rng, hlc::NodeTag};
 
     use super::*;
-    use crate::cell::Written;
+    use crate::cell::StampedValue;
 
     #[test]
-    fn it_shows_what_was_shown_last_by_key_and_in_order() {
+    fn a_view_returns_the_last_published_values() {
         let node = NodeId::new(NodeName::parse("a").unwrap(), Incarnation(1));
         let at = Hlc::new(&node).now(WallTime::from_millis(1)).unwrap();
         let (view, mut model, mut rng) = (View::default(), BTreeMap::new(), Rng::from_seed(1));
@@ -111,13 +111,13 @@ mod tests {
             let key = format!("k{}", rng.below(20_000));
             let slot = Slot::new(key.clone()).unwrap();
             if rng.chance(0.3) {
-                view.show(&slot, None);
+                view.publish(&slot, None);
                 model.remove(&key);
             } else {
                 let value = counter.to_string().into();
                 let dot = Dot { node: NodeTag(1), counter };
-                let cell = Cell::one(dot, Written { at, expires: None, value });
-                view.show(&slot, Some(&cell));
+                let cell = Cell::one(dot, StampedValue { at, expires: None, value });
+                view.publish(&slot, Some(&cell));
                 model.insert(key, cell);
             }
         }
@@ -127,11 +127,11 @@ mod tests {
             let key = format!("k{n}");
             assert_eq!(view.get(key.as_bytes(), || now), model.get(&key).cloned());
         }
-        let shown = view.scan(b"k1", Some(b"k12"), 100, now);
+        let published = view.scan(b"k1", Some(b"k12"), 100, now);
         let wanted =
             model.range("k12".to_owned()..).filter(|(key, _)| key.as_str() > "k12").take(100);
         let wanted: Vec<_> =
             wanted.map(|(key, cell)| (Bytes::from(key.clone()), cell.clone())).collect();
-        assert_eq!(shown, wanted);
+        assert_eq!(published, wanted);
     }
 }

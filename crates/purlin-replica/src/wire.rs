@@ -12,13 +12,17 @@ use purlin_core::hlc::NodeTag;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    context::ScopedContexts,
     digest::{FANOUT, Leaf},
     interest::Interest,
-    knowledge::Claims,
     log::Seq,
     slot::Slot,
     store::{Entries, Update},
 };
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::Terms;
 
 /// The version this release writes.
 pub const VERSION: u8 = 1;
@@ -26,7 +30,7 @@ pub const VERSION: u8 = 1;
 pub const OLDEST: u8 = 1;
 
 /// The version byte of the messages whose layout is the same in all releases.
-const TIMELESS: u8 = 0;
+const UNVERSIONED: u8 = 0;
 const GREET: u8 = 1;
 const UNREADABLE: u8 = 2;
 
@@ -83,7 +87,7 @@ pub struct Greeting {
 
 /// The greeting numbers that identify the interests on which a comparison is based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct GreetingNumbers {
     /// The requester's greeting number.
     pub asker: u32,
     /// The responder's greeting number.
@@ -139,11 +143,11 @@ pub enum Message {
         /// The session id.
         session: Session,
         /// Identifies the keys to compare, which are those that both replicas keep.
-        terms: Terms,
+        terms: GreetingNumbers,
         /// The requester's root digest.
         root: u64,
         /// The requester's causal contexts.
-        seen: Claims,
+        seen: ScopedContexts,
         /// The incarnations that the requester considers ended and no longer accepts messages from.
         ended: Vec<NodeTag>,
     },
@@ -159,7 +163,7 @@ pub enum Message {
         /// The session id.
         session: Session,
         /// The responder's causal contexts. Every later piece is at least as new.
-        seen: Claims,
+        seen: ScopedContexts,
         /// The incarnations that the responder considers ended, including pruned ones that the
         /// requester still tracks.
         ended: Vec<NodeTag>,
@@ -171,7 +175,7 @@ pub enum Message {
         /// The session id.
         session: Session,
         /// The same terms as in `Compare`.
-        terms: Terms,
+        terms: GreetingNumbers,
         /// The branch.
         branch: u8,
         /// The requester's leaf digests, in order. There are none or exactly [`FANOUT`].
@@ -210,19 +214,21 @@ pub struct Piece {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The message has a version that this release does not support.
-    #[error("replica message in version {0}; this release speaks versions {OLDEST} to {VERSION}")]
+    #[error(
+        "replica message has version {0}; this release supports versions {OLDEST} to {VERSION}"
+    )]
     Version(u8),
     /// The bytes cannot be decoded as a message.
     #[error("undecodable replica message: {0}")]
     Undecodable(String),
     /// The message has the wrong number of digests.
-    #[error("{found} digests in place of {FANOUT}")]
+    #[error("expected {FANOUT} digests, found {found}")]
     Digests {
         /// The number of digests in the message.
         found: usize,
     },
     /// A piece holds slots outside its own range.
-    #[error("a piece of leaf {leaf:?} holds {slot:?}, which is outside of it")]
+    #[error("key {slot:?} is outside the range of its piece of leaf {leaf:?}")]
     OutsideOfPiece {
         /// The leaf.
         leaf: Leaf,
@@ -239,9 +245,9 @@ impl Message {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let written = match self {
-            Self::Greet(greeting) => postcard::to_extend(greeting, vec![TIMELESS, GREET]),
+            Self::Greet(greeting) => postcard::to_extend(greeting, vec![UNVERSIONED, GREET]),
             Self::Unreadable { heard, speaks } => {
-                postcard::to_extend(&(heard, speaks), vec![TIMELESS, UNREADABLE])
+                postcard::to_extend(&(heard, speaks), vec![UNVERSIONED, UNREADABLE])
             }
             other => postcard::to_extend(other, vec![VERSION]),
         };
@@ -255,16 +261,18 @@ impl Message {
     pub fn decode(bytes: &[u8]) -> Result<Self, MessageError> {
         let undecodable = |error: postcard::Error| MessageError::Undecodable(error.to_string());
         let message = match bytes {
-            [TIMELESS, GREET, rest @ ..] => {
+            [UNVERSIONED, GREET, rest @ ..] => {
                 Self::Greet(postcard::take_from_bytes(rest).map_err(undecodable)?.0)
             }
-            [TIMELESS, UNREADABLE, rest @ ..] => {
+            [UNVERSIONED, UNREADABLE, rest @ ..] => {
                 let (heard, speaks) = postcard::take_from_bytes(rest).map_err(undecodable)?.0;
                 Self::Unreadable { heard, speaks }
             }
             [OLDEST..=VERSION, rest @ ..] => postcard::from_bytes(rest).map_err(undecodable)?,
-            [version, ..] if *version != TIMELESS => return Err(MessageError::Version(*version)),
-            _ => return Err(MessageError::Undecodable("no known greeting".to_owned())),
+            [version, ..] if *version != UNVERSIONED => {
+                return Err(MessageError::Version(*version));
+            }
+            _ => return Err(MessageError::Undecodable("unknown greeting type".to_owned())),
         };
         match &message {
             Self::Branches { hashes, .. } if hashes.len() != FANOUT => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use purlin_core::{Hlc, Incarnation, Instant, NodeId, NodeName, Rng, WallTime};
 use purlin_replica::{
-    cell::Written,
+    cell::StampedValue,
     digest::Leaf,
     interest::Interest,
     journal::Record,
@@ -20,10 +20,10 @@ struct Replica {
 }
 
 impl Replica {
-    fn new(life: u64) -> Self {
-        let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(life));
+    fn new(incarnation: u64) -> Self {
+        let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(incarnation));
         let config = SyncConfig { durable: true, ..SyncConfig::default() };
-        let sync = Sync::new(config, &id, Instant::ZERO, Rng::from_seed(life));
+        let sync = Sync::new(config, &id, Instant::ZERO, Rng::from_seed(incarnation));
         Self { sync, hlc: Hlc::new(&id) }
     }
 
@@ -31,7 +31,7 @@ impl Replica {
     fn write(&mut self, key: &'static str) -> Record {
         let at = self.hlc.now(WallTime::from_millis(1_000)).unwrap();
         let slot = Slot::new(key).unwrap();
-        let written = Written { at, expires: None, value: key.into() };
+        let written = StampedValue { at, expires: None, value: key.into() };
         let mut out = Vec::new();
         let now = Instant::from_start(Duration::from_secs(1));
         let put = |store: &mut Store| store.put(slot.clone(), written).map(Some);
@@ -57,24 +57,27 @@ impl Replica {
 }
 
 #[test]
-fn a_rewriting_that_was_not_finished_claims_nothing_that_the_disk_had_refused() {
+fn an_unfinished_snapshot_does_not_cover_failed_appends() {
     let mut before = Replica::new(1);
     let kept = before.write("kept");
     // This append fails. A snapshot starts, and the power fails before it completes.
     before.write("refused");
-    let [seen, lives] = before.sync.rewriting();
-    let after = Replica::read_back(&[kept, seen, lives]);
+    let [seen, incarnations] = before.sync.snapshot_header();
+    let after = Replica::read_back(&[kept, seen, incarnations]);
     assert_eq!(after.keys(), ["kept"]);
-    let claims = after.sync.store().context();
-    assert!(!claims.covers(before.sync.store().context()), "seen and not kept passes for removed");
+    let contexts = after.sync.store().context();
+    assert!(
+        !contexts.covers(before.sync.store().context()),
+        "an observed dot without a value would count as removed"
+    );
 }
 
 #[test]
-fn a_finished_rewriting_is_the_whole_state() {
+fn a_finished_snapshot_restores_the_whole_state() {
     let mut before = Replica::new(1);
     before.write("refused");
-    let [seen, lives] = before.sync.rewriting();
-    let mut log = vec![seen, lives];
+    let [seen, incarnations] = before.sync.snapshot_header();
+    let mut log = vec![seen, incarnations];
     log.push(Record::Part(before.sync.store().part(Leaf(0), usize::MAX)));
     log.push(before.write("later"));
     let after = Replica::read_back(&log);

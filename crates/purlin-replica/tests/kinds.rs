@@ -11,7 +11,7 @@ use purlin_crdt::{
     Delta, DotSet, DwFlag, EwFlag, GCounter, Lattice as _, ResettableCounter, Text, TextStore,
 };
 use purlin_replica::{
-    Cell, Kind, Splice, Wins, WriteError, Written,
+    Cell, Kind, Splice, StampedValue, Wins, WriteError,
     slot::Slot,
     store::{Store, Update},
 };
@@ -59,7 +59,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// A delta of the reference model.
 #[derive(Debug, Clone)]
-enum Beside {
+enum ModelDelta {
     Grown(GCounter<NodeTag>),
     Added(ResettableCounter<NodeTag>),
     Alarm(Delta<NodeTag, DotSet<NodeTag>>),
@@ -102,82 +102,87 @@ impl Replica {
         Self { me, store: Store::new(me), model: Model::default(), own, clock: Hlc::new(&node) }
     }
 
-    fn apply(&mut self, op: &Op) -> (Option<Update>, Beside) {
+    fn apply(&mut self, op: &Op) -> (Option<Update>, ModelDelta) {
         let (store, model, me) = (&mut self.store, &mut self.model, &self.me);
         let chars = model.text.chars();
-        let place = |at: u16| usize::from(at) % (chars + 1);
+        let position = |at: u16| usize::from(at) % (chars + 1);
         match op {
             Op::Grow(by) => {
                 let update = store.grow(slot("grown"), u64::from(*by)).unwrap();
-                (Some(update), Beside::Grown(model.grown.increment(me, u64::from(*by)).unwrap()))
+                (
+                    Some(update),
+                    ModelDelta::Grown(model.grown.increment(me, u64::from(*by)).unwrap()),
+                )
             }
             Op::Add(by) => {
                 let update = store.add_resettable(slot("added"), i64::from(*by)).unwrap();
                 self.own.join(&model.added.add(me, i64::from(*by)).unwrap());
-                (Some(update), Beside::Added(self.own.clone()))
+                (Some(update), ModelDelta::Added(self.own.clone()))
             }
-            Op::Reset => (store.reset(slot("added")).unwrap(), Beside::Added(model.added.reset())),
+            Op::Reset => {
+                (store.reset(slot("added")).unwrap(), ModelDelta::Added(model.added.reset()))
+            }
             Op::Alarm(on) => {
                 let update = store.switch(slot("alarm"), Wins::Enabling, *on).unwrap();
                 let alarm = &mut model.alarm;
-                (update, Beside::Alarm(if *on { alarm.enable(me) } else { alarm.disable() }))
+                (update, ModelDelta::Alarm(if *on { alarm.enable(me) } else { alarm.disable() }))
             }
             Op::Stop(on) => {
                 let update = store.switch(slot("stop"), Wins::Disabling, *on).unwrap();
                 let stop = &mut model.stop;
-                (update, Beside::Stop(if *on { stop.enable(me) } else { stop.disable(me) }))
+                (update, ModelDelta::Stop(if *on { stop.enable(me) } else { stop.disable(me) }))
             }
             Op::Insert(at, count) => {
                 let text = "xyzzy"[..usize::from(*count)].to_uppercase();
                 let update =
-                    store.splice_text(&slot("text"), place(*at)..place(*at), &text).unwrap();
-                (update, Beside::Text(model.text.insert(me, place(*at), &text).unwrap()))
+                    store.splice_text(&slot("text"), position(*at)..position(*at), &text).unwrap();
+                (update, ModelDelta::Text(model.text.insert(me, position(*at), &text).unwrap()))
             }
             Op::Delete(at, count) => {
-                let range = place(*at)..chars.min(place(*at) + usize::from(*count));
+                let range = position(*at)..chars.min(position(*at) + usize::from(*count));
                 let update = store.splice_text(&slot("text"), range.clone(), "").unwrap();
-                (update, Beside::Text(model.text.delete(range).unwrap()))
+                (update, ModelDelta::Text(model.text.delete(range).unwrap()))
             }
             Op::PutAt(keys, value) => {
                 let at = self.clock.now(WallTime::from_millis(1)).unwrap();
-                let written = Written { at, expires: None, value: vec![*value].into() };
+                let written = StampedValue { at, expires: None, value: vec![*value].into() };
                 let update = store.put_at(slot("nested"), path(keys), written).unwrap();
                 let cell = store.get(&slot("nested")).unwrap();
-                let on_it =
+                let overlaps =
                     |at: &[Bytes]| at.starts_with(&path(keys)) || path(keys).starts_with(at);
-                let seen: Vec<_> = cell.leaves().filter(|(at, _)| on_it(at)).collect();
-                assert_eq!(seen.len(), 1, "a value stands in place of what was there: {seen:?}");
+                let seen: Vec<_> = cell.leaves().filter(|(at, _)| overlaps(at)).collect();
+                assert_eq!(seen.len(), 1, "the write replaces all overlapping values: {seen:?}");
                 assert_eq!(cell.leaf(&path(keys)).unwrap().value, vec![*value]);
-                (Some(update), Beside::Nothing)
+                (Some(update), ModelDelta::Nothing)
             }
             Op::RemoveAt(keys) => {
                 let update = store.remove_at(&slot("nested"), &path(keys)).unwrap();
                 let cell = store.get(&slot("nested")).cloned().unwrap_or_default();
                 assert!(!cell.leaves().any(|(at, _)| at.starts_with(&path(keys))));
-                (update, Beside::Nothing)
+                (update, ModelDelta::Nothing)
             }
         }
     }
 
-    fn take(&mut self, update: Option<&Update>, beside: &Beside) {
+    fn take(&mut self, update: Option<&Update>, model_delta: &ModelDelta) {
         if let Some(update) = update {
             let bytes = postcard::to_stdvec(update).unwrap();
             self.store.join(&postcard::from_bytes(&bytes).unwrap());
         }
         let model = &mut self.model;
-        match beside {
-            Beside::Grown(delta) => model.grown.join(delta),
-            Beside::Added(delta) => model.added.join(delta),
-            Beside::Alarm(delta) => model.alarm.join_delta(delta),
-            Beside::Stop(delta) => model.stop.join_delta(delta),
-            Beside::Text(delta) => model.text.join_delta(delta),
-            Beside::Nothing => {}
+        match model_delta {
+            ModelDelta::Grown(delta) => model.grown.join(delta),
+            ModelDelta::Added(delta) => model.added.join(delta),
+            ModelDelta::Alarm(delta) => model.alarm.join_delta(delta),
+            ModelDelta::Stop(delta) => model.stop.join_delta(delta),
+            ModelDelta::Text(delta) => model.text.join_delta(delta),
+            ModelDelta::Nothing => {}
         }
     }
 
     fn check(&self) {
         let read = |name: &str| self.store.get(&slot(name)).cloned().unwrap_or_default();
-        assert_eq!(read("grown").grown(), self.model.grown.value());
+        assert_eq!(read("grown").grow_count(), self.model.grown.value());
         assert_eq!(read("added").since_reset(), self.model.added.value());
         assert_eq!(read("alarm").is_on(Wins::Enabling), self.model.alarm.is_enabled());
         assert_eq!(read("stop").is_on(Wins::Disabling), self.model.stop.is_enabled());
@@ -201,24 +206,24 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_kind_reads_as_the_type_beside_it_and_converges(steps in steps()) {
+    fn every_kind_matches_its_reference_model(steps in steps()) {
         let mut replicas: Vec<Replica> = (0..REPLICAS).map(Replica::new).collect();
-        let mut updates: Vec<(Option<Update>, Beside)> = Vec::new();
+        let mut updates: Vec<(Option<Update>, ModelDelta)> = Vec::new();
         for step in &steps {
             match step {
                 // Positions agree only if the store and the model have the same text, so catch up
                 // first.
                 Step::Apply(at, op) if matches!(op, Op::Insert(..) | Op::Delete(..)) => {
-                    for (update, beside) in &updates {
-                        replicas[*at].take(update.as_ref(), beside);
+                    for (update, model_delta) in &updates {
+                        replicas[*at].take(update.as_ref(), model_delta);
                     }
                     updates.push(replicas[*at].apply(op));
                 }
                 Step::Apply(at, op) => updates.push(replicas[*at].apply(op)),
                 Step::Deliver(to, n) if !updates.is_empty() => {
-                    let (update, beside) = &updates[n % updates.len()];
-                    if !matches!(beside, Beside::Text(_)) {
-                        replicas[*to].take(update.as_ref(), beside);
+                    let (update, model_delta) = &updates[n % updates.len()];
+                    if !matches!(model_delta, ModelDelta::Text(_)) {
+                        replicas[*to].take(update.as_ref(), model_delta);
                     }
                 }
                 Step::Deliver(..) => {}
@@ -228,11 +233,11 @@ proptest! {
         for (n, replica) in replicas.iter_mut().enumerate() {
             for at in 0..updates.len() {
                 // Each replica receives the updates in a different order.
-                let (update, beside) = &updates[(at * (2 * n + 1) + n) % updates.len()];
-                replica.take(update.as_ref(), beside);
+                let (update, model_delta) = &updates[(at * (2 * n + 1) + n) % updates.len()];
+                replica.take(update.as_ref(), model_delta);
             }
-            for (update, beside) in &updates {
-                replica.take(update.as_ref(), beside);
+            for (update, model_delta) in &updates {
+                replica.take(update.as_ref(), model_delta);
             }
             replica.check();
         }
@@ -247,7 +252,7 @@ proptest! {
     }
 
     #[test]
-    fn hostile_cells_are_refused_or_have_one_form(bytes in prop::collection::vec(prop_oneof![0..14_u8, any::<u8>()], 0..60)) {
+    fn random_bytes_are_refused_or_decode_to_a_canonical_cell(bytes in prop::collection::vec(prop_oneof![0..14_u8, any::<u8>()], 0..60)) {
         if let Ok(cell) = postcard::from_bytes::<Cell>(&bytes) {
             let again = postcard::to_stdvec(&cell).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Cell>(&again).unwrap(), cell.clone());
@@ -257,7 +262,7 @@ proptest! {
 }
 
 #[test]
-fn a_wrong_kind_names_both() {
+fn a_wrong_kind_error_names_both_kinds() {
     let mut store = Replica::new(0).store;
     drop(store.grow(slot("k"), 1).unwrap());
     for refused in [
@@ -269,12 +274,12 @@ fn a_wrong_kind_names_both() {
         let WriteError::WrongKind { is, asked, .. } = &refused else { panic!("{refused}") };
         assert_eq!(*is, Kind::GrowCounter);
         let text = refused.to_string();
-        assert!(text.contains("grow_counter") && text.contains(asked.word()), "{text}");
+        assert!(text.contains("grow_counter") && text.contains(asked.as_str()), "{text}");
     }
 }
 
 #[test]
-fn a_counter_removed_while_another_side_resets_it_begins_anew() {
+fn a_concurrent_reset_does_not_affect_a_recreated_counter() {
     let (mut a, mut b) = (Replica::new(0).store, Replica::new(1).store);
     b.join(&a.add_resettable(slot("n"), 5).unwrap());
     let reset = b.reset(slot("n")).unwrap().unwrap();
@@ -287,16 +292,16 @@ fn a_counter_removed_while_another_side_resets_it_begins_anew() {
         assert_eq!(
             store.get(&slot("n")).unwrap().since_reset(),
             1,
-            "no reset eats what it never saw"
+            "a reset cancels only observed increments"
         );
     }
 }
 
 #[test]
-fn every_word_is_a_kind_and_every_kind_has_one() {
+fn kind_names_round_trip() {
     for kind in Kind::ALL {
-        assert_eq!(kind.word().parse::<Kind>().unwrap(), *kind);
-        assert_eq!(serde_json::to_value(kind).unwrap(), kind.word());
+        assert_eq!(kind.as_str().parse::<Kind>().unwrap(), *kind);
+        assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
     }
     assert!("gcounter".parse::<Kind>().is_err());
 }
@@ -321,7 +326,7 @@ fn a_text_saved_as_a_whole_changes_only_what_differs() {
 
 proptest! {
     #[test]
-    fn a_splice_between_two_texts_makes_the_one_of_the_other(a in "[abß]{0,8}", b in "[abß]{0,8}") {
+    fn a_splice_turns_the_old_text_into_the_new_one(a in "[abß]{0,8}", b in "[abß]{0,8}") {
         let splice = Splice::between(&a, &b);
         let mut chars: Vec<char> = a.chars().collect();
         chars.splice(splice.at..splice.at + splice.delete, splice.insert.chars());
@@ -330,12 +335,12 @@ proptest! {
 }
 
 #[test]
-fn what_changed_in_a_map_is_told_by_key() {
+fn map_changes_are_reported_by_key() {
     let node = NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1));
     let (mut store, clock) = (Store::new(NodeTag::of(&node)), Hlc::new(&node));
     let put = |store: &mut Store, n: u16| {
         let at = clock.now(WallTime::from_millis(1)).unwrap();
-        let written = Written { at, expires: None, value: Bytes::from_static(b"v") };
+        let written = StampedValue { at, expires: None, value: Bytes::from_static(b"v") };
         let path = vec![Bytes::from(n.to_be_bytes().to_vec())];
         drop(store.put_at(slot("nested"), path, written.clone()).unwrap());
         drop(store.put_field(slot("map"), Bytes::from(n.to_be_bytes().to_vec()), written).unwrap());
@@ -357,7 +362,7 @@ fn what_changed_in_a_map_is_told_by_key() {
 }
 
 #[test]
-fn what_a_write_takes_the_place_of_does_not_count_against_its_limit() {
+fn replaced_values_do_not_count_towards_the_size_limit() {
     let node = NodeId::new(NodeName::parse("n").unwrap(), Incarnation(1));
     let (mut store, clock) = (Store::new(NodeTag::of(&node)), Hlc::new(&node));
     for letter in ["a", "b"] {
@@ -366,13 +371,13 @@ fn what_a_write_takes_the_place_of_does_not_count_against_its_limit() {
         assert_eq!(store.get(&slot("text")).unwrap().text().unwrap().to_string(), text);
         for path in [path(&[1]), path(&[1, 2]), path(&[1])] {
             let at = clock.now(WallTime::from_millis(1)).unwrap();
-            let written = Written { at, expires: None, value: text.clone().into() };
+            let written = StampedValue { at, expires: None, value: text.clone().into() };
             drop(store.put_at(slot("nested"), path, written).unwrap());
         }
     }
     let bytes = store.get(&slot("nested")).unwrap().bytes();
     let at = clock.now(WallTime::from_millis(1)).unwrap();
-    let written = Written { at, expires: None, value: vec![0; 600_000].into() };
+    let written = StampedValue { at, expires: None, value: vec![0; 600_000].into() };
     let error = store.put_at(slot("nested"), path(&[2]), written).unwrap_err();
     assert!(
         matches!(error, WriteError::TooLarge { bytes: all } if all > bytes + 600_000),

@@ -12,7 +12,7 @@ use purlin_core::{Hlc, Rng, SystemClock};
 use purlin_net::{ServiceId, Transport, fault::FaultRule};
 use purlin_replica::{
     Flags, Interest, Kind, Origin, ReplicaConfig, ReplicaSet, StateError, WriteError,
-    flag::{Asker, Because, Flag, Rollout},
+    flag::{EvaluationContext, EvaluationReason, Flag, Rollout},
     flags::Reason,
     replica::StartError,
 };
@@ -44,7 +44,7 @@ async fn try_node_in(
     Ok(Node { transport, set })
 }
 
-fn introduce(nodes: &[&Node]) {
+fn connect_all(nodes: &[&Node]) {
     for one in nodes {
         for other in nodes {
             if one.transport.node() != other.transport.node() {
@@ -60,9 +60,9 @@ fn value(set: &ReplicaSet, key: &str) -> Option<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_is_read_at_once_here_and_soon_on_every_other_node() {
+async fn a_write_reaches_every_node() {
     let (a, b, c) = (node("a", 1).await, node("b", 1).await, node("c", 1).await);
-    introduce(&[&a, &b, &c]);
+    connect_all(&[&a, &b, &c]);
     a.set.put("cart:1", "apple", None).unwrap();
     assert_eq!(value(&a.set, "cart:1").unwrap(), "apple");
     until("b and c read it", || {
@@ -83,11 +83,11 @@ async fn a_write_is_read_at_once_here_and_soon_on_every_other_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_of_a_cut_write_and_nothing_is_lost_after_the_heal() {
+async fn writes_on_both_sides_of_a_partition_survive_the_heal() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     a.set.put("before", "1", None).unwrap();
-    until("they are in touch", || value(&b.set, "before").is_some()).await;
+    until("the nodes are connected", || value(&b.set, "before").is_some()).await;
     let mut changes = b.set.watch();
     for (one, other) in [(&a, &b), (&b, &a)] {
         let name = other.transport.node().name.clone();
@@ -99,7 +99,7 @@ async fn both_sides_of_a_cut_write_and_nothing_is_lost_after_the_heal() {
     }
     a.set.insert("members", "from a").unwrap();
     a.set.remove("before").unwrap();
-    assert!(value(&b.set, "before").is_some(), "the cut holds");
+    assert!(value(&b.set, "before").is_some(), "the partition blocks the removal");
     a.transport.faults().clear();
     b.transport.faults().clear();
     until("all writes are on both sides", || {
@@ -110,16 +110,16 @@ async fn both_sides_of_a_cut_write_and_nothing_is_lost_after_the_heal() {
         })
     })
     .await;
-    let mut told = 0;
+    let mut received = 0;
     while let Ok(change) = changes.try_recv() {
-        told +=
+        received +=
             usize::from(matches!(&change.origin, Origin::Told(node) if node == a.transport.node()));
     }
-    assert!(told >= 500, "watchers hear what came from the other side: {told}");
+    assert!(received >= 500, "watchers receive the remote changes: {received}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_takes_over_a_large_state_in_pieces() {
+async fn a_new_node_fetches_a_large_state_in_pieces() {
     let a = node("a", 1).await;
     for n in 0..20_000 {
         a.set.put(format!("key:{n:05}"), vec![7; 100], None).unwrap();
@@ -128,29 +128,30 @@ async fn a_newcomer_takes_over_a_large_state_in_pieces() {
         a.set.remove(format!("key:{n:05}")).unwrap();
     }
     let b = node("b", 1).await;
-    introduce(&[&a, &b]);
-    until("the newcomer has it all", || b.set.status().keys == 19_000).await;
-    assert_eq!(b.set.status().counters.entries_pulled, 19_000, "each entry once");
+    connect_all(&[&a, &b]);
+    until("the new node has all keys", || b.set.status().keys == 19_000).await;
+    assert_eq!(b.set.status().counters.entries_pulled, 19_000, "each entry is fetched once");
     let page = b.set.scan(b"key:", Some(b"key:10000"), 10);
     assert_eq!(page.len(), 10);
     assert_eq!(page[0].0, "key:10001");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ephemeral_entry_ends_on_every_node_at_its_time() {
+async fn an_ephemeral_entry_expires_on_every_node() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     let (mut all, mut others) = (b.set.watch(), b.set.watch_others());
     a.set.put("session", "x", Some(Duration::from_millis(800))).unwrap();
     until("b sees it", || value(&b.set, "session").is_some()).await;
-    until("it ends here", || value(&a.set, "session").is_none()).await;
-    until("it ends there", || value(&b.set, "session").is_none()).await;
-    until("it is removed for good", || a.set.status().keys == 0 && b.set.status().keys == 0).await;
+    until("the entry expires on a", || value(&a.set, "session").is_none()).await;
+    until("the entry expires on b", || value(&b.set, "session").is_none()).await;
+    until("both stores drop the entry", || a.set.status().keys == 0 && b.set.status().keys == 0)
+        .await;
     let from_a = Origin::Told(a.transport.node().clone());
     assert_eq!(all.try_recv().unwrap().origin, from_a);
     assert_eq!(all.try_recv().unwrap().origin, Origin::Expired);
     assert_eq!(others.try_recv().unwrap().origin, from_a);
-    assert!(others.try_recv().is_err(), "nobody told b of the end: its time was known");
+    assert!(others.try_recv().is_err(), "an expiry is not a remote change");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,22 +168,25 @@ async fn a_conditional_write_fails_when_the_value_was_overwritten() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_gets_its_own_old_writes_back_from_the_others() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     a.set.put("mine", "1", None).unwrap();
-    until("b has it", || value(&b.set, "mine").is_some()).await;
+    until("b has the key", || value(&b.set, "mine").is_some()).await;
     a.transport.close();
     drop(a);
     let again = node("a", 2).await;
-    introduce(&[&again, &b]);
-    until("the new life has it", || value(&again.set, "mine").is_some()).await;
+    connect_all(&[&again, &b]);
+    until("the new incarnation has the key", || value(&again.set, "mine").is_some()).await;
     again.set.put("mine", "2", None).unwrap();
-    until("b follows the new life", || value(&b.set, "mine").is_some_and(|v| v == "2")).await;
+    until("b receives the new incarnation's write", || {
+        value(&b.set, "mine").is_some_and(|v| v == "2")
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flag_changed_on_one_node_counts_on_all_with_its_history() {
+async fn a_flag_change_reaches_every_node_with_its_audit_entry() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     let flags = |n: &Node| {
         let name = n.transport.node().name.clone();
         Flags::new(n.set.clone(), Arc::new(SystemClock::new()), name)
@@ -191,30 +195,37 @@ async fn a_flag_changed_on_one_node_counts_on_all_with_its_history() {
     let reason = Reason { who: "ann".into(), why: "launch".into() };
     let flag = Flag { otherwise: Rollout::On, ..Flag::default() };
     on_a.define("checkout/new", flag, &reason).unwrap();
-    until("it is on at b", || on_b.evaluate("checkout/new", &Asker::default()).on).await;
-    on_b.kill("checkout/new", true, &Reason { who: "bob".into(), why: "errors".into() }).unwrap();
-    until("it is killed at a", || {
-        on_a.evaluate("checkout/new", &Asker::default()).because == Because::Killed
+    until("the flag is on at b", || {
+        on_b.evaluate("checkout/new", &EvaluationContext::default()).on
     })
     .await;
-    until("a sees who killed it", || on_a.audit("checkout/new").len() == 2).await;
+    on_b.kill("checkout/new", true, &Reason { who: "bob".into(), why: "errors".into() }).unwrap();
+    until("the flag is killed at a", || {
+        on_a.evaluate("checkout/new", &EvaluationContext::default()).because
+            == EvaluationReason::Killed
+    })
+    .await;
+    until("a has both audit entries", || on_a.audit("checkout/new").len() == 2).await;
     assert_eq!(on_a.audit("checkout/new")[0].who, "bob", "the newest first");
     assert_eq!(on_a.list("checkout/", None, 10).len(), 1);
-    assert_eq!(on_a.list("", None, 10).len(), 1, "histories are no flags");
+    assert_eq!(on_a.list("", None, 10).len(), 1, "audit histories are not listed");
     let unknown = on_a.kill("nothing", true, &reason).unwrap_err();
     assert_eq!(unknown.to_string(), "there is no flag \"nothing\"");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_durable_set_comes_back_alone_after_all_nodes_were_gone() {
+async fn a_durable_set_recovers_after_all_nodes_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let a = node_in("a", 1, Some(dir.path())).await;
     let b = node("b", 1).await;
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     a.set.put("here", "1", None).unwrap();
     b.set.put("there", "2", None).unwrap();
     b.set.add("visits", 3).unwrap();
-    until("a heard b", || value(&a.set, "there").is_some() && a.set.get(b"visits").is_some()).await;
+    until("a has the writes of b", || {
+        value(&a.set, "there").is_some() && a.set.get(b"visits").is_some()
+    })
+    .await;
     // Write enough to trigger a compaction.
     for n in 0..60_000 {
         a.set.put(format!("hot:{}", n % 50), vec![1; 200], None).unwrap();
@@ -222,7 +233,7 @@ async fn a_durable_set_comes_back_alone_after_all_nodes_were_gone() {
     a.set.remove("hot:7").unwrap();
     a.set.persisted().await.unwrap();
     let segments = || std::fs::read_dir(dir.path()).unwrap().count();
-    until("old changes are forgotten", || segments() <= 3).await;
+    until("compaction removes old segments", || segments() <= 3).await;
     for node in [a, b] {
         node.transport.close();
     }
@@ -236,7 +247,7 @@ async fn a_durable_set_comes_back_alone_after_all_nodes_were_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_of_a_later_release_refuses_the_start_and_names_file_and_version() {
+async fn a_record_of_a_later_release_prevents_the_start() {
     let dir = tempfile::tempdir().unwrap();
     {
         let config = purlin_store::LogConfig::default();
@@ -244,18 +255,20 @@ async fn a_record_of_a_later_release_refuses_the_start_and_names_file_and_versio
         let (log, _) = purlin_store::Log::open(disk, dir.path(), config, |_, _| {}).unwrap();
         log.append_later(vec![9, 1, 2]).unwrap().await.unwrap().unwrap();
     }
-    let Err(refused) = try_node_in("a", 1, Some(dir.path())).await else { panic!("it started") };
+    let Err(refused) = try_node_in("a", 1, Some(dir.path())).await else {
+        panic!("the set started")
+    };
     let text = refused.to_string();
     assert!(text.contains("00000000000000000001.seg: record 1: record of version 9"), "{text}");
     assert!(text.contains("this release reads versions"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_keeps_the_keys_it_is_told_to_and_takes_over_more_when_told_so() {
+async fn a_node_stores_exactly_the_keys_of_its_current_interest() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     b.set.set_interest(Interest::prefixes(["x:"]).unwrap()).unwrap();
-    until("it lets go of the rest", || b.set.status().keeps == b.set.status().wants).await;
+    until("b has narrowed its interest", || b.set.status().keeps == b.set.status().wants).await;
     for n in 0..500 {
         a.set.put(format!("x:{n}"), "1", None).unwrap();
         a.set.put(format!("y:{n}"), "1", None).unwrap();
@@ -267,22 +280,22 @@ async fn a_node_keeps_the_keys_it_is_told_to_and_takes_over_more_when_told_so() 
     assert!(outside, "{refused}");
     a.set.remove("x:7").unwrap();
     b.set.set_interest(Interest::all()).unwrap();
-    until("b has all", || b.set.status().keys == 999).await;
+    until("b has all keys", || b.set.status().keys == 999).await;
     b.set.set_interest(Interest::prefixes(["y:"]).unwrap()).unwrap();
-    until("b keeps the others only", || b.set.status().keys == 500).await;
-    assert_eq!(a.set.status().keys, 999, "what b dropped is no delete");
+    until("b keeps only the y keys", || b.set.status().keys == 500).await;
+    assert_eq!(a.set.status().keys, 999, "dropping keys on b does not delete them");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_map_takes_thousands_of_entries_from_two_sides_and_a_catalogue_shows_one_row() {
+async fn a_large_map_written_on_two_nodes_is_one_collection() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
-    introduce(&[&a, &b]);
+    connect_all(&[&a, &b]);
     let (here, there) = (a.set.map("cart").unwrap(), b.set.map("cart").unwrap());
     for n in 0..2_500 {
         here.put(format!("a{n:04}"), "1").unwrap();
         there.put(format!("b{n:04}"), "2").unwrap();
     }
-    until("both have all", || {
+    until("both nodes have all entries", || {
         [&here, &there].iter().all(|map| map.entries(None, 10_000).len() == 5_000)
     })
     .await;
@@ -294,7 +307,11 @@ async fn a_map_takes_thousands_of_entries_from_two_sides_and_a_catalogue_shows_o
     let rows = a.set.catalogue(b"cart", None, 10);
     let names: Vec<&[u8]> = rows.iter().map(|row| &row.name[..]).collect();
     assert_eq!(names, [&b"cart"[..], b"cart-tags", b"cart-visits"]);
-    assert_eq!((&rows[0].kinds[..], rows[0].entries), (&[Kind::Map][..], 1_000), "counted so far");
+    assert_eq!(
+        (&rows[0].kinds[..], rows[0].entries),
+        (&[Kind::Map][..], 1_000),
+        "the count is capped"
+    );
     assert_eq!(a.set.catalogue(b"cart", Some(b"cart"), 1)[0].name, "cart-tags");
 
     let wrong = a.set.set("cart").unwrap().insert("x").unwrap_err();
@@ -305,12 +322,12 @@ async fn a_map_takes_thousands_of_entries_from_two_sides_and_a_catalogue_shows_o
 
     assert!(here.remove("a0000").unwrap() && !here.remove("a0000").unwrap());
     assert_eq!(here.clear().unwrap(), 4_999);
-    until("it is empty there too", || there.entries(None, 1).is_empty()).await;
+    until("the map is empty on b", || there.entries(None, 1).is_empty()).await;
     assert_eq!(a.set.kinds_of(b"cart"), []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_takes_the_kind_and_the_version_it_names_and_nothing_else() {
+async fn a_conditional_removal_is_refused_on_a_mismatch() {
     let a = node("a", 1).await;
     let first = a.set.put("k", "1", None).unwrap();
     let second = a.set.put_if("k", "2", None, Some(first)).unwrap();
@@ -327,7 +344,7 @@ async fn a_removal_takes_the_kind_and_the_version_it_names_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_map_or_set_kept_as_one_is_read_and_removed_by_its_name_like_any_other() {
+async fn a_collection_includes_the_entries_of_a_cell_with_its_name() {
     let a = node("a", 1).await;
     let (map, tags) = (a.set.map("m").unwrap(), a.set.set("tags").unwrap());
     a.set.put_field("m", "b", "as one").unwrap();

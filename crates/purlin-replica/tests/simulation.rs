@@ -3,7 +3,7 @@
 //! Faults are injected first, with safety checks at every step. Then the network heals, and all
 //! replicas must converge with every write accounted for. A failure prints its seed:
 //! `PURLIN_SIM_SEED=7 cargo test -p purlin-replica --test simulation`.
-#![expect(clippy::unwrap_used, reason = "a simulation that cannot go on should fail loudly")]
+#![expect(clippy::unwrap_used, reason = "a broken simulation should fail loudly")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use purlin_check::updates::{self, Concurrent, Did};
 use purlin_core::{Hlc, Incarnation, Instant, NodeId, NodeName, Rng, WallTime};
 use purlin_replica::{
     Interest,
-    cell::Written,
+    cell::StampedValue,
     digest::Leaf,
     journal::Record,
     slot::Slot,
@@ -51,7 +51,7 @@ const STEPS: [&str; 3] = ["compaction begun", "part written", "all parts written
 
 /// The topology of a simulated cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum Topology {
     /// Every node is connected to every other.
     Mesh,
     /// Every node has two neighbours.
@@ -67,15 +67,15 @@ struct World {
     /// (arrives, tie, from, to, bytes)
     wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Vec<u8>)>,
     tie: u64,
-    cut: BTreeSet<(usize, usize)>,
+    blocked_links: BTreeSet<(usize, usize)>,
     loss: f64,
     config: SyncConfig,
     /// Every operation, with the writes that it observed and the node that performed it.
     history: Vec<(Did<String>, NodeId)>,
-    lost_lives: BTreeSet<NodeId>,
+    lost_incarnations: BTreeSet<NodeId>,
     next_key: u32,
     edges: BTreeSet<(usize, usize)>,
-    kind: Kind,
+    topology: Topology,
     epoch: u64,
     left: Vec<NodeId>,
     /// The counters of ended incarnations.
@@ -91,20 +91,20 @@ struct World {
 }
 
 /// The key prefixes from which interests are drawn.
-const BEGINNINGS: [&str; 5] = ["kept:", "removed:", "shared:", "shared:1", "shared:4"];
+const PREFIXES: [&str; 5] = ["kept:", "removed:", "shared:", "shared:1", "shared:4"];
 
 impl World {
-    fn new(seed: u64, size: usize, kind: Kind) -> Self {
-        Self::with(seed, size, kind, |config| config)
+    fn new(seed: u64, size: usize, topology: Topology) -> Self {
+        Self::with(seed, size, topology, |config| config)
     }
 
     fn with(
         seed: u64,
         size: usize,
-        kind: Kind,
-        but: impl FnOnce(SyncConfig) -> SyncConfig,
+        topology: Topology,
+        adjust: impl FnOnce(SyncConfig) -> SyncConfig,
     ) -> Self {
-        let ring = kind == Kind::Ring;
+        let ring = topology == Topology::Ring;
         let config = SyncConfig {
             log_bytes_max: 2_000,
             batch_bytes: 300,
@@ -115,7 +115,7 @@ impl World {
             prune_after: Duration::ZERO,
             ..SyncConfig::default()
         };
-        let config = but(config);
+        let config = adjust(config);
         // Use a separate generator, so that drawing sizes does not affect the seed's other draws.
         let mut sizes = Rng::from_seed(seed ^ 0x7369_7a65);
         let mut edges = BTreeSet::new();
@@ -132,14 +132,14 @@ impl World {
             nodes: Vec::new(),
             wire: BTreeMap::new(),
             tie: 0,
-            cut: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
             loss: 0.0,
             config,
             history: Vec::new(),
-            lost_lives: BTreeSet::new(),
+            lost_incarnations: BTreeSet::new(),
             next_key: 0,
             edges,
-            kind,
+            topology,
             epoch: 0,
             left: Vec::new(),
             counted: Vec::new(),
@@ -149,7 +149,7 @@ impl World {
             compacts: [0.0, 0.05, 0.3, 0.8][sizes.below(4)],
         };
         for n in 0..size {
-            let node = world.born(n, 1, Vec::new());
+            let node = world.start_node(n, 1, Vec::new());
             world.nodes.push(node);
         }
         world.membership_changed();
@@ -160,8 +160,8 @@ impl World {
         world
     }
 
-    fn born(&mut self, n: usize, life: u64, disk: Vec<Vec<u8>>) -> Node {
-        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(life));
+    fn start_node(&mut self, n: usize, incarnation: u64, disk: Vec<Vec<u8>>) -> Node {
+        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(incarnation));
         let rng = self.rng.fork();
         let mut sync = Sync::new(self.config, &id, self.now, rng);
         for bytes in &disk {
@@ -182,10 +182,10 @@ impl World {
 
     /// Draws an interest for node `n`. The first node always keeps every key.
     fn some_interest(&mut self, n: usize) -> Interest {
-        if self.kind != Kind::Partial || n == 0 || self.rng.chance(0.3) {
+        if self.topology != Topology::Partial || n == 0 || self.rng.chance(0.3) {
             return Interest::all();
         }
-        let some = BEGINNINGS.iter().filter(|_| self.rng.chance(0.5)).copied();
+        let some = PREFIXES.iter().filter(|_| self.rng.chance(0.5)).copied();
         Interest::prefixes(some).unwrap()
     }
 
@@ -195,7 +195,7 @@ impl World {
         let mut out = Vec::new();
         // A refusal is expected while too many earlier changes are still catching up.
         let _refused = self.nodes[n].sync.set_interest(self.now, wants, &mut out).is_err();
-        self.carry_out(n, out);
+        self.apply_outputs(n, out);
     }
 
     /// Records a join, leave or restart. Every node learns of it eventually.
@@ -203,7 +203,7 @@ impl World {
         self.epoch += 1;
     }
 
-    fn hear_membership(&mut self, n: usize) {
+    fn deliver_membership(&mut self, n: usize) {
         if self.nodes[n].epoch == self.epoch || self.nodes[n].away_until.is_some() {
             return;
         }
@@ -225,17 +225,17 @@ impl World {
         let (now, wall) = (self.now, self.wall());
         let mut out = Vec::new();
         self.nodes[n].sync.step(now, wall, input, &mut out);
-        self.carry_out(n, out);
+        self.apply_outputs(n, out);
     }
 
-    fn carry_out(&mut self, n: usize, out: Vec<Output>) {
+    fn apply_outputs(&mut self, n: usize, out: Vec<Output>) {
         for output in out {
             if let Output::Persist(record) = &output {
                 self.nodes[n].disk.push(record.encode());
             }
             let Output::Send(to, message) = output else { continue };
             let m = self.nodes.iter().position(|node| node.id.name == to.name).unwrap();
-            if self.cut.contains(&(n, m)) || self.rng.chance(self.loss) {
+            if self.blocked_links.contains(&(n, m)) || self.rng.chance(self.loss) {
                 continue;
             }
             let copies = if self.rng.chance(self.loss / 4.0) { 2 } else { 1 };
@@ -286,7 +286,7 @@ impl World {
         if !self.nodes[n].sync.interest().1.covers(key.as_bytes()) {
             let never = |_: &mut Store| -> Result<Option<Update>, WriteError> { unreachable!() };
             let refused = self.nodes[n].sync.write(now, &slot, never, &mut Vec::new());
-            assert!(refused.is_err(), "{key:?} is not kept and yet written");
+            assert!(refused.is_err(), "a write to {key:?} outside the interest was accepted");
             return;
         }
         let seen = readable(&self.nodes[n].sync, &slot);
@@ -301,10 +301,10 @@ impl World {
             let mut value = op.to_le_bytes().to_vec();
             value.resize(8 + usize::try_from(op * 7).unwrap() % self.value_bytes_max, 0);
             let value = value.into();
-            store.put(slot.clone(), Written { at, expires: None, value }).map(Some)
+            store.put(slot.clone(), StampedValue { at, expires: None, value }).map(Some)
         };
         self.nodes[n].sync.write(now, &slot, change, &mut out).unwrap();
-        self.carry_out(n, out);
+        self.apply_outputs(n, out);
     }
 
     fn act(&mut self) {
@@ -313,14 +313,14 @@ impl World {
                 self.restart(n, true);
             }
             if self.rng.chance(0.3) {
-                self.hear_membership(n);
+                self.deliver_membership(n);
             }
         }
         let n = self.rng.below(self.nodes.len());
         if self.nodes[n].away_until.is_some() {
             return;
         }
-        if self.kind == Kind::Partial && self.rng.chance(0.1) {
+        if self.topology == Topology::Partial && self.rng.chance(0.1) {
             self.change_interest();
         }
         if self.rng.chance(self.compacts) {
@@ -356,7 +356,7 @@ impl World {
         let (from, at) = match node.compaction {
             None => {
                 let from = node.disk.len();
-                node.disk.extend(node.sync.rewriting().iter().map(Record::encode));
+                node.disk.extend(node.sync.snapshot_header().iter().map(Record::encode));
                 node.compaction = Some(Compaction::Begun { from });
                 return;
             }
@@ -398,16 +398,16 @@ impl World {
             1 => self.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.cut.insert((a, b));
+                self.blocked_links.insert((a, b));
             }
             3 => {
                 let alone = self.rng.below(size);
                 for other in 0..size {
-                    self.cut.insert((alone, other));
-                    self.cut.insert((other, alone));
+                    self.blocked_links.insert((alone, other));
+                    self.blocked_links.insert((other, alone));
                 }
             }
-            4 | 5 => self.cut.clear(),
+            4 | 5 => self.blocked_links.clear(),
             6 => {
                 // A connection breaks and is restored. Both ends are notified.
                 let edge = self.rng.below(self.edges.len());
@@ -421,7 +421,8 @@ impl World {
             7 => {
                 let n = self.rng.below(size);
                 // The full replica keeps its disk, because it may hold the only copy of some keys.
-                let with_disk = self.rng.chance(0.5) || (self.kind == Kind::Partial && n == 0);
+                let with_disk =
+                    self.rng.chance(0.5) || (self.topology == Topology::Partial && n == 0);
                 self.restart(n, with_disk);
             }
             _ => self.leave(),
@@ -438,19 +439,19 @@ impl World {
         let disk = std::mem::take(&mut self.nodes[n].disk);
         if !with_disk {
             // The disk may have held the only copy of writes by any of the node's incarnations.
-            let lives = 1..=old.incarnation.0;
-            let life = |life| NodeId::new(old.name.clone(), Incarnation(life));
-            self.lost_lives.extend(lives.map(life));
+            let incarnations = 1..=old.incarnation.0;
+            let incarnation = |incarnation| NodeId::new(old.name.clone(), Incarnation(incarnation));
+            self.lost_incarnations.extend(incarnations.map(incarnation));
         }
         let disk = if with_disk { disk } else { Vec::new() };
-        let node = self.born(n, old.incarnation.0 + 1, disk);
+        let node = self.start_node(n, old.incarnation.0 + 1, disk);
         if with_disk {
             let keys = |node: &Node| -> BTreeSet<Slot> {
                 node.sync.store().iter().map(|(slot, _)| slot.clone()).collect()
             };
             // An unfinished compaction recovers a smaller causal context, so extra keys may exist
             // for a while.
-            assert!(keys(&node).is_superset(&keys(&self.nodes[n])), "{old} lacks what it had");
+            assert!(keys(&node).is_superset(&keys(&self.nodes[n])), "{old} lost keys in recovery");
         }
         let new = node.id.clone();
         self.nodes[n] = node;
@@ -481,14 +482,14 @@ impl World {
             }
         }
         // The node did not drain, so its unreplicated writes may be lost.
-        self.lost_lives
+        self.lost_incarnations
             .extend((1..=id.incarnation.0).map(|n| NodeId::new(id.name.clone(), Incarnation(n))));
         self.left.push(id);
         self.membership_changed();
     }
 
     fn heal(&mut self) {
-        self.cut.clear();
+        self.blocked_links.clear();
         self.loss = 0.0;
         for n in 0..self.nodes.len() {
             if self.nodes[n].away_until.is_some() {
@@ -496,7 +497,7 @@ impl World {
             }
         }
         for n in 0..self.nodes.len() {
-            self.hear_membership(n);
+            self.deliver_membership(n);
         }
     }
 
@@ -519,7 +520,7 @@ impl World {
             if let Some((slot, _)) =
                 one.sync.store().iter().find(|(slot, _)| !keeps.covers(slot.key()))
             {
-                return Err(format!("{} keeps {slot:?} all the same", one.id));
+                return Err(format!("{} keeps {slot:?} outside its interest", one.id));
             }
         }
         Ok(())
@@ -533,7 +534,7 @@ impl World {
         let deadline = self.now + within;
         while let Err(difference) = self.converged() {
             if self.now >= deadline {
-                let stand = |node: &Node| {
+                let describe = |node: &Node| {
                     format!(
                         "{}: {:?} {:#?}",
                         node.id,
@@ -541,7 +542,7 @@ impl World {
                         node.sync.lag(self.now)
                     )
                 };
-                let nodes: Vec<String> = self.nodes.iter().map(stand).collect();
+                let nodes: Vec<String> = self.nodes.iter().map(describe).collect();
                 let nodes = nodes.join("\n");
                 panic!("seed {seed}: {within:?} after the heal: {difference}\n{nodes}");
             }
@@ -556,7 +557,10 @@ impl World {
             .history
             .iter()
             // A node that lost its state may not have replicated its operations.
-            .map(|(did, by)| Did { may_be_missing: self.lost_lives.contains(by), ..did.clone() })
+            .map(|(did, by)| Did {
+                may_be_missing: self.lost_incarnations.contains(by),
+                ..did.clone()
+            })
             .collect();
         let sync = &self.nodes[0].sync;
         let read = sync.store().iter().map(|(slot, _)| {
@@ -570,7 +574,7 @@ impl World {
 
 /// Which writes, by their numbers, can be read under `slot`.
 fn readable(sync: &Sync, slot: &Slot) -> BTreeSet<usize> {
-    let number = |written: &Written| {
+    let number = |written: &StampedValue| {
         let bytes: [u8; 8] = written.value[..8].try_into().unwrap();
         usize::try_from(u64::from_le_bytes(bytes)).unwrap()
     };
@@ -580,12 +584,12 @@ fn readable(sync: &Sync, slot: &Slot) -> BTreeSet<usize> {
 
 fn scenario(seed: u64) -> World {
     let size = 2 + usize::try_from(seed % 4).unwrap();
-    let kind = match seed % 3 {
-        0 if size > 2 => Kind::Ring,
-        1 => Kind::Partial,
-        _ => Kind::Mesh,
+    let topology = match seed % 3 {
+        0 if size > 2 => Topology::Ring,
+        1 => Topology::Partial,
+        _ => Topology::Mesh,
     };
-    let mut world = World::new(seed, size, kind);
+    let mut world = World::new(seed, size, topology);
     for _ in 0..150 {
         world.act();
         if world.rng.chance(0.2) {
@@ -601,7 +605,7 @@ fn scenario(seed: u64) -> World {
 }
 
 #[test]
-fn every_replica_ends_equal_and_nothing_is_lost_or_resurrected() {
+fn replicas_converge_to_the_correct_state_under_random_faults() {
     if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
         scenario(seed.parse().unwrap());
         return;
@@ -616,18 +620,18 @@ fn every_replica_ends_equal_and_nothing_is_lost_or_resurrected() {
         pruned += world.counters().map(|counters| counters.pruned).sum::<u64>();
         assert_eq!(world.counters().map(|counters| counters.forged).sum::<u64>(), 0, "{seed}");
     }
-    assert!(pruned > seeds / 4, "lives are forgotten on the way: {pruned}");
-    println!("restarts behind steps of a compaction: {interrupted:?}");
+    assert!(pruned > seeds / 4, "too few incarnations were pruned: {pruned}");
+    println!("restarts after each compaction step: {interrupted:?}");
     assert!(STEPS.iter().all(|step| interrupted.contains_key(step)), "{interrupted:?}");
 }
 
 /// Anti-entropy hides streaming bugs, such as treating a batch as confirmed too early. Without it,
 /// delivery depends on retransmission alone.
 #[test]
-fn writes_reach_everybody_through_a_lossy_network_without_any_comparison() {
+fn retransmission_alone_delivers_writes_over_a_lossy_network() {
     const NEVER: Duration = Duration::from_secs(1 << 30);
     for seed in 0..20 {
-        let mut world = World::with(seed, 3, Kind::Mesh, |config| SyncConfig {
+        let mut world = World::with(seed, 3, Topology::Mesh, |config| SyncConfig {
             log_bytes_max: 1 << 20,
             compare_every: (NEVER, NEVER),
             ..config
@@ -653,7 +657,7 @@ fn writes_reach_everybody_through_a_lossy_network_without_any_comparison() {
 #[test]
 fn contexts_do_not_grow_with_restarts() {
     for seed in 0..5 {
-        let mut world = World::new(seed, 3, Kind::Mesh);
+        let mut world = World::new(seed, 3, Topology::Mesh);
         for _ in 0..40 {
             for n in 0..3 {
                 world.write(n, &format!("shared:{n}"), true);
@@ -662,7 +666,7 @@ fn contexts_do_not_grow_with_restarts() {
             }
             let n = world.rng.below(3);
             world.restart(n, true);
-            (0..3).for_each(|n| world.hear_membership(n));
+            (0..3).for_each(|n| world.deliver_membership(n));
         }
         world.heal();
         world.until_converged(Duration::from_secs(120), seed);
@@ -681,7 +685,7 @@ fn contexts_do_not_grow_with_restarts() {
 #[test]
 fn the_same_seed_ends_in_the_same_state() {
     let run = |seed| {
-        let mut world = World::new(seed, 3, Kind::Partial);
+        let mut world = World::new(seed, 3, Topology::Partial);
         for _ in 0..60 {
             world.act();
             world.fault();

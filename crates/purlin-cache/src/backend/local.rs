@@ -7,7 +7,7 @@ use purlin_core::Instant;
 
 use super::{Backend, CacheState, Decision, LoadStart, Operation, done};
 use crate::{
-    entry::{Answer, Change, Entry},
+    entry::{Change, ChangeResult, Entry},
     error::CacheError,
     stats::CacheStats,
     store::Store,
@@ -33,10 +33,10 @@ impl Local {
     ) -> Result<Decision, CacheError> {
         let now = self.state.node.now();
         let (stored, result) = self.store.update(key.clone(), |existing| {
-            self.state.decide_now(change, existing.filter(|entry| is_valid(entry, now)), now)
+            self.state.apply_change(change, existing.filter(|entry| is_valid(entry, now)), now)
         })?;
         if stored.is_some() {
-            self.state.flights.spoil(key);
+            self.state.flights.mark_stale(key);
         }
         Ok((stored, result))
     }
@@ -56,12 +56,12 @@ impl Backend for Local {
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
-        self.state.flights.spoil(&key);
+        self.state.flights.mark_stale(&key);
         self.store.set(key, entry);
         done(Ok(()))
     }
 
-    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, Answer> {
+    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {
         done(self.apply(key, &change, |_, _| true).map(|(_, result)| result))
     }
 
@@ -70,7 +70,7 @@ impl Backend for Local {
     }
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
-        if !start.spoiled.is_spoiled() {
+        if !start.stale.is_stale() {
             self.store.fill(key, entry);
         }
         done(Ok(()))

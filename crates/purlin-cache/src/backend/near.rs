@@ -8,7 +8,7 @@ use purlin_core::HlcTimestamp;
 use super::{Backend, CacheState, LoadStart, Operation, done, local::Local};
 use crate::{
     config::CacheConfig,
-    entry::{Answer, Change, Entry},
+    entry::{Change, ChangeResult, Entry},
     error::CacheError,
     invalidation::Invalidation,
     stats::{CacheStats, count},
@@ -28,12 +28,12 @@ impl Near {
         key: Option<&Bytes>,
         version: HlcTimestamp,
     ) -> Result<(), CacheError> {
-        self.state().node.tell(self.state().invalidation(key, version))
+        self.state().node.invalidate(self.state().invalidation(key, version))
     }
 
-    fn apply(&self, key: &Bytes, change: &Change) -> Result<Answer, CacheError> {
+    fn apply(&self, key: &Bytes, change: &Change) -> Result<ChangeResult, CacheError> {
         let state = self.state();
-        state.node.neighbours.may_write()?;
+        state.node.invalidator.check_writable()?;
         let (stored, result) =
             self.local.apply(key, change, |entry, now| state.trusts(entry, now))?;
         // A touch changes only the local TTL, so it needs no invalidation.
@@ -66,12 +66,12 @@ impl Backend for Near {
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
-        self.state().flights.spoil(&key);
+        self.state().flights.mark_stale(&key);
         let sent = self.invalidate_others(Some(&key), entry.version);
         done(sent.map(|()| self.local.store.set(key, entry)))
     }
 
-    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, Answer> {
+    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {
         done(self.apply(key, &change))
     }
 
@@ -86,7 +86,7 @@ impl Backend for Near {
     }
 
     fn configure(&self, config: &CacheConfig) {
-        self.state().node.neighbours.lease(config.lease);
+        self.state().node.invalidator.register_lease(config.lease);
     }
 
     fn invalidate(&self, write: &Invalidation) {
@@ -94,7 +94,7 @@ impl Backend for Near {
         write
             .key
             .as_ref()
-            .map_or_else(|| state.flights.spoil_all(), |key| state.flights.spoil(key));
+            .map_or_else(|| state.flights.mark_all_stale(), |key| state.flights.mark_stale(key));
         // Remove the entry regardless of its version, because versions depend on clocks. A needless
         // removal costs one load, but a missed one serves stale data.
         match (&write.key, state.node.stamp()) {
@@ -103,7 +103,7 @@ impl Backend for Near {
             }
             (None, Ok(version)) => store.clear(version),
             (Some(_) | None, Err(error)) => {
-                tracing::error!(%error, cache = write.cache, "cannot stamp; clearing");
+                tracing::error!(%error, cache = write.cache, "the clock issued no timestamp: clearing the cache");
                 store.clear(write.version);
             }
         }

@@ -16,15 +16,15 @@ use std::{
 use bytes::Bytes;
 use purlin_net::{CallOptions, ChannelId};
 
-use self::{copies::Copies, write::LaterOne};
+use self::{copies::Copies, write::OnNewerVersion};
 use super::{Backend, CacheState, LoadStart, Operation, boxed, done};
 use crate::{
     config::CacheConfig,
-    entry::{Answer, Change, Entry},
+    entry::{Change, ChangeResult, Entry},
     invalidation::Invalidation,
     stats::CacheStats,
     store::Store,
-    wire::{How, Spec},
+    wire::{Spec, StoreCondition},
 };
 
 /// A pause between attempts, unless the members change sooner.
@@ -64,7 +64,7 @@ impl Partitioned {
 
     /// Records that another node keeps near copies. This node must then send invalidations even if
     /// it keeps none itself.
-    pub(crate) fn heard_of_copies(&self, spec: &Spec) {
+    pub(crate) fn record_remote_copies(&self, spec: &Spec) {
         if spec.is_copied {
             self.is_copied.store(true, Ordering::Relaxed);
         }
@@ -93,10 +93,10 @@ impl Backend for Partitioned {
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
-        boxed(async move { self.spread(&key, entry, LaterOne::IsReplaced).await })
+        boxed(async move { self.write_to_owners(&key, entry, OnNewerVersion::Overwrite).await })
     }
 
-    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, Answer> {
+    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {
         boxed(self.change_at_owner(key, change))
     }
 
@@ -105,16 +105,16 @@ impl Backend for Partitioned {
     }
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
-        let how = How::IfStill { seen: start.seen, began: start.began };
+        let condition = StoreCondition::IfStill { seen: start.seen, began: start.began };
         boxed(async move {
-            self.fill_owners(&key, &entry, how).await;
+            self.fill_owners(&key, &entry, condition).await;
             Ok(())
         })
     }
 
     fn configure(&self, config: &CacheConfig) {
         if config.has_copies() {
-            self.state.node.neighbours.lease(config.lease);
+            self.state.node.invalidator.register_lease(config.lease);
             self.is_copied.store(true, Ordering::Relaxed);
             self.copies.get_or_init(|| Copies::new(self.state.new_store(config.near_bytes_max)));
         }
@@ -122,7 +122,10 @@ impl Backend for Partitioned {
 
     fn invalidate(&self, write: &Invalidation) {
         if let Some(copies) = self.copies.get() {
-            write.key.as_ref().map_or_else(|| copies.change_all(), |key| copies.change(key));
+            write
+                .key
+                .as_ref()
+                .map_or_else(|| copies.invalidate_all(), |key| copies.invalidate(key));
         }
     }
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Backend, CacheState, LoadStart, Operation, done};
 use crate::{
-    entry::{Answer, Change, Entry, Held},
+    entry::{Change, ChangeResult, Content, Entry},
     error::CacheError,
     stats::{CacheStats, count},
     store::ENTRY_BYTES,
@@ -31,7 +31,7 @@ const ATTEMPTS: usize = 32;
 struct StoredEntry {
     /// Wall time in milliseconds, because every node reads it.
     stale_at: Option<u64>,
-    held: Held,
+    held: Content,
 }
 
 /// The ages and sizes of one cache's entries.
@@ -137,7 +137,7 @@ impl Backend for Replicated {
     }
 
     fn put(&self, key: Bytes, entry: Entry) -> Operation<'_, ()> {
-        self.state.flights.spoil(&key);
+        self.state.flights.mark_stale(&key);
         done(self.put_in_set(&key, &entry, None))
     }
 
@@ -145,7 +145,7 @@ impl Backend for Replicated {
         done(self.remove_key(&key))
     }
 
-    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, Answer> {
+    fn change<'a>(&'a self, key: &'a Bytes, change: Change) -> Operation<'a, ChangeResult> {
         done(self.apply(key, &change))
     }
 
@@ -154,7 +154,7 @@ impl Backend for Replicated {
     }
 
     fn fill(&self, key: Bytes, entry: Entry, start: LoadStart) -> Operation<'_, ()> {
-        if start.spoiled.is_spoiled() {
+        if start.stale.is_stale() {
             return done(Ok(()));
         }
         done(self.put_in_set(&key, &entry, Some(start.local)))
@@ -175,7 +175,7 @@ impl Replicated {
     pub(crate) fn keys_changed(&self, keys: &[ChangedKey]) {
         for ChangedKey { key, is_remote } in keys {
             if *is_remote {
-                self.state.flights.spoil(&key[self.index.prefix.len()..]);
+                self.state.flights.mark_stale(&key[self.index.prefix.len()..]);
             }
             self.index.refresh(key, &self.set);
         }
@@ -184,7 +184,7 @@ impl Replicated {
 
     /// Rebuilds the index after changes were missed, so that removed entries cause no eviction.
     pub(crate) fn rescan(&self) {
-        self.state.flights.spoil_all();
+        self.state.flights.mark_all_stale();
         self.index.rebuild(&self.set);
     }
 
@@ -248,7 +248,7 @@ impl Replicated {
         let bytes_max = self.state.config.read().bytes_max;
         while let Some(oldest) = self.index.next_eviction(more, bytes_max) {
             if let Err(error) = self.set.remove(oldest.clone()) {
-                tracing::warn!(%error, cache = %self.state.name, "no room made");
+                tracing::warn!(%error, cache = %self.state.name, "eviction failed");
                 return;
             }
             count(&self.state.counts.evictions);
@@ -257,7 +257,7 @@ impl Replicated {
     }
 
     fn remove_key(&self, key: &[u8]) -> Result<(), CacheError> {
-        self.state.flights.spoil(key);
+        self.state.flights.mark_stale(key);
         let full = self.index.full_key(key);
         self.set.remove(full.clone())?;
         self.index.refresh(&full, &self.set);
@@ -265,7 +265,7 @@ impl Replicated {
     }
 
     fn remove_all(&self) -> Result<(), CacheError> {
-        self.state.flights.spoil_all();
+        self.state.flights.mark_all_stale();
         for key in self.index.keys() {
             self.set.remove(key.clone())?;
             self.index.refresh(&key, &self.set);
@@ -273,17 +273,17 @@ impl Replicated {
         Ok(())
     }
 
-    fn apply(&self, key: &[u8], change: &Change) -> Result<Answer, CacheError> {
-        self.state.flights.spoil(key);
+    fn apply(&self, key: &[u8], change: &Change) -> Result<ChangeResult, CacheError> {
+        self.state.flights.mark_stale(key);
         let mut last = None;
         for _ in 0..ATTEMPTS {
             let existing = self.read(key);
             let version = self.state.node.stamp()?;
-            let (next, answer) = change.decide(existing.as_deref(), version, self.state.node.now());
-            let Some(entry) = next else { return Ok(answer) };
-            if entry.held == Held::Removed {
+            let (next, result) = change.decide(existing.as_deref(), version, self.state.node.now());
+            let Some(entry) = next else { return Ok(result) };
+            if entry.held == Content::Removed {
                 self.remove_key(key)?;
-                return Ok(answer);
+                return Ok(result);
             }
             match self.put_in_set(key, &entry, Some(existing.map(|entry| entry.version))) {
                 Err(CacheError::State(StateError::Write(
@@ -292,7 +292,7 @@ impl Replicated {
                     last = Some(error);
                 }
                 Err(error) => return Err(error),
-                Ok(()) => return Ok(answer),
+                Ok(()) => return Ok(result),
             }
         }
         let error = last.expect("at least one attempt was overwritten");

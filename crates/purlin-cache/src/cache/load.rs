@@ -5,17 +5,17 @@ use std::error::Error;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-use super::{Found, RawCache, Ttl};
+use super::{Lookup, RawCache, Ttl};
 use crate::{
     backend::LoadStart,
-    entry::{Entry, Held},
+    entry::{Content, Entry},
     error::{CacheError, LoadError},
-    flight::{Landed, Ticket},
+    flight::{LoadHandle, LoadResult},
     stats::count,
 };
 
 /// A load that has not started. It is boxed, so that the code that runs it is compiled only once.
-type Load = BoxFuture<'static, Landed>;
+type Load = BoxFuture<'static, LoadResult>;
 
 fn boxed<Fut, E>(load: impl FnOnce() -> Fut + Send + 'static) -> Load
 where
@@ -71,46 +71,46 @@ impl RawCache {
         E: Into<Box<dyn Error + Send + Sync>> + Send + 'static,
     {
         let miss = |error: CacheError| {
-            tracing::debug!(%error, cache = %self.state().name, "not readable; loading");
+            tracing::debug!(%error, cache = %self.state().name, "cache read failed: loading the value");
             None
         };
-        let mut entry = self.look(&key).await.unwrap_or_else(miss);
+        let mut entry = self.lookup(&key).await.unwrap_or_else(miss);
         let counts = &self.state().counts;
-        let found = self.judge(entry.as_deref());
-        let is_stale = matches!(found, Found::Stale(_));
+        let found = self.classify(entry.as_deref());
+        let is_stale = matches!(found, Lookup::Stale(_));
         match found {
-            Found::Fresh(None) => {
-                self.saw(&key, true);
+            Lookup::Fresh(None) => {
+                self.record_read(&key, true);
                 return Ok(None);
             }
-            Found::Fresh(Some(value)) | Found::Stale(value) => {
+            Lookup::Fresh(Some(value)) | Lookup::Stale(value) => {
                 if let Some(value) = decode(value) {
                     if is_stale {
                         count(&counts.stale_hits);
-                        drop(self.fly(&key, entry.as_deref(), boxed(load)));
+                        drop(self.start_load(&key, entry.as_deref(), boxed(load)));
                     } else {
-                        self.saw(&key, true);
+                        self.record_read(&key, true);
                     }
                     return Ok(Some(value));
                 }
                 // If the removal fails, the next call repeats it.
                 self.remove(&key).await.ok();
-                entry = self.look(&key).await.unwrap_or_else(miss);
+                entry = self.lookup(&key).await.unwrap_or_else(miss);
             }
-            Found::Nothing => {}
+            Lookup::Miss => {}
         }
-        self.saw(&key, false);
-        let ticket = self.fly(&key, entry.as_deref(), boxed(load));
-        if !ticket.is_first {
+        self.record_read(&key, false);
+        let handle = self.start_load(&key, entry.as_deref(), boxed(load));
+        if !handle.is_first {
             count(&counts.loads_shared);
         }
-        Ok(ticket.wait().await?.and_then(decode))
+        Ok(handle.wait().await?.and_then(decode))
     }
 
     /// Joins the running load of `key`, or starts `load`.
-    fn fly(&self, key: &Bytes, seen: Option<&Entry>, load: Load) -> Ticket {
+    fn start_load(&self, key: &Bytes, seen: Option<&Entry>, load: Load) -> LoadHandle {
         let seen = seen.map(|entry| entry.version);
-        self.state().flights.join(key, |spoiled| {
+        self.state().flights.join(key, |stale| {
             let (cache, key) = (self.clone(), key.clone());
             // Capture these before the loader starts, so that any later change wins over its
             // result.
@@ -119,7 +119,7 @@ impl RawCache {
             let began = cache.registry.node.stamp();
             async move {
                 // Another load may have finished between our lookup and the start of this one.
-                if let Found::Fresh(value) = cache.judge(local.as_deref()) {
+                if let Lookup::Fresh(value) = cache.classify(local.as_deref()) {
                     return Ok(value);
                 }
                 let state = cache.state();
@@ -127,8 +127,8 @@ impl RawCache {
                 let found =
                     cache.run(load).await.inspect_err(|_| count(&state.counts.load_failures))?;
                 let (held, ttl) = match (&found, state.config.read().absent_for) {
-                    (Some(value), _) => (Held::Value(value.clone()), Ttl::Usual),
-                    (None, Some(absent_for)) => (Held::Absent, Ttl::For(absent_for)),
+                    (Some(value), _) => (Content::Value(value.clone()), Ttl::Usual),
+                    (None, Some(absent_for)) => (Content::Absent, Ttl::For(absent_for)),
                     (None, None) => return Ok(None),
                 };
                 let (Ok(began), Ok(version)) = (began, state.node.stamp()) else {
@@ -136,10 +136,10 @@ impl RawCache {
                 };
                 let entry = Entry {
                     known_at,
-                    ..Entry::new(version, held, state.node.now(), cache.life(ttl))
+                    ..Entry::new(version, held, state.node.now(), cache.lifetime(ttl))
                 };
                 let start =
-                    LoadStart { seen, local: local.map(|entry| entry.version), began, spoiled };
+                    LoadStart { seen, local: local.map(|entry| entry.version), began, stale };
                 if let Err(error) = cache.backend.fill(key, entry, start).await {
                     tracing::debug!(%error, cache = %state.name, "loaded value was not cached");
                 }
@@ -148,7 +148,7 @@ impl RawCache {
         })
     }
 
-    async fn run(&self, load: Load) -> Landed {
+    async fn run(&self, load: Load) -> LoadResult {
         let within = self.state().config.read().load_within;
         let found = tokio::time::timeout(within, load).await;
         let found = found.map_err(|_elapsed| LoadError::Deadline(within))??;

@@ -16,12 +16,12 @@ pub(super) enum Side {
 
 /// The direction in which a bunch is extended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Grows {
+pub(super) enum Direction {
     Right,
     Left,
 }
 
-impl Grows {
+impl Direction {
     /// Returns the bit of `mask` that comes first in reading order.
     pub(super) fn first_bit(self, mask: u64) -> u64 {
         match self {
@@ -31,7 +31,7 @@ impl Grows {
     }
 
     /// Returns the bits of `mask` that precede the dot counter `bound` in reading order. With
-    /// [`Grows::Left`], `bound` itself is included.
+    /// [`Direction::Left`], `bound` itself is included.
     pub(super) fn before(self, mask: u64, window: u64, bound: u64) -> u64 {
         let below = match bound.saturating_sub(window * WINDOW) {
             bits @ 0..WINDOW => (1 << bits) - 1,
@@ -57,12 +57,12 @@ pub(super) struct Anchor<R> {
 pub(super) struct Bunch<R> {
     /// `None` for a root bunch, which was created in an empty text.
     pub(super) anchor: Option<Anchor<R>>,
-    pub(super) grows: Grows,
+    pub(super) grows: Direction,
 }
 
 impl<R: Clone> Bunch<R> {
-    /// Returns the key of the bunch `dot` in `TextStore::hanging`, or `None` for a root bunch.
-    pub(super) fn hangs(&self, dot: &Dot<R>) -> Option<HangingKey<R>> {
+    /// Returns the key of the bunch `dot` in `TextStore::children`, or `None` for a root bunch.
+    pub(super) fn child_key(&self, dot: &Dot<R>) -> Option<ChildKey<R>> {
         let Anchor { bunch, at, side } = self.anchor.clone()?;
         Some((bunch, at, side, dot.clone()))
     }
@@ -113,7 +113,7 @@ pub(super) type RunKey<R> = (Dot<R>, u64);
 
 /// The position of a bunch in the tree: parent bunch, character of the parent, side of that
 /// character, and the bunch itself.
-pub(super) type HangingKey<R> = (Dot<R>, u64, Side, Dot<R>);
+pub(super) type ChildKey<R> = (Dot<R>, u64, Side, Dot<R>);
 
 /// Returns the key of a run in `TextStore::windows`.
 pub(super) fn window_of<R: Clone>((bunch, window): &RunKey<R>) -> (R, u64, u64) {

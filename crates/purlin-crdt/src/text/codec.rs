@@ -39,18 +39,18 @@ impl<'de, R: Ord + Clone + Deserialize<'de>> Deserialize<'de> for TextStore<R> {
         let (bunches, runs) = Raw::<R>::deserialize(input)?;
         let bad = |what: &str| Err(serde::de::Error::custom(what));
         if !bunches.is_sorted_by(|a, b| a.0 < b.0) || !runs.is_sorted_by(|a, b| a.0 < b.0) {
-            return bad("pieces of a text repeat or stand out of order");
+            return bad("duplicate or unsorted runs in a text");
         }
         if runs.iter().any(|((_, window), run)| *window > WINDOW_MAX || !run.is_well_formed()) {
-            return bad("a piece of a text has more or fewer characters than dots");
+            return bad("a text run has different numbers of characters and dots");
         }
         let mut windows: Vec<_> = runs.iter().map(|(key, _)| (window_of(key), ())).collect();
         windows.sort_unstable();
-        let hanging = bunches.iter().filter_map(|(dot, bunch)| Some((bunch.hangs(dot)?, ())));
-        let mut hanging: Vec<_> = hanging.collect();
-        hanging.sort_unstable();
+        let children = bunches.iter().filter_map(|(dot, bunch)| Some((bunch.child_key(dot)?, ())));
+        let mut children: Vec<_> = children.collect();
+        children.sort_unstable();
         Ok(Self {
-            hanging: TreeMap::from_sorted(hanging),
+            children: TreeMap::from_sorted(children),
             bunches: TreeMap::from_sorted(bunches),
             runs: TreeMap::from_sorted(runs),
             windows: TreeMap::from_sorted(windows),

@@ -6,11 +6,11 @@ use purlin_core::Dot;
 
 use super::{
     BUNCHES_MAX, TEXT_BYTES_MAX, TextError, TextStore,
-    bunch::{Anchor, Bunch, Grows, Run, Side, each_dot},
-    order::{At, show_inserted},
+    bunch::{Anchor, Bunch, Direction, Run, Side, each_dot},
+    order::{CharIndex, insert_segments},
 };
 use crate::{
-    CausalContext, Knows, Replica,
+    CausalContext, DotLookup, Replica,
     context::{Dots, WINDOW},
     store::Sum,
 };
@@ -26,7 +26,7 @@ pub struct Insertion<R> {
 #[derive(Debug)]
 enum Target<R> {
     /// Extends one of the writer's existing bunches.
-    Extend(Dot<R>, Grows),
+    Extend(Dot<R>, Direction),
     Begin(Bunch<R>),
 }
 
@@ -34,7 +34,8 @@ impl<R> Insertion<R> {
     /// Returns the number of dots that the insert needs, which is 0 for an empty string.
     #[must_use]
     pub fn dots(&self) -> u64 {
-        let chars = u64::try_from(self.text.chars().count()).expect("at most 2^20");
+        let chars =
+            u64::try_from(self.text.chars().count()).expect("a text has at most 2^20 characters");
         match &self.target {
             Target::Begin(_) if chars > 0 => chars + 1,
             Target::Begin(_) | Target::Extend(..) => chars,
@@ -44,12 +45,12 @@ impl<R> Insertion<R> {
 
 /// Identifies a character by its bunch and dot counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place<R> {
+struct CharId<R> {
     bunch: Dot<R>,
     at: u64,
 }
 
-impl<R: Clone> Place<R> {
+impl<R: Clone> CharId<R> {
     fn anchor(&self, side: Side) -> Anchor<R> {
         Anchor { bunch: self.bunch.clone(), at: self.at, side }
     }
@@ -93,8 +94,8 @@ impl<R: Replica> TextStore<R> {
         if bytes > TEXT_BYTES_MAX {
             return Err(TextError::TooLong { bytes });
         }
-        let left = at.checked_sub(1).and_then(|before| self.place(before));
-        let right = self.place(at);
+        let left = at.checked_sub(1).and_then(|before| self.char_at(before));
+        let right = self.char_at(at);
         let target = self.target(writer, left.as_ref(), right.as_ref());
         let bunches = self.bunches.len();
         if bunches >= BUNCHES_MAX && matches!(target, Target::Begin(_)) {
@@ -104,15 +105,15 @@ impl<R: Replica> TextStore<R> {
     }
 
     /// Chooses the bunch to extend or create for an insert by `writer` between `left` and `right`.
-    fn target(&self, writer: &R, left: Option<&Place<R>>, right: Option<&Place<R>>) -> Target<R> {
+    fn target(&self, writer: &R, left: Option<&CharId<R>>, right: Option<&CharId<R>>) -> Target<R> {
         // Fugue's rule: if the right neighbour is in the right subtree of the left neighbour, the
         // new text attaches to the right neighbour.
         let encloses = match (left, right) {
-            (Some(left), Some(right)) => match self.within(&right.bunch, &left.bunch) {
+            (Some(left), Some(right)) => match self.anchor_within(&right.bunch, &left.bunch) {
                 None => false,
-                Some(by) => match self.grows(&left.bunch) {
-                    Grows::Right => true,
-                    Grows::Left => by == Some((left.at, Side::After)),
+                Some(by) => match self.direction_of(&left.bunch) {
+                    Direction::Right => true,
+                    Direction::Left => by == Some((left.at, Side::After)),
                 },
             },
             (None, Some(_)) => true,
@@ -120,19 +121,19 @@ impl<R: Replica> TextStore<R> {
         };
         if let Some(left) = left
             && !encloses
-            && self.is_of(writer, &left.bunch, Grows::Right)
+            && self.is_extendable(writer, &left.bunch, Direction::Right)
         {
-            return Target::Extend(left.bunch.clone(), Grows::Right);
+            return Target::Extend(left.bunch.clone(), Direction::Right);
         }
         // Whether `right` is the first character in the subtree of its bunch.
-        let is_first = |right: &Place<R>| {
-            left.is_none_or(|left| self.within(&left.bunch, &right.bunch).is_none())
+        let is_first = |right: &CharId<R>| {
+            left.is_none_or(|left| self.anchor_within(&left.bunch, &right.bunch).is_none())
         };
         if let Some(right) = right
-            && self.is_of(writer, &right.bunch, Grows::Left)
+            && self.is_extendable(writer, &right.bunch, Direction::Left)
             && is_first(right)
         {
-            return Target::Extend(right.bunch.clone(), Grows::Left);
+            return Target::Extend(right.bunch.clone(), Direction::Left);
         }
         let bunch = match (left, right) {
             (_, Some(right)) if encloses => {
@@ -145,18 +146,18 @@ impl<R: Replica> TextStore<R> {
                     });
                 Bunch {
                     anchor: Some(right.anchor(Side::Before)),
-                    grows: if again { Grows::Left } else { Grows::Right },
+                    grows: if again { Direction::Left } else { Direction::Right },
                 }
             }
             (Some(left), _) => {
-                Bunch { anchor: Some(left.anchor(Side::After)), grows: Grows::Right }
+                Bunch { anchor: Some(left.anchor(Side::After)), grows: Direction::Right }
             }
-            (None, _) => Bunch { anchor: None, grows: Grows::Right },
+            (None, _) => Bunch { anchor: None, grows: Direction::Right },
         };
         Target::Begin(bunch)
     }
 
-    fn is_of(&self, writer: &R, bunch: &Dot<R>, grows: Grows) -> bool {
+    fn is_extendable(&self, writer: &R, bunch: &Dot<R>, grows: Direction) -> bool {
         bunch.node == *writer && self.bunches.get(bunch).is_some_and(|it| it.grows == grows)
     }
 
@@ -179,14 +180,14 @@ impl<R: Replica> TextStore<R> {
             }
         };
         let mut chars: Vec<char> = text.chars().collect();
-        if grows == Grows::Left {
+        if grows == Direction::Left {
             chars.reverse();
         }
         let mut rest = &chars[..];
         while !rest.is_empty() {
             let (window, bit) = (counter / WINDOW, counter % WINDOW);
-            let room = usize::try_from(WINDOW - bit).expect("at most 64");
-            let (now, later) = rest.split_at(room.min(rest.len()));
+            let free = usize::try_from(WINDOW - bit).expect("a window has 64 dots");
+            let (now, later) = rest.split_at(free.min(rest.len()));
             let mask = now.iter().enumerate().fold(0, |mask, (n, _)| mask | (1 << bit) << n);
             let run = Run { mask, chars: now.iter().collect::<String>().into() };
             delta.put_run((bunch.clone(), window), run);
@@ -194,7 +195,7 @@ impl<R: Replica> TextStore<R> {
             rest = later;
         }
         if let Some(order) = self.order.get_mut() {
-            show_inserted(order, at, &delta.runs, grows);
+            insert_segments(order, at, &delta.runs, grows);
         }
         for (dot, bunch) in delta.bunches.iter() {
             self.put_bunch(dot.clone(), bunch.clone());
@@ -224,15 +225,15 @@ impl<R: Replica> TextStore<R> {
             let count = left.min(segment.len() - within);
             let mask = segment.first(within + count) & !segment.first(within);
             let key = segment.key.clone();
-            let order = self.order.get_mut().expect("it was read above");
-            order.edit(&mut At(range.start), |segments, n| {
+            let order = self.order.get_mut().expect("find built the reading order");
+            order.edit(&mut CharIndex(range.start), |segments, n| {
                 segments[n].mask &= !mask;
                 if segments[n].mask == 0 {
                     segments.remove(n);
                 }
             });
             left -= count;
-            let run = self.runs.get(&key).expect("a segment shows what a run holds");
+            let run = self.runs.get(&key).expect("every segment refers to a stored run");
             let run = run.only(!mask);
             each_dot(&key, mask, &mut |dot| dots.insert(dot.clone()));
             self.put_run(key, run);
@@ -248,28 +249,28 @@ impl<R: Replica> TextStore<R> {
             let mut used: BTreeSet<&Dot<R>> = self.runs.keys().map(|key| &key.0).collect();
             let anchors = self.bunches.values().filter_map(|bunch| bunch.anchor.as_ref());
             used.extend(anchors.map(|anchor| &anchor.bunch));
-            let gone: Vec<Dot<R>> = self
+            let removed: Vec<Dot<R>> = self
                 .bunches
                 .keys()
-                .filter(|dot| !used.contains(dot) && Knows::contains(stable, dot))
+                .filter(|dot| !used.contains(dot) && DotLookup::contains(stable, dot))
                 .cloned()
                 .collect();
-            if gone.is_empty() {
+            if removed.is_empty() {
                 return;
             }
-            gone.iter().for_each(|dot| self.remove_bunch(dot));
+            removed.iter().for_each(|dot| self.remove_bunch(dot));
         }
     }
 
-    fn place(&self, at: usize) -> Option<Place<R>> {
+    fn char_at(&self, at: usize) -> Option<CharId<R>> {
         let (segment, within) = self.find(at)?;
-        Some(Place { bunch: segment.key.0.clone(), at: segment.counter(within) })
+        Some(CharId { bunch: segment.key.0.clone(), at: segment.counter(within) })
     }
 
     /// Returns the anchor in `root` through which `bunch` descends from `root`. Returns `None` if
     /// it is not a descendant, and `Some(None)` if it is `root` itself.
-    #[expect(clippy::option_option, reason = "two different questions")]
-    fn within(&self, bunch: &Dot<R>, root: &Dot<R>) -> Option<Option<(u64, Side)>> {
+    #[expect(clippy::option_option, reason = "the three cases are documented above")]
+    fn anchor_within(&self, bunch: &Dot<R>, root: &Dot<R>) -> Option<Option<(u64, Side)>> {
         let mut by = None;
         let mut at = bunch;
         // A valid tree is no deeper than its number of bunches. The bound stops at a forged cycle.

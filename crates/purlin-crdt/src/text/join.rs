@@ -4,22 +4,22 @@ use purlin_core::Dot;
 
 use super::{
     TextStore,
-    bunch::{Anchor, Grows, RunKey, Side, each_dot},
-    order::{Segment, index_of, show_deleted, show_inserted},
+    bunch::{Anchor, Direction, RunKey, Side, each_dot},
+    order::{Segment, delete_segments, index_of, insert_segments},
 };
 use crate::{
-    DotStore, Knows, Replica,
+    DotLookup, DotStore, Replica,
     context::{WINDOW, bits_of},
-    store::{Moved, Scope},
+    store::{DotChange, Scope},
     tree::Tree,
 };
 
 /// The maximum number of runs that a join may delete from and still update the reading order
 /// incrementally. Each run costs a scan from the start of the text.
-const FOLLOWED_MAX: usize = 16;
+const INCREMENTAL_RUNS_MAX: usize = 16;
 
 /// The items that a join removes: bunches, and a mask of characters per run.
-type Found<R> = (Vec<Dot<R>>, Vec<(RunKey<R>, u64)>);
+type RemovedItems<R> = (Vec<Dot<R>>, Vec<(RunKey<R>, u64)>);
 
 impl<R: Replica> DotStore<R> for TextStore<R> {
     fn is_empty(&self) -> bool {
@@ -31,46 +31,53 @@ impl<R: Replica> DotStore<R> for TextStore<R> {
         self.runs.iter().for_each(|(key, run)| each_dot(key, run.mask, visit));
     }
 
-    fn join(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>, scope: Scope) {
-        self.join_noting(ours, other, theirs, scope, &mut |_, _| {});
+    fn join(
+        &mut self,
+        ours: &impl DotLookup<R>,
+        other: &Self,
+        theirs: &impl DotLookup<R>,
+        scope: Scope,
+    ) {
+        self.join_reporting(ours, other, theirs, scope, &mut |_, _| {});
     }
 
-    fn join_noting(
+    fn join_reporting(
         &mut self,
-        ours: &impl Knows<R>,
+        ours: &impl DotLookup<R>,
         other: &Self,
-        theirs: &impl Knows<R>,
+        theirs: &impl DotLookup<R>,
         _: Scope,
-        note: &mut dyn FnMut(Moved, &Dot<R>),
+        report: &mut dyn FnMut(DotChange, &Dot<R>),
     ) {
-        let (bunches, runs) = self.gone(other, theirs);
-        let came = self.came(ours, other);
+        let (bunches, runs) = self.removed_items(other, theirs);
+        let added = self.added_items(ours, other);
         if let Some(mut order) = self.order.take()
             && bunches.is_empty()
-            && self.follow(&mut order, &runs, &came).is_some()
+            && self.update_order(&mut order, &runs, &added).is_some()
         {
             self.order = order.into();
         }
         for dot in bunches {
-            note(Moved::Went, &dot);
+            report(DotChange::Removed, &dot);
             self.remove_bunch(&dot);
         }
-        for (key, gone) in runs {
-            each_dot(&key, gone, &mut |dot| note(Moved::Went, dot));
-            let run = self.runs.get(&key).expect("it was found there").only(!gone);
+        for (key, removed) in runs {
+            each_dot(&key, removed, &mut |dot| report(DotChange::Removed, dot));
+            let run =
+                self.runs.get(&key).expect("removed_items returns only stored runs").only(!removed);
             self.put_run(key, run);
         }
-        for (dot, bunch) in came.bunches.iter() {
-            note(Moved::Came, dot);
+        for (dot, bunch) in added.bunches.iter() {
+            report(DotChange::Added, dot);
             self.put_bunch(dot.clone(), bunch.clone());
         }
-        for (key, run) in came.runs.iter() {
-            each_dot(key, run.mask, &mut |dot| note(Moved::Came, dot));
+        for (key, run) in added.runs.iter() {
+            each_dot(key, run.mask, &mut |dot| report(DotChange::Added, dot));
             self.add_run(key, run);
         }
     }
 
-    fn merge(&mut self, ours: &impl Knows<R>, other: &Self, theirs: &impl Knows<R>) {
+    fn merge(&mut self, ours: &impl DotLookup<R>, other: &Self, theirs: &impl DotLookup<R>) {
         self.join(ours, other, theirs, Scope::Named);
     }
 
@@ -81,10 +88,10 @@ impl<R: Replica> DotStore<R> for TextStore<R> {
 
 impl<R: Replica> TextStore<R> {
     /// Returns the local items that the other replica deleted: in `theirs`, but not in `other`.
-    fn gone(&self, other: &Self, theirs: &impl Knows<R>) -> Found<R> {
+    fn removed_items(&self, other: &Self, theirs: &impl DotLookup<R>) -> RemovedItems<R> {
         let (mut bunches, mut runs) = (Vec::new(), Vec::new());
         let all = self.bunches.len() + self.runs.len();
-        if let Some(dots) = theirs.few().filter(|dots| dots.spans_len() < all) {
+        if let Some(dots) = theirs.as_dots().filter(|dots| dots.spans_len() < all) {
             for (node, first, last) in dots.spans() {
                 let here = self.bunches.range(
                     |dot| (&dot.node, dot.counter) < (node, first),
@@ -99,8 +106,8 @@ impl<R: Replica> TextStore<R> {
                 );
                 for ((of, window, counter), ()) in here {
                     let key = (Dot { node: of.clone(), counter: *counter }, *window);
-                    let gone = self.gone_of(&key, other, bits_of(first, last, *window));
-                    runs.extend((gone != 0).then_some((key, gone)));
+                    let removed = self.removed_mask(&key, other, bits_of(first, last, *window));
+                    runs.extend((removed != 0).then_some((key, removed)));
                 }
             }
             return (bunches, runs);
@@ -109,91 +116,91 @@ impl<R: Replica> TextStore<R> {
         let here = here.filter(|dot| theirs.contains(dot) && !other.bunches.contains_key(*dot));
         bunches.extend(here.cloned());
         for key in self.runs.keys() {
-            let gone = self.gone_of(key, other, theirs.window(&key.0.node, key.1));
-            runs.extend((gone != 0).then(|| (key.clone(), gone)));
+            let removed = self.removed_mask(key, other, theirs.window(&key.0.node, key.1));
+            runs.extend((removed != 0).then(|| (key.clone(), removed)));
         }
         (bunches, runs)
     }
 
     /// Returns the items of `other` that are new to this replica, whose causal context is `ours`.
-    fn came(&self, ours: &impl Knows<R>, other: &Self) -> Self {
-        let mut came = Self::default();
+    fn added_items(&self, ours: &impl DotLookup<R>, other: &Self) -> Self {
+        let mut added = Self::default();
         for (dot, bunch) in other.bunches.iter() {
             if !ours.contains(dot) && !self.bunches.contains_key(dot) {
-                came.put_bunch(dot.clone(), bunch.clone());
+                added.put_bunch(dot.clone(), bunch.clone());
             }
         }
         for (key, run) in other.runs.iter() {
             let kept_here = self.runs.get(key).map_or(0, |run| run.mask);
             match run.mask & !ours.window(&key.0.node, key.1) & !kept_here {
                 0 => {}
-                new if new == run.mask => came.put_run(key.clone(), run.clone()),
-                new => came.put_run(key.clone(), run.only(new)),
+                new if new == run.mask => added.put_run(key.clone(), run.clone()),
+                new => added.put_run(key.clone(), run.only(new)),
             }
         }
-        came
+        added
     }
 
     /// Updates the reading order incrementally for a join that looks like ordinary typing: a few
     /// deletes and one contiguous insert. Otherwise returns `None`, and the order must be rebuilt.
     /// Call it before the join changes the store.
-    fn follow(
+    fn update_order(
         &self,
         order: &mut Tree<Segment<R>>,
-        gone: &[(RunKey<R>, u64)],
-        came: &Self,
+        removed: &[(RunKey<R>, u64)],
+        added: &Self,
     ) -> Option<()> {
-        if gone.len() > FOLLOWED_MAX {
+        if removed.len() > INCREMENTAL_RUNS_MAX {
             return None;
         }
-        let mut touched = came.bunches.keys().chain(came.runs.keys().map(|key| &key.0));
+        let mut touched = added.bunches.keys().chain(added.runs.keys().map(|key| &key.0));
         if let Some(bunch) = touched.next() {
             if touched.any(|other| other != bunch) {
                 return None;
             }
-            let (at, grows) = self.place_of(order, bunch, came)?;
-            show_inserted(order, at, &came.runs, grows);
+            let (at, grows) = self.insert_index(order, bunch, added)?;
+            insert_segments(order, at, &added.runs, grows);
         }
         // Apply deletes last, because the insert may be anchored to a deleted character.
-        gone.iter().try_for_each(|(key, mask)| show_deleted(order, key, *mask))
+        removed.iter().try_for_each(|(key, mask)| delete_segments(order, key, *mask))
     }
 
-    /// Returns the index at which the new characters of `bunch` in `came` belong, and the bunch's
+    /// Returns the index at which the new characters of `bunch` in `added` belong, and the bunch's
     /// direction. Returns `None` if that takes a full traversal, for example when another bunch is
     /// anchored in between.
-    fn place_of(
+    fn insert_index(
         &self,
         order: &Tree<Segment<R>>,
         bunch: &Dot<R>,
-        came: &Self,
-    ) -> Option<(usize, Grows)> {
-        let hangs_from = |at: u64| {
+        added: &Self,
+    ) -> Option<(usize, Direction)> {
+        let has_child_from = |at: u64| {
             let mut here = self
-                .hanging
+                .children
                 .range(|(of, beside, ..)| (of, *beside) < (bunch, at), |(of, ..)| of > bunch);
             here.next().is_some()
         };
-        match (self.bunches.get(bunch), came.bunches.get(bunch)) {
+        match (self.bunches.get(bunch), added.bunches.get(bunch)) {
             (Some(known), None) => {
                 let ((_, window), run) = self.runs_of(bunch).next_back()?;
                 let last = window * WINDOW + u64::from(run.mask.ilog2());
-                let ((_, window), run) = came.runs.iter().next()?;
+                let ((_, window), run) = added.runs.iter().next()?;
                 let next = window * WINDOW + u64::from(run.mask.trailing_zeros());
-                if next < last || hangs_from(last) {
+                if next < last || has_child_from(last) {
                     return None;
                 }
                 let at = index_of(order, bunch, last)?;
-                Some((if known.grows == Grows::Right { at + 1 } else { at }, known.grows))
+                Some((if known.grows == Direction::Right { at + 1 } else { at }, known.grows))
             }
             (None, Some(new)) => {
-                if self.runs_of(bunch).next().is_some() || hangs_from(0) {
+                if self.runs_of(bunch).next().is_some() || has_child_from(0) {
                     return None;
                 }
                 let Some(Anchor { bunch: of, at, side }) = &new.anchor else {
                     return None;
                 };
                 let beside = (of, *at, *side);
-                let mut others = self.hanging.range(
+                let mut others = self.children.range(
                     |(of, at, side, _)| (of, *at, *side) < beside,
                     |(of, at, side, _)| (of, *at, *side) > beside,
                 );
@@ -208,7 +215,7 @@ impl<R: Replica> TextStore<R> {
     }
 
     /// Returns the bits of `seen` that the run `key` has in `self` but not in `other`.
-    fn gone_of(&self, key: &RunKey<R>, other: &Self, seen: u64) -> u64 {
+    fn removed_mask(&self, key: &RunKey<R>, other: &Self, seen: u64) -> u64 {
         let mask = |text: &Self| text.runs.get(key).map_or(0, |run| run.mask);
         match mask(self) & seen {
             0 => 0,

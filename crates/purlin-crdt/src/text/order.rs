@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use purlin_core::Dot;
 
-use super::bunch::{Grows, Run, RunKey};
+use super::bunch::{Direction, Run, RunKey};
 use crate::{
     Replica,
     context::WINDOW,
@@ -17,7 +17,7 @@ use crate::{
 pub(super) struct Segment<R> {
     pub(super) key: RunKey<R>,
     pub(super) mask: u64,
-    pub(super) grows: Grows,
+    pub(super) grows: Direction,
 }
 
 impl<R> Segment<R> {
@@ -26,7 +26,7 @@ impl<R> Segment<R> {
     }
 
     pub(super) fn len(&self) -> usize {
-        usize::try_from(self.mask.count_ones()).expect("at most 64")
+        usize::try_from(self.mask.count_ones()).expect("a window has 64 dots")
     }
 
     /// Returns the mask of the first `count` characters in reading order.
@@ -47,20 +47,20 @@ impl<R> Segment<R> {
 
 /// Seeks the segment that contains a character index. Afterwards the field is the offset within
 /// that segment.
-pub(super) struct At(pub(super) usize);
+pub(super) struct CharIndex(pub(super) usize);
 
-impl<R> Seek<Segment<R>> for At {
-    fn pass(&mut self, segments: &[Segment<R>]) -> usize {
-        self.pass_all(segments.iter().map(Segment::len))
+impl<R> Seek<Segment<R>> for CharIndex {
+    fn skip_items(&mut self, segments: &[Segment<R>]) -> usize {
+        self.skip_all(segments.iter().map(Segment::len))
     }
 
-    fn pass_nodes(&mut self, nodes: &[Arc<Node<Segment<R>>>]) -> usize {
-        self.pass_all(nodes.iter().map(|node| node.sum(&Segment::sum).count))
+    fn skip_nodes(&mut self, nodes: &[Arc<Node<Segment<R>>>]) -> usize {
+        self.skip_all(nodes.iter().map(|node| node.sum(&Segment::sum).count))
     }
 }
 
-impl At {
-    fn pass_all(&mut self, lengths: impl Iterator<Item = usize>) -> usize {
+impl CharIndex {
+    fn skip_all(&mut self, lengths: impl Iterator<Item = usize>) -> usize {
         let mut passed = 0;
         for chars in lengths {
             if self.0 < chars {
@@ -85,10 +85,12 @@ pub(super) fn index_of<R: Replica>(
     for segment in order.iter() {
         if segment.mask & bit != 0 && segment.key.1 == window && segment.key.0 == *bunch {
             let earlier = match segment.grows {
-                Grows::Right => segment.mask & (bit - 1),
-                Grows::Left => segment.mask & !(bit | (bit - 1)),
+                Direction::Right => segment.mask & (bit - 1),
+                Direction::Left => segment.mask & !(bit | (bit - 1)),
             };
-            return Some(before + usize::try_from(earlier.count_ones()).expect("at most 64"));
+            return Some(
+                before + usize::try_from(earlier.count_ones()).expect("a window has 64 dots"),
+            );
         }
         before += segment.len();
     }
@@ -96,14 +98,14 @@ pub(super) fn index_of<R: Replica>(
 }
 
 /// Removes the characters in `mask` of the run `key` from the reading order.
-pub(super) fn show_deleted<R: Replica>(
+pub(super) fn delete_segments<R: Replica>(
     order: &mut Tree<Segment<R>>,
     key: &RunKey<R>,
     mut mask: u64,
 ) -> Option<()> {
     while mask != 0 {
         let at = index_of(order, &key.0, key.1 * WINDOW + u64::from(mask.trailing_zeros()))?;
-        order.edit(&mut At(at), |segments, n| {
+        order.edit(&mut CharIndex(at), |segments, n| {
             let kept = segments[n].mask;
             segments[n].mask &= !mask;
             if segments[n].mask == 0 {
@@ -116,16 +118,16 @@ pub(super) fn show_deleted<R: Replica>(
 }
 
 /// Inserts new runs of one bunch into the reading order, before the character at index `at`.
-pub(super) fn show_inserted<R: Replica>(
+pub(super) fn insert_segments<R: Replica>(
     order: &mut Tree<Segment<R>>,
     mut at: usize,
     runs: &TreeMap<RunKey<R>, Run>,
-    grows: Grows,
+    grows: Direction,
 ) {
-    let mut seek = At(at);
+    let mut seek = CharIndex(at);
     if order.get(&mut seek).is_some() && seek.0 > 0 {
         let within = seek.0;
-        order.edit(&mut At(at), |segments, n| {
+        order.edit(&mut CharIndex(at), |segments, n| {
             let segment = &mut segments[n];
             let mask = segment.first(within);
             let rest = segment.mask & !mask;
@@ -138,22 +140,22 @@ pub(super) fn show_inserted<R: Replica>(
     let mut new: Vec<Segment<R>> = runs.iter().map(new).collect();
     // Adjacent characters of one bunch and window share a segment.
     let neighbour = match grows {
-        Grows::Right => at.checked_sub(1),
-        Grows::Left => Some(at),
+        Direction::Right => at.checked_sub(1),
+        Direction::Left => Some(at),
     };
     if let (Some(neighbour), Some(first)) = (neighbour, new.first())
-        && order.get(&mut At(neighbour)).is_some_and(|segment| segment.key == first.key)
+        && order.get(&mut CharIndex(neighbour)).is_some_and(|segment| segment.key == first.key)
     {
         let first = new.remove(0);
-        order.edit(&mut At(neighbour), |segments, n| segments[n].mask |= first.mask);
-        if grows == Grows::Right {
+        order.edit(&mut CharIndex(neighbour), |segments, n| segments[n].mask |= first.mask);
+        if grows == Direction::Right {
             at += first.len();
         }
     }
-    if grows == Grows::Left {
+    if grows == Direction::Left {
         new.reverse();
     }
     if !new.is_empty() {
-        order.edit(&mut At(at), |segments, n| drop(segments.splice(n..n, new)));
+        order.edit(&mut CharIndex(at), |segments, n| drop(segments.splice(n..n, new)));
     }
 }

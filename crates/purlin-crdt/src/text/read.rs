@@ -6,8 +6,8 @@ use purlin_core::Dot;
 
 use super::{
     TextStore,
-    bunch::{Grows, Run, RunKey, Side},
-    order::{At, Segment},
+    bunch::{Direction, Run, RunKey, Side},
+    order::{CharIndex, Segment},
 };
 use crate::{
     Replica,
@@ -30,7 +30,7 @@ impl<R: Replica> TextStore<R> {
 
     pub(super) fn sum(&self) -> Sum {
         self.runs.sum(|_, run| Sum {
-            count: usize::try_from(run.mask.count_ones()).expect("at most 64"),
+            count: usize::try_from(run.mask.count_ones()).expect("a window has 64 dots"),
             bytes: run.chars.len(),
             latest: None,
         })
@@ -65,7 +65,7 @@ impl<R: Replica> TextStore<R> {
     }
 
     pub(super) fn order(&self) -> &Tree<Segment<R>> {
-        self.order.get_or_init(|| self.read())
+        self.order.get_or_init(|| self.build_order())
     }
 
     /// The runs of a bunch, by window.
@@ -75,7 +75,7 @@ impl<R: Replica> TextStore<R> {
 
     /// Builds the reading order by an in-order traversal. It avoids recursion, because the tree may
     /// be as deep as the text is long.
-    pub(super) fn read(&self) -> Tree<Segment<R>> {
+    pub(super) fn build_order(&self) -> Tree<Segment<R>> {
         let known =
             |dot: &Dot<R>| self.bunches.contains_key(dot) || self.runs_of(dot).next().is_some();
         let (mut roots, mut orphans) = (Vec::new(), Vec::new());
@@ -112,7 +112,7 @@ impl<R: Replica> TextStore<R> {
             let reached: BTreeSet<RunKey<R>> = segments.iter().map(|it| it.key.clone()).collect();
             let rest = self.runs.iter().filter(|(key, _)| !reached.contains(*key));
             segments.extend(rest.map(|(key, run)| {
-                let (key, grows) = (key.clone(), self.grows(&key.0));
+                let (key, grows) = (key.clone(), self.direction_of(&key.0));
                 Segment { key, mask: run.mask, grows }
             }));
         }
@@ -121,21 +121,23 @@ impl<R: Replica> TextStore<R> {
 
     /// Pushes the segments and child bunches of `bunch` to `todo`, in reading order.
     fn read_bunch<'a>(&'a self, bunch: &Dot<R>, todo: &mut Vec<Item<'a, R>>) {
-        let grows = self.grows(bunch);
-        let hanging = self.hanging.range(|(of, ..)| of < bunch, |(of, ..)| of > bunch);
-        let mut hanging: Vec<Hanging<'a, R>> =
-            hanging.map(|((_, at, side, dot), ())| (*at, *side, dot)).collect();
+        let grows = self.direction_of(bunch);
+        let children = self.children.range(|(of, ..)| of < bunch, |(of, ..)| of > bunch);
+        let mut children: Vec<Child<'a, R>> =
+            children.map(|((_, at, side, dot), ())| (*at, *side, dot)).collect();
         match grows {
             // Already in reading order.
-            Grows::Right => {}
-            Grows::Left => hanging.sort_unstable_by(|a, b| (b.0, a.1, a.2).cmp(&(a.0, b.1, b.2))),
+            Direction::Right => {}
+            Direction::Left => {
+                children.sort_unstable_by(|a, b| (b.0, a.1, a.2).cmp(&(a.0, b.1, b.2)))
+            }
         }
         let runs = self.runs_of(bunch);
         let mut runs: Vec<(u64, u64)> = runs.map(|(key, run)| (key.1, run.mask)).collect();
         // Runs are popped from the back, so put them in reverse reading order.
         match grows {
-            Grows::Right => runs.reverse(),
-            Grows::Left => {}
+            Direction::Right => runs.reverse(),
+            Direction::Left => {}
         }
         let mut read_to = |bound: Option<u64>, todo: &mut Vec<Item<'a, R>>| {
             while let Some((window, rest)) = runs.last_mut() {
@@ -151,10 +153,12 @@ impl<R: Replica> TextStore<R> {
                 runs.pop();
             }
         };
-        for (at, side, dot) in hanging {
+        for (at, side, dot) in children {
             let bound = match (grows, side) {
-                (Grows::Right, Side::Before) | (Grows::Left, Side::After) => at,
-                (Grows::Right, Side::After) | (Grows::Left, Side::Before) => at.saturating_add(1),
+                (Direction::Right, Side::Before) | (Direction::Left, Side::After) => at,
+                (Direction::Right, Side::After) | (Direction::Left, Side::Before) => {
+                    at.saturating_add(1)
+                }
             };
             read_to(Some(bound), todo);
             todo.push(Item::Bunch(dot));
@@ -162,13 +166,13 @@ impl<R: Replica> TextStore<R> {
         read_to(None, todo);
     }
 
-    pub(super) fn grows(&self, bunch: &Dot<R>) -> Grows {
-        self.bunches.get(bunch).map_or(Grows::Right, |bunch| bunch.grows)
+    pub(super) fn direction_of(&self, bunch: &Dot<R>) -> Direction {
+        self.bunches.get(bunch).map_or(Direction::Right, |bunch| bunch.grows)
     }
 
     /// Returns the segment that contains character `at`, and the character's offset in it.
     pub(super) fn find(&self, at: usize) -> Option<(&Segment<R>, usize)> {
-        let mut seek = At(at);
+        let mut seek = CharIndex(at);
         let segment = self.order().get(&mut seek)?;
         Some((segment, seek.0))
     }
@@ -190,8 +194,8 @@ impl<R: Replica> TextStore<R> {
     fn slice(&self, range: Range<usize>) -> String {
         let mut text = String::new();
         self.visit(range, |run, mask, grows| match grows {
-            Grows::Right => text.push_str(&run.only(mask).chars),
-            Grows::Left => text.extend(run.only(mask).chars.chars().rev()),
+            Direction::Right => text.push_str(&run.only(mask).chars),
+            Direction::Left => text.extend(run.only(mask).chars.chars().rev()),
         });
         text
     }
@@ -207,14 +211,14 @@ impl<R: Replica> TextStore<R> {
 
     /// Calls `each` for the segments in `range`, in reading order, with the mask of the characters
     /// that lie in the range.
-    fn visit(&self, range: Range<usize>, mut each: impl FnMut(&Run, u64, Grows)) {
+    fn visit(&self, range: Range<usize>, mut each: impl FnMut(&Run, u64, Direction)) {
         let mut at = range.start;
         while at < range.end
             && let Some((segment, within)) = self.find(at)
         {
             let upto = segment.len().min(within + (range.end - at));
             let mask = segment.first(upto) & !segment.first(within);
-            let run = self.runs.get(&segment.key).expect("a segment shows what a run holds");
+            let run = self.runs.get(&segment.key).expect("every segment refers to a stored run");
             each(run, mask, segment.grows);
             at += upto - within;
         }
@@ -225,11 +229,11 @@ impl<R: Replica> fmt::Display for TextStore<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use fmt::Write as _;
         for segment in self.order().iter() {
-            let run = self.runs.get(&segment.key).expect("a segment shows what a run holds");
+            let run = self.runs.get(&segment.key).expect("every segment refers to a stored run");
             match segment.grows {
-                Grows::Right if segment.mask == run.mask => f.write_str(&run.chars)?,
-                Grows::Right => f.write_str(&run.only(segment.mask).chars)?,
-                Grows::Left => {
+                Direction::Right if segment.mask == run.mask => f.write_str(&run.chars)?,
+                Direction::Right => f.write_str(&run.only(segment.mask).chars)?,
+                Direction::Left => {
                     let chars = run.only(segment.mask).chars;
                     chars.chars().rev().try_for_each(|one| f.write_char(one))?;
                 }
@@ -240,7 +244,7 @@ impl<R: Replica> fmt::Display for TextStore<R> {
 }
 
 /// A child bunch: the dot counter and side of its anchor, and its own dot.
-type Hanging<'a, R> = (u64, Side, &'a Dot<R>);
+type Child<'a, R> = (u64, Side, &'a Dot<R>);
 
 enum Item<'a, R> {
     Bunch(&'a Dot<R>),

@@ -13,35 +13,35 @@ fn dots_in(order: &Tree<Segment<u8>>) -> Vec<(Dot<u8>, u64)> {
     order.iter().flat_map(dots).collect()
 }
 
-fn is_in_order(text: &Text<u8>) {
+fn assert_order_is_current(text: &Text<u8>) {
     let store = text.store();
     if let Some(order) = store.order.get() {
-        assert_eq!(dots_in(order), dots_in(&store.read()));
+        assert_eq!(dots_in(order), dots_in(&store.build_order()));
     }
 }
 
 #[test]
-fn typing_elsewhere_keeps_the_order() {
+fn remote_typing_updates_the_reading_order_incrementally() {
     let (mut here, mut there) = (Text::default(), Text::default());
     here.join_delta(&there.insert(&2, 0, &"0123456789".repeat(100)).unwrap());
     assert_eq!(here.chars(), 1_000);
     here.store().order();
-    let follow = |here: &mut Text<u8>, delta: Update| {
+    let update_order = |here: &mut Text<u8>, delta: Update| {
         here.join_delta(&delta);
-        assert!(here.store().order.get().is_some(), "it need not be read anew");
-        is_in_order(here);
+        assert!(here.store().order.get().is_some(), "the reading order was not discarded");
+        assert_order_is_current(here);
     };
     for at in 0..150 {
-        follow(&mut here, there.insert(&2, 500 + at, "a").unwrap());
+        update_order(&mut here, there.insert(&2, 500 + at, "a").unwrap());
     }
     for at in (300..400).rev() {
-        follow(&mut here, there.delete(at..at + 1).unwrap());
+        update_order(&mut here, there.delete(at..at + 1).unwrap());
     }
     for _ in 0..100 {
-        follow(&mut here, there.insert(&2, 20, "b").unwrap());
+        update_order(&mut here, there.insert(&2, 20, "b").unwrap());
     }
-    follow(&mut here, there.insert(&2, 0, "begin").unwrap());
-    follow(&mut here, there.insert(&2, there.chars(), "end").unwrap());
+    update_order(&mut here, there.insert(&2, 0, "begin").unwrap());
+    update_order(&mut here, there.insert(&2, there.chars(), "end").unwrap());
     assert_eq!(here.to_string(), there.to_string());
 }
 
@@ -54,11 +54,11 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let who = 0..3_usize;
+    let replica = 0..3_usize;
     let step = prop_oneof![
-        4 => (who.clone(), any::<u16>(), 1..90_u8).prop_map(|(who, at, n)| Step::Insert(who, at, n)),
-        2 => (who.clone(), any::<u16>(), 1..40_u8).prop_map(|(who, at, n)| Step::Delete(who, at, n)),
-        6 => (who.clone(), who, any::<bool>()).prop_map(|(to, from, last)| Step::Deliver(to, from, last)),
+        4 => (replica.clone(), any::<u16>(), 1..90_u8).prop_map(|(replica, at, n)| Step::Insert(replica, at, n)),
+        2 => (replica.clone(), any::<u16>(), 1..40_u8).prop_map(|(replica, at, n)| Step::Delete(replica, at, n)),
+        6 => (replica.clone(), replica, any::<bool>()).prop_map(|(to, from, last)| Step::Deliver(to, from, last)),
     ];
     prop::collection::vec(step, 0..80)
 }
@@ -66,38 +66,38 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     /// For any delivery order, the incrementally updated reading order equals a rebuilt one.
     #[test]
-    fn the_order_that_is_kept_up_is_the_order_of_the_tree(steps in steps()) {
+    fn the_incremental_reading_order_equals_a_rebuilt_one(steps in steps()) {
         let mut texts: Vec<Text<u8>> = vec![Text::default(); 3];
-        let mut on_the_way: Vec<Vec<Vec<Update>>> = vec![vec![Vec::new(); 3]; 3];
+        let mut in_flight: Vec<Vec<Vec<Update>>> = vec![vec![Vec::new(); 3]; 3];
         for step in steps {
             let scaled = |at: u16, chars: usize| usize::from(at) * chars / usize::from(u16::MAX);
-            let (who, delta) = match step {
-                Step::Insert(who, at, count) => {
-                    let at = scaled(at, texts[who].chars());
+            let (replica, delta) = match step {
+                Step::Insert(replica, at, count) => {
+                    let at = scaled(at, texts[replica].chars());
                     let text = "x".repeat(count.into());
-                    let me = u8::try_from(who).unwrap();
-                    (who, texts[who].insert(&me, at, &text).unwrap())
+                    let me = u8::try_from(replica).unwrap();
+                    (replica, texts[replica].insert(&me, at, &text).unwrap())
                 }
-                Step::Delete(who, at, count) => {
-                    let chars = texts[who].chars();
+                Step::Delete(replica, at, count) => {
+                    let chars = texts[replica].chars();
                     let at = scaled(at, chars);
                     let upto = chars.min(at + usize::from(count));
-                    (who, texts[who].delete(at..upto).unwrap())
+                    (replica, texts[replica].delete(at..upto).unwrap())
                 }
                 Step::Deliver(to, from, last) => {
-                    let waiting = &mut on_the_way[from][to];
+                    let waiting = &mut in_flight[from][to];
                     let delta = if last { waiting.pop() } else { (!waiting.is_empty()).then(|| waiting.remove(0)) };
                     if let Some(delta) = delta {
                         texts[to].store().order();
                         texts[to].join_delta(&delta);
-                        is_in_order(&texts[to]);
+                        assert_order_is_current(&texts[to]);
                     }
                     continue;
                 }
             };
-            is_in_order(&texts[who]);
-            for to in (0..3).filter(|to| *to != who) {
-                on_the_way[who][to].push(delta.clone());
+            assert_order_is_current(&texts[replica]);
+            for to in (0..3).filter(|to| *to != replica) {
+                in_flight[replica][to].push(delta.clone());
             }
         }
     }

@@ -28,7 +28,7 @@ impl ReplicaSet {
     /// writes are handled.
     pub fn leave_with(&self, cluster: &Cluster, late: LateWrites) {
         let inner = Arc::downgrade(&self.inner);
-        cluster.add_intake(Arc::new(Departure { inner, late, since: OnceLock::new() }));
+        cluster.add_intake(Arc::new(ReplicaIntake { inner, late, since: OnceLock::new() }));
     }
 
     /// Prepares this node to leave without a drain. Applies `late` to further writes, and waits up
@@ -54,7 +54,7 @@ impl ReplicaSet {
     /// # Errors
     /// [`StateError::Leaving`] when this node is leaving or has left.
     pub fn check_open(&self) -> Result<(), StateError> {
-        match self.inner.ending.is_leaving.load(Ordering::Relaxed) {
+        match self.inner.shutdown.is_leaving.load(Ordering::Relaxed) {
             true => Err(StateError::Leaving),
             false => Ok(()),
         }
@@ -71,8 +71,8 @@ impl ReplicaSet {
     pub async fn close(&self) -> Result<(), AppendError> {
         {
             let _no_writer = self.inner.sync.lock();
-            let ending = &self.inner.ending;
-            for ends in [&ending.is_leaving, &ending.refuses, &ending.is_closed] {
+            let shutdown = &self.inner.shutdown;
+            for ends in [&shutdown.is_leaving, &shutdown.refuses, &shutdown.is_closed] {
                 ends.store(true, Ordering::Relaxed);
             }
         }
@@ -85,19 +85,19 @@ impl Inner {
     fn leave(&self, late: LateWrites) {
         // The lock ensures that each write is either awaited by the drain or refused.
         let sync = self.sync.lock();
-        self.ending.is_leaving.store(true, Ordering::Relaxed);
+        self.shutdown.is_leaving.store(true, Ordering::Relaxed);
         // With no neighbours, no replica can miss a write. The final writes of stopping processes
         // still reach the disk.
         if late == LateWrites::Refused && sync.has_neighbours() {
-            self.ending.refuses.store(true, Ordering::Relaxed);
+            self.shutdown.refuses.store(true, Ordering::Relaxed);
         }
     }
 
-    fn neighbours_behind(&self, waits_for_silent: bool) -> usize {
+    fn neighbours_behind(&self, waits_for_handshake: bool) -> usize {
         let mut out = Vec::new();
         let mut sync = self.sync.lock();
-        let behind = sync.neighbours_behind(self.clock.now(), waits_for_silent, &mut out);
-        self.carry_out(&sync, out);
+        let behind = sync.neighbours_behind(self.clock.now(), waits_for_handshake, &mut out);
+        self.apply_outputs(&sync, out);
         behind
     }
 }
@@ -107,14 +107,14 @@ impl Inner {
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The drain hook that waits for the set's writes to replicate.
-struct Departure {
+struct ReplicaIntake {
     inner: Weak<Inner>,
     late: LateWrites,
     /// When the drain began waiting for this set.
     since: OnceLock<Instant>,
 }
 
-impl Intake for Departure {
+impl Intake for ReplicaIntake {
     fn name(&self) -> &str {
         self.inner.upgrade().map_or("replicated data", |inner| inner.config.name)
     }

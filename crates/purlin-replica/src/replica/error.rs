@@ -16,13 +16,13 @@ pub enum StateError {
     Key(#[from] KeyError),
     /// The name contains a zero byte, which is reserved to separate a collection's name from its
     /// keys.
-    #[error("a name holds no zero byte")]
+    #[error("a name must not contain a zero byte")]
     Name,
     /// The store refused the write, for example because the key holds another kind.
     #[error(transparent)]
     Write(#[from] WriteError),
     /// The set is full.
-    #[error("{keys} keys reach the limit {max}")]
+    #[error("the replica set is full: {keys} keys, limit {max}")]
     Full {
         /// How many keys there are.
         keys: usize,

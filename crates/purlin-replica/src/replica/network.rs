@@ -14,16 +14,16 @@ use crate::{
 };
 
 /// The transport service that receives messages from other replicas.
-pub(super) struct Ear(pub(super) Weak<Inner>);
+pub(super) struct ReplicaService(pub(super) Weak<Inner>);
 
-impl Service for Ear {
+impl Service for ReplicaService {
     fn on_frame(&self, frame: Incoming<'_>) {
         let Some(inner) = self.0.upgrade() else { return };
         let from = frame.peer().node().clone();
         match Message::decode(frame.payload()) {
             Ok(message) => inner.step(Input::Heard(from, message)),
             Err(error) => {
-                tracing::warn!(set = inner.config.name, %from, %error, "message dropped");
+                tracing::warn!(set = inner.config.name, %from, %error, "dropped a malformed message");
                 inner.step(Input::Malformed(from, error));
             }
         }
@@ -45,7 +45,7 @@ impl Inner {
 }
 
 pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Receiver<PeerEvent>) {
-    let known = |inner: &Inner| {
+    let add_connected_peers = |inner: &Inner| {
         for peer in inner.transport.peers() {
             if peer.is_up() {
                 inner.step(Input::Up(peer.node().clone()));
@@ -53,7 +53,7 @@ pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Rece
         }
     };
     if let Some(inner) = inner.upgrade() {
-        known(&inner);
+        add_connected_peers(&inner);
     }
     loop {
         let event = events.recv().await;
@@ -63,7 +63,7 @@ pub(super) async fn follow_peers(inner: Weak<Inner>, mut events: broadcast::Rece
             Ok(PeerEvent::Down { peer, .. }) => inner.step(Input::Down(peer)),
             Ok(_) => continue,
             // An extra Up is harmless: it costs a comparison.
-            Err(broadcast::error::RecvError::Lagged(_)) => known(&inner),
+            Err(broadcast::error::RecvError::Lagged(_)) => add_connected_peers(&inner),
             Err(broadcast::error::RecvError::Closed) => return,
         }
     }

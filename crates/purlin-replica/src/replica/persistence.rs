@@ -15,11 +15,11 @@ use crate::{digest::Leaf, journal::Record};
 const GAP: u64 = u64::MAX;
 
 /// The number of a record and the pending result of its append.
-pub(super) type Flushing = (u64, oneshot::Receiver<Result<Lsn, AppendError>>);
+pub(super) type PendingAppend = (u64, oneshot::Receiver<Result<Lsn, AppendError>>);
 
 /// The progress of writing records to disk.
 #[derive(Debug, Default)]
-pub(super) struct Flushed {
+pub(super) struct FlushProgress {
     /// The number of the last record whose append has succeeded or failed.
     upto: u64,
     /// The last failed append, unless a later snapshot covers it.
@@ -46,7 +46,7 @@ impl ReplicaSet {
         match settled.map(|flushed| flushed.failed.clone()) {
             Ok(None) => Ok(()),
             Ok(Some((_, error))) => Err(error),
-            Err(_gone) => Err(AppendError::Closed),
+            Err(_closed) => Err(AppendError::Closed),
         }
     }
 }
@@ -55,13 +55,13 @@ impl Inner {
     /// Hands a record to the log. Called under the writer's lock, so records keep their order.
     pub(super) fn persist(&self, record: &Record) {
         let Some(log) = &self.log else { return };
-        if self.ending.is_closed.load(Ordering::Relaxed) {
+        if self.shutdown.is_closed.load(Ordering::Relaxed) {
             return;
         }
         let bytes = record.encode();
-        let held = self.unwritten_bytes.fetch_add(bytes.len(), Ordering::Relaxed) + bytes.len();
-        let whole = self.whole_bytes.load(Ordering::Relaxed);
-        if held > self.journal.compact_after_bytes.max(whole) {
+        let held = self.appended_bytes.fetch_add(bytes.len(), Ordering::Relaxed) + bytes.len();
+        let snapshot = self.snapshot_bytes.load(Ordering::Relaxed);
+        if held > self.journal.compact_after_bytes.max(snapshot) {
             self.compact.notify_one();
         }
         // The writer's lock is held, so records are numbered in append order.
@@ -72,17 +72,17 @@ impl Inner {
         let refusals = self.refusals.load(Ordering::Relaxed);
         let done = log.append_without_gap(bytes, refusals).unwrap_or_else(|error| {
             self.refusals.store(GAP, Ordering::Relaxed);
-            let (tell, done) = oneshot::channel();
-            drop(tell.send(Err(error)));
+            let (sender, done) = oneshot::channel();
+            drop(sender.send(Err(error)));
             done
         });
         // The receiver is gone only when the set is being dropped.
-        drop(self.flushing.send((number, done)));
+        drop(self.pending_appends.send((number, done)));
         self.recorded.store(number, Ordering::Release);
     }
 
     /// Whether an append has failed in a way that a new snapshot may repair.
-    fn is_behind(&self) -> bool {
+    fn needs_repair(&self) -> bool {
         match &self.flushed.borrow().failed {
             Some((_, AppendError::Flush(_) | AppendError::Closed)) | None => false,
             Some(_) => true,
@@ -95,13 +95,13 @@ impl Inner {
         // part is then at least as new as the context, and overwrites its range.
         let (from, covered, refusals) = {
             let sync = self.sync.lock();
-            if self.ending.is_closed.load(Ordering::Relaxed) {
+            if self.shutdown.is_closed.load(Ordering::Relaxed) {
                 return Ok(());
             }
-            self.unwritten_bytes.store(0, Ordering::Relaxed);
+            self.appended_bytes.store(0, Ordering::Relaxed);
             let covered = self.recorded.load(Ordering::Relaxed);
             let (from, refusals) = (log.next(), log.refusals());
-            for record in sync.rewriting() {
+            for record in sync.snapshot_header() {
                 drop(log.append_without_gap(record.encode(), refusals)?);
             }
             // Appends can resume, because later changes follow the start of the snapshot.
@@ -114,7 +114,7 @@ impl Inner {
         while let Some(at) = leaf {
             let written = {
                 let sync = self.sync.lock();
-                if self.ending.is_closed.load(Ordering::Relaxed) {
+                if self.shutdown.is_closed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
                 let part = sync.store().part(at, part_bytes);
@@ -128,7 +128,7 @@ impl Inner {
             let step = if is_last { Step::CompactionWhole } else { Step::CompactionPart };
             self.config.disk.reached(step);
         }
-        self.whole_bytes.store(bytes, Ordering::Relaxed);
+        self.snapshot_bytes.store(bytes, Ordering::Relaxed);
         log.forget_before(from);
         self.flushed.send_if_modified(|flushed| {
             // The snapshot contains the changes of all failed appends up to `covered`.
@@ -139,16 +139,19 @@ impl Inner {
 }
 
 /// Awaits and publishes the result of each append, in order.
-pub(super) async fn note_fates(inner: Weak<Inner>, mut fates: mpsc::UnboundedReceiver<Flushing>) {
-    while let Some((number, done)) = fates.recv().await {
-        let fate = done.await.unwrap_or(Err(AppendError::Closed));
+pub(super) async fn track_appends(
+    inner: Weak<Inner>,
+    mut appends: mpsc::UnboundedReceiver<PendingAppend>,
+) {
+    while let Some((number, done)) = appends.recv().await {
+        let result = done.await.unwrap_or(Err(AppendError::Closed));
         let Some(inner) = inner.upgrade() else { return };
         inner.flushed.send_modify(|flushed| {
             flushed.upto = number;
-            if let Err(error) = fate {
+            if let Err(error) = result {
                 // The in-memory state keeps the change. Report that the disk lacks it.
                 inner.unpersisted.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(set = inner.config.name, %error, "change not written down");
+                tracing::error!(set = inner.config.name, %error, "failed to persist a change");
                 flushed.failed = Some((number, error));
             }
         });
@@ -156,19 +159,19 @@ pub(super) async fn note_fates(inner: Weak<Inner>, mut fates: mpsc::UnboundedRec
 }
 
 /// Compacts the log when it has grown past the threshold or an append has failed.
-pub(super) async fn keep_small(inner: Weak<Inner>) {
+pub(super) async fn run_compactions(inner: Weak<Inner>) {
     loop {
         let Some(strong) = inner.upgrade() else { return };
         let grown = tokio::time::timeout(Duration::from_secs(1), strong.compact.notified()).await;
-        if grown.is_err() && !strong.is_behind() {
+        if grown.is_err() && !strong.needs_repair() {
             continue;
         }
         let compacted = strong.compact().await;
-        if strong.ending.is_closed.load(Ordering::Relaxed) {
+        if strong.shutdown.is_closed.load(Ordering::Relaxed) {
             return;
         }
         if let Err(error) = compacted {
-            tracing::error!(set = strong.config.name, %error, "state not compacted");
+            tracing::error!(set = strong.config.name, %error, "compaction failed");
         }
     }
 }

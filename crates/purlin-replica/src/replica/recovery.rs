@@ -15,7 +15,7 @@ use crate::{
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// A set recovered from its directory, before it starts replicating.
-pub(super) struct Opened {
+pub(super) struct Recovered {
     pub(super) sync: Sync,
     pub(super) view: View,
     pub(super) log: Option<Log>,
@@ -28,14 +28,14 @@ pub(super) struct Opened {
 #[derive(Debug, Default)]
 pub(super) struct LogSize {
     /// The bytes of changes since the start of the last complete snapshot.
-    pub(super) unwritten: usize,
+    pub(super) appended: usize,
     /// The size of the last complete snapshot in bytes.
-    pub(super) whole: usize,
-    /// The values of `unwritten` and `whole` for an incomplete snapshot.
-    pub(super) under_way: Option<(usize, usize)>,
+    pub(super) snapshot: usize,
+    /// The values of `appended` and `snapshot` for an incomplete snapshot.
+    pub(super) in_progress: Option<(usize, usize)>,
 }
 
-impl Opened {
+impl Recovered {
     /// Replays the journal of this node's earlier incarnations into `sync`, which must be new.
     pub(super) fn open(
         config: &ReplicaConfig,
@@ -57,14 +57,14 @@ impl Opened {
 
 impl LogSize {
     fn add(&mut self, record: &Record, bytes: usize) {
-        self.unwritten += bytes;
-        match (record, &mut self.under_way) {
-            (Record::Rewriting(_), under_way) => *under_way = Some((0, 0)),
-            (Record::Part(part), Some((changes, whole))) => {
-                *whole += bytes;
+        self.appended += bytes;
+        match (record, &mut self.in_progress) {
+            (Record::Rewriting(_), in_progress) => *in_progress = Some((0, 0)),
+            (Record::Part(part), Some((changes, snapshot))) => {
+                *snapshot += bytes;
                 if part.to.is_none() {
-                    (self.unwritten, self.whole) = (*changes, *whole);
-                    self.under_way = None;
+                    (self.appended, self.snapshot) = (*changes, *snapshot);
+                    self.in_progress = None;
                 }
             }
             (_, Some((changes, _))) => *changes += bytes,
@@ -98,7 +98,7 @@ fn recover(
     }
     if recovered.torn_bytes > 0 {
         let bytes = recovered.torn_bytes;
-        tracing::warn!(dir = %dir.display(), bytes, "cut off an unfinished write");
+        tracing::warn!(dir = %dir.display(), bytes, "truncated a torn write");
     }
     Ok(log)
 }
@@ -114,10 +114,10 @@ mod tests {
     use super::*;
     use crate::{digest::Leaf, slot::Slot, store::Store, sync::SyncConfig};
 
-    fn sync(life: u64) -> Sync {
-        let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(life));
+    fn sync(incarnation: u64) -> Sync {
+        let id = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(incarnation));
         let config = SyncConfig { durable: true, ..SyncConfig::default() };
-        Sync::new(config, &id, Instant::ZERO, Rng::from_seed(life))
+        Sync::new(config, &id, Instant::ZERO, Rng::from_seed(incarnation))
     }
 
     /// Writes `keys` one after the other and hands the records to `log`.
@@ -136,20 +136,21 @@ mod tests {
     /// Runs the steps of a compaction with writes between them. For each number of steps,
     /// kills the process at that point and recovers its state.
     #[tokio::test]
-    async fn readers_see_all_durable_writes_at_whichever_step_a_kill_interrupted_a_compaction() {
+    async fn a_crash_during_compaction_loses_no_durable_write() {
         for steps in 0..8_u32 {
             let disk = FaultyDisk::new(u64::from(steps));
             let mut config = ReplicaConfig::new(ServiceId(30), "state");
             config.dir = Some(PathBuf::from("/state"));
             config.disk = disk.mount();
             let journal = JournalConfig { segment_bytes: 1_000, ..JournalConfig::default() };
-            let Opened { mut sync, log, .. } = Opened::open(&config, journal, sync(1)).unwrap();
+            let Recovered { mut sync, log, .. } =
+                Recovered::open(&config, journal, sync(1)).unwrap();
             let log = log.unwrap();
             write(&mut sync, &log, 0..40);
             let mut leaf = Some(Leaf(0));
             for step in 0..steps {
                 if step == 0 {
-                    for record in sync.rewriting() {
+                    for record in sync.snapshot_header() {
                         drop(log.append_later(record.encode()).unwrap());
                     }
                 } else if let Some(at) = leaf {
@@ -163,11 +164,11 @@ mod tests {
             disk.crash(CrashStyle::Killed);
 
             config.disk = disk.mount();
-            let again = Opened::open(&config, journal, self::sync(2)).unwrap();
+            let again = Recovered::open(&config, journal, self::sync(2)).unwrap();
             for n in 0..40 + steps {
-                let shown =
+                let published =
                     again.view.get(format!("key:{n}").as_bytes(), || WallTime::from_millis(1));
-                let count = shown.map(|cell| cell.count());
+                let count = published.map(|cell| cell.count());
                 assert_eq!(count, Some(i128::from(n)), "key {n} after {steps} steps");
             }
             assert_eq!(again.view.len(), again.sync.store().len());
@@ -181,23 +182,24 @@ mod tests {
         config.dir = Some(PathBuf::from("/state"));
         config.disk = disk.mount();
         let journal = JournalConfig::default();
-        let Opened { mut sync, log, .. } = Opened::open(&config, journal, sync(1)).unwrap();
+        let Recovered { mut sync, log, .. } = Recovered::open(&config, journal, sync(1)).unwrap();
         let log = log.unwrap();
         write(&mut sync, &log, 0..40);
         drop(log);
-        let Opened { log_size, log, .. } = Opened::open(&config, journal, self::sync(2)).unwrap();
-        assert!(log_size.unwritten > 40 * 20 && log_size.whole == 0, "{log_size:?}");
+        let Recovered { log_size, log, .. } =
+            Recovered::open(&config, journal, self::sync(2)).unwrap();
+        assert!(log_size.appended > 40 * 20 && log_size.snapshot == 0, "{log_size:?}");
         let log = log.unwrap();
-        for record in sync.rewriting() {
+        for record in sync.snapshot_header() {
             drop(log.append_later(record.encode()).unwrap());
         }
         write(&mut sync, &log, 40..41);
         let part = Record::Part(sync.store().part(Leaf(0), usize::MAX)).encode();
-        let whole = part.len();
+        let snapshot = part.len();
         drop(log.append_later(part).unwrap());
         drop(log);
-        let Opened { log_size, .. } = Opened::open(&config, journal, self::sync(3)).unwrap();
-        assert_eq!(log_size.whole, whole);
-        assert!(log_size.unwritten < 400, "{log_size:?}");
+        let Recovered { log_size, .. } = Recovered::open(&config, journal, self::sync(3)).unwrap();
+        assert_eq!(log_size.snapshot, snapshot);
+        assert!(log_size.appended < 400, "{log_size:?}");
     }
 }

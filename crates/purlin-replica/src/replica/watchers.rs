@@ -117,12 +117,12 @@ impl<T: Clone> Channels<T> {
 impl Inner {
     /// Publishes an entry's current value to readers and watchers. Called under the writer's lock,
     /// so that both see changes in the same order.
-    pub(super) fn show(&self, sync: &Sync, slot: &Slot, origin: &Origin) {
+    pub(super) fn publish(&self, sync: &Sync, slot: &Slot, origin: &Origin) {
         let now = sync.store().get(slot);
         let is_watched = self.changes.watching(origin).next().is_some();
-        let before = if is_watched { self.view.shown(slot) } else { None };
-        self.view.show(slot, now);
-        self.shown.fetch_add(1, Ordering::Relaxed);
+        let before = if is_watched { self.view.published(slot) } else { None };
+        self.view.publish(slot, now);
+        self.published.fetch_add(1, Ordering::Relaxed);
         let key = || Bytes::copy_from_slice(slot.key());
         // A send fails only if all watchers were dropped, which is harmless.
         if is_watched {
@@ -139,9 +139,9 @@ impl Inner {
         }
     }
 
-    pub(super) fn show_all(&self, sync: &Sync, changed: &[Changed], origin: &Origin) {
+    pub(super) fn publish_all(&self, sync: &Sync, changed: &[Changed], origin: &Origin) {
         for one in changed {
-            self.show(sync, &one.slot, origin);
+            self.publish(sync, &one.slot, origin);
         }
     }
 }

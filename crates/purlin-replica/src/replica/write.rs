@@ -7,9 +7,9 @@ use purlin_core::{HlcTimestamp, WallTime};
 
 use super::{ReplicaSet, error::StateError, watchers::Origin};
 use crate::{
-    cell::{Kind, Written},
+    cell::{Kind, StampedValue},
     slot::Slot,
-    store::{Made, Store, WriteError},
+    store::{Store, WriteEffect, WriteError},
 };
 
 impl ReplicaSet {
@@ -25,7 +25,7 @@ impl ReplicaSet {
     ) -> Result<HlcTimestamp, StateError> {
         let written = self.stamp(value.into(), ttl)?;
         let at = written.at;
-        self.write(key.into(), |store, slot| store.put_over(slot, written).map(Some))?;
+        self.write(key.into(), |store, slot| store.put_lazy(slot, written).map(Some))?;
         Ok(at)
     }
 
@@ -43,7 +43,7 @@ impl ReplicaSet {
     ) -> Result<HlcTimestamp, StateError> {
         let written = self.stamp(value.into(), ttl)?;
         let at = written.at;
-        let put = |store: &mut Store, slot| store.put_over_if(slot, written, expected).map(Some);
+        let put = |store: &mut Store, slot| store.put_lazy_if(slot, written, expected).map(Some);
         self.write(key.into(), put)?;
         Ok(at)
     }
@@ -152,9 +152,13 @@ impl ReplicaSet {
         self.write(key.into(), |store, slot| store.remove_if(&slot, expected, now))
     }
 
-    pub(crate) fn stamp(&self, value: Bytes, ttl: Option<Duration>) -> Result<Written, StateError> {
+    pub(crate) fn stamp(
+        &self,
+        value: Bytes,
+        ttl: Option<Duration>,
+    ) -> Result<StampedValue, StateError> {
         // Check this first, because the clock also starts failing soon after the node stops.
-        if self.inner.ending.refuses.load(Ordering::Relaxed) {
+        if self.inner.shutdown.refuses.load(Ordering::Relaxed) {
             return Err(StateError::Leaving);
         }
         let at = self.now()?;
@@ -162,10 +166,10 @@ impl ReplicaSet {
             let ttl = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             WallTime::from_millis(at.millis().as_millis().saturating_add(ttl))
         });
-        Ok(Written { at, expires, value })
+        Ok(StampedValue { at, expires, value })
     }
 
-    pub(crate) fn write<M: Into<Made>>(
+    pub(crate) fn write<M: Into<WriteEffect>>(
         &self,
         key: Bytes,
         change: impl FnOnce(&mut Store, Slot) -> Result<Option<M>, WriteError>,
@@ -173,7 +177,7 @@ impl ReplicaSet {
         let inner = &*self.inner;
         let mut out = Vec::new();
         let mut sync = inner.sync.lock();
-        if inner.ending.refuses.load(Ordering::Relaxed) {
+        if inner.shutdown.refuses.load(Ordering::Relaxed) {
             return Err(StateError::Leaving);
         }
         let slot = sync.store().slot(&key)?;
@@ -181,16 +185,16 @@ impl ReplicaSet {
         if keys >= inner.config.keys_max && sync.store().get(&slot).is_none() {
             return Err(StateError::Full { keys, max: inner.config.keys_max });
         }
-        let ends_first = sync.first_expiry();
+        let first_expiry = sync.first_expiry();
         let done =
             sync.write(inner.clock.now(), &slot, |store| change(store, slot.clone()), &mut out)?;
         if done {
-            inner.show(&sync, &slot, &Origin::Here);
+            inner.publish(&sync, &slot, &Origin::Here);
         }
-        inner.carry_out(&sync, out);
+        inner.apply_outputs(&sync, out);
         // Only a pending send or a new earliest expiry can move the next deadline forward.
-        if sync.has_neighbours() || sync.first_expiry() != ends_first {
-            inner.wake_in_time(&sync);
+        if sync.has_neighbours() || sync.first_expiry() != first_expiry {
+            inner.reschedule_timer(&sync);
         }
         Ok(done)
     }

@@ -3,41 +3,41 @@
 use std::collections::BTreeSet;
 
 use purlin_core::{Instant, NodeId, WallTime, hlc::NodeTag};
-use purlin_crdt::{DotStore as _, Dots, Knows as _};
+use purlin_crdt::{DotLookup as _, DotStore as _, Dots};
 
 use super::{Output, Sync, cell_weight};
 use crate::{
+    context::{self, ScopedContext, ScopedContexts},
     digest::{FANOUT, Leaf},
     journal::Record,
-    knowledge::{self, Claim, Claims},
     slot::Slot,
     store::{Changed, Entries},
-    wire::{Message, Piece, Session, Terms},
+    wire::{GreetingNumbers, Message, Piece, Session},
 };
 
 /// An anti-entropy session that this replica started.
 #[derive(Debug)]
 pub(super) struct Pull {
     session: Session,
-    terms: Terms,
+    terms: GreetingNumbers,
     pub(super) give_up_at: Instant,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Asked {
+    Requested {
         /// Our root digest when the request was sent.
         root: u64,
     },
     Fetching {
-        seen: Claims,
+        seen: ScopedContexts,
         /// The peer's branch digests, taken together with `seen`.
         hashes: Vec<u64>,
         branches: Vec<u8>,
         /// Branches to recheck, because other neighbours have since delivered dots that the peer
         /// had observed and may have removed.
-        doubted: BTreeSet<u8>,
+        rechecks: BTreeSet<u8>,
         /// Whether an invalid entry was skipped. If so, the peer's causal context is not merged.
         partial: bool,
     },
@@ -45,15 +45,15 @@ enum Stage {
 
 /// A peer's request to compare states.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asked {
+pub(super) struct CompareRequest {
     pub(super) session: Session,
-    pub(super) terms: Terms,
+    pub(super) terms: GreetingNumbers,
     pub(super) root: u64,
 }
 
 /// The fields of a `Pieces` message other than the pieces.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct PiecesHeader {
     pub(super) session: Session,
     pub(super) branch: u8,
     pub(super) next: Option<Slot>,
@@ -63,18 +63,18 @@ impl Pull {
     /// Marks branches for a recheck after another neighbour changed their entries. The peer may
     /// have removed those entries, but sends nothing for a branch that was compared before they
     /// arrived. Without a recheck, they would survive the merge of the peer's causal context.
-    pub(super) fn doubt(&mut self, changed: &[Changed]) {
-        let Stage::Fetching { seen, doubted, .. } = &mut self.stage else { return };
+    pub(super) fn mark_for_recheck(&mut self, changed: &[Changed]) {
+        let Stage::Fetching { seen, rechecks, .. } = &mut self.stage else { return };
         for Changed { slot, now } in changed {
             let branch = Leaf::of(slot).branch();
-            if doubted.contains(&branch) {
+            if rechecks.contains(&branch) {
                 continue;
             }
-            let theirs = knowledge::of_key(seen, slot.key());
+            let theirs = context::for_key(seen, slot.key());
             let mut is_known = false;
             now.iter().for_each(|cell| cell.dots(&mut |dot| is_known |= theirs.contains(dot)));
             if is_known {
-                doubted.insert(branch);
+                rechecks.insert(branch);
             }
         }
     }
@@ -85,7 +85,7 @@ impl Sync {
     /// session with it is running.
     pub(super) fn compare(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
         let Some(peer) = self.peers.get_mut(with) else { return };
-        let greeted = peer.theirs.as_ref().filter(|_| peer.heard == self.number);
+        let greeted = peer.theirs.as_ref().filter(|_| peer.acknowledged == self.number);
         let Some(theirs) = greeted.filter(|_| peer.pull.is_none()) else {
             peer.compare = true;
             return;
@@ -96,68 +96,74 @@ impl Sync {
         }
         self.sessions = self.sessions.wrapping_add(1);
         let session = Session(self.sessions);
-        let terms = Terms { asker: self.number, answerer: theirs.number };
+        let terms = GreetingNumbers { asker: self.number, answerer: theirs.number };
         let root = self.store.digests(&peer.shared).root();
         peer.compare = false;
         peer.pull = Some(Pull {
             session,
             terms,
             give_up_at: now + self.config.resend_after * 5,
-            stage: Stage::Asked { root },
+            stage: Stage::Requested { root },
         });
         self.counters.compared += 1;
-        let seen = self.store.known().claims().clone();
-        let ended = self.over();
+        let seen = self.store.history().contexts().clone();
+        let ended = self.ended();
         let compare = Message::Compare { session, terms, root, seen, ended };
         out.push(Output::Send(with.clone(), compare));
     }
 
     /// Whether `terms` match the current greetings of both replicas. If not, resends our greeting.
-    fn agrees(&mut self, now: Instant, from: &NodeId, terms: Terms, out: &mut Vec<Output>) -> bool {
+    fn greetings_match(
+        &mut self,
+        now: Instant,
+        from: &NodeId,
+        terms: GreetingNumbers,
+        out: &mut Vec<Output>,
+    ) -> bool {
         let theirs = self.peers.get(from).and_then(|peer| peer.theirs.as_ref());
-        let agrees = terms.answerer == self.number
+        let greetings_match = terms.answerer == self.number
             && theirs.is_some_and(|theirs| theirs.number == terms.asker);
-        if !agrees {
+        if !greetings_match {
             self.greet(now, from, out);
         }
-        agrees
+        greetings_match
     }
 
     pub(super) fn handle_compare(
         &mut self,
         now: Instant,
         from: &NodeId,
-        asked: &Asked,
-        seen: &[Claim],
+        request: &CompareRequest,
+        seen: &[ScopedContext],
         ended: &[NodeTag],
         out: &mut Vec<Output>,
     ) {
-        self.note_covered(from, seen, ended);
-        self.note_arrived(from, seen);
-        if !self.agrees(now, from, asked.terms, out) {
+        self.record_ended(from, seen, ended);
+        self.check_delivered(from, seen);
+        if !self.greetings_match(now, from, request.terms, out) {
             return;
         }
         let Some(peer) = self.peers.get(from) else { return };
-        let session = asked.session;
+        let session = request.session;
         let digests = self.store.digests(&peer.shared);
-        let ours = self.store.known().claims();
+        let ours = self.store.history().contexts();
         let covered = match (seen, &ours[..]) {
             ([theirs], [ours]) => theirs.seen.covers(&ours.seen),
             _ => false,
         };
-        let ended = self.over_for(seen);
-        let is_equal = asked.root == digests.root();
-        let answer = if is_equal && covered {
+        let ended = self.ended_for(seen);
+        let is_equal = request.root == digests.root();
+        let response = if is_equal && covered {
             Message::Equal { session, ended }
         } else {
             let hashes = digests.branches();
-            let seen = self.store.known().claims_for(seen);
+            let seen = self.store.history().contexts_for(seen);
             Message::Branches { session, seen, ended, hashes }
         };
         if is_equal {
-            self.set_arrived(from);
+            self.mark_delivered(from);
         }
-        out.push(Output::Send(from.clone(), answer));
+        out.push(Output::Send(from.clone(), response));
     }
 
     pub(super) fn handle_equal(
@@ -168,15 +174,15 @@ impl Sync {
         out: &mut Vec<Output>,
     ) {
         let Some(pull) = self.pull(from, session) else { return };
-        let Stage::Asked { root } = pull.stage else { return };
+        let Stage::Requested { root } = pull.stage else { return };
         let is_equal = self
             .peers
             .get(from)
             .is_some_and(|peer| self.store.digests(&peer.shared).root() == root);
         self.finish_pull(now, from, session, None, out);
         if is_equal {
-            self.set_arrived(from);
-            self.let_go(now, from, out);
+            self.mark_delivered(from);
+            self.drop_unwanted(now, from, out);
         }
     }
 
@@ -185,17 +191,17 @@ impl Sync {
         now: Instant,
         from: &NodeId,
         session: Session,
-        seen: Claims,
+        seen: ScopedContexts,
         hashes: Vec<u64>,
         out: &mut Vec<Output>,
     ) {
         let written = self.store.written();
-        if seen.iter().any(|claim| claim.seen.highest(&self.me) > written) {
+        if seen.iter().any(|context| context.seen.highest(&self.me) > written) {
             self.counters.forged += 1;
             self.peers.get_mut(from).into_iter().for_each(|peer| peer.pull = None);
             return;
         }
-        self.note_arrived(from, &seen);
+        self.check_delivered(from, &seen);
         let Some(peer) = self.peers.get(from) else { return };
         let own = self.store.digests(&peer.shared).branches();
         let branches: Vec<u8> =
@@ -206,13 +212,13 @@ impl Sync {
         let terms = pull.terms;
         match branches.last().copied() {
             None => {
-                self.set_arrived(from);
+                self.mark_delivered(from);
                 self.finish_pull(now, from, session, Some(&seen), out);
-                self.let_go(now, from, out);
+                self.drop_unwanted(now, from, out);
             }
             Some(branch) => {
-                let doubted = BTreeSet::new();
-                pull.stage = Stage::Fetching { seen, hashes, branches, doubted, partial: false };
+                let rechecks = BTreeSet::new();
+                pull.stage = Stage::Fetching { seen, hashes, branches, rechecks, partial: false };
                 self.counters.differed += 1;
                 self.compare_soon(now);
                 self.fetch(from, session, terms, branch, None, out);
@@ -224,7 +230,7 @@ impl Sync {
         &mut self,
         from: &NodeId,
         session: Session,
-        terms: Terms,
+        terms: GreetingNumbers,
         branch: u8,
         at: Option<Slot>,
         out: &mut Vec<Output>,
@@ -242,14 +248,14 @@ impl Sync {
         now: Instant,
         from: &NodeId,
         session: Session,
-        terms: Terms,
+        terms: GreetingNumbers,
         branch: u8,
         hashes: &[u64],
         at: Option<Slot>,
         out: &mut Vec<Output>,
     ) {
         // Keys dropped since the comparison began would be treated as deleted.
-        if !self.agrees(now, from, terms, out) {
+        if !self.greetings_match(now, from, terms, out) {
             return;
         }
         let (pieces, next) = self.pieces(from, branch, hashes, at);
@@ -277,11 +283,11 @@ impl Sync {
                 continue;
             }
             // Always send the rest of a leaf that was split across batches.
-            let cut = start == Some(leaf);
-            if ours[usize::from(within)] == theirs(within) && !cut {
+            let is_resumed = start == Some(leaf);
+            if ours[usize::from(within)] == theirs(within) && !is_resumed {
                 continue;
             }
-            let from = at.clone().filter(|_| cut);
+            let from = at.clone().filter(|_| is_resumed);
             let mut entries = Entries::default();
             let mut next = None;
             for (slot, cell) in self.store.leaf(leaf) {
@@ -310,11 +316,11 @@ impl Sync {
         now: Instant,
         wall: WallTime,
         from: &NodeId,
-        answer: Answer,
+        response: PiecesHeader,
         pieces: Vec<Piece>,
         out: &mut Vec<Output>,
     ) {
-        let Answer { session, branch, next } = answer;
+        let PiecesHeader { session, branch, next } = response;
         let give_up_at = now + self.config.resend_after * 5;
         let Some(pull) = self.pull(from, session) else { return };
         pull.give_up_at = give_up_at;
@@ -327,22 +333,22 @@ impl Sync {
         if next.is_none() {
             branches.pop();
         }
-        let mut news = false;
+        let mut has_changed = false;
         for piece in pieces {
-            match self.take_in(wall, from, piece, &seen, out) {
-                Ok(changed) => news |= changed,
+            match self.join_piece(wall, from, piece, &seen, out) {
+                Ok(changed) => has_changed |= changed,
                 Err(()) => {
                     self.peers.get_mut(from).into_iter().for_each(|peer| peer.pull = None);
                     return;
                 }
             }
         }
-        if news && self.config.forward {
+        if has_changed && self.config.forward {
             // Fetched pieces are not in the delta log, so other neighbours need anti-entropy to get
             // them.
-            self.tell_others_to_compare(from, out);
+            self.request_comparisons(from, out);
         }
-        match self.following(from) {
+        match self.next_branch(from) {
             Some(branch) => self.fetch(from, session, terms, branch, next, out),
             None => self.finish_pull(now, from, session, Some(&seen), out),
         }
@@ -350,26 +356,26 @@ impl Sync {
     }
 
     /// Returns the next branch to fetch from `from`, or `None` if none remains.
-    fn following(&mut self, from: &NodeId) -> Option<u8> {
+    fn next_branch(&mut self, from: &NodeId) -> Option<u8> {
         let peer = self.peers.get_mut(from)?;
         let stage = &mut peer.pull.as_mut()?.stage;
-        let Stage::Fetching { hashes, branches, doubted, .. } = stage else { return None };
-        if branches.is_empty() && !doubted.is_empty() {
+        let Stage::Fetching { hashes, branches, rechecks, .. } = stage else { return None };
+        if branches.is_empty() && !rechecks.is_empty() {
             let own = self.store.digests(&peer.shared);
             let differs = |branch: &u8| own.branch(*branch) != hashes[usize::from(*branch)];
-            branches.extend(std::mem::take(doubted).into_iter().filter(differs));
+            branches.extend(std::mem::take(rechecks).into_iter().filter(differs));
         }
         branches.last().copied()
     }
 
     /// Joins a piece, skipping invalid entries, and returns whether anything changed. Returns `Err`
     /// if the piece contains forged dots or `from` is not a neighbour.
-    fn take_in(
+    fn join_piece(
         &mut self,
         wall: WallTime,
         from: &NodeId,
         mut piece: Piece,
-        seen: &[Claim],
+        seen: &[ScopedContext],
         out: &mut Vec<Output>,
     ) -> Result<bool, ()> {
         let mut dots = Dots::default();
@@ -380,11 +386,11 @@ impl Sync {
         }
         let Some(peer) = self.peers.get(from) else { return Err(()) };
         let keys = peer.shared.clone();
-        let (unfit, reason) = self.unfit(wall, &piece.entries);
+        let (invalid, reason) = self.find_invalid(wall, &piece.entries);
         if reason.is_some() {
             self.counters.updates_refused += 1;
             // Leave the local values of those keys unchanged, as if nothing was received for them.
-            for slot in &unfit {
+            for slot in &invalid {
                 match self.store.get(slot).cloned() {
                     Some(cell) => piece.entries.set(slot.clone(), cell),
                     None => piece.entries.forget(slot),
@@ -400,9 +406,9 @@ impl Sync {
         let (start, end) = piece.range();
         let changed = self.store.join_piece(&keys, &start, end.as_ref(), &piece.entries, seen);
         self.persist(out, || Record::Piece { piece, keys, theirs: seen.to_vec() });
-        let is_news = !changed.is_empty();
+        let is_new = !changed.is_empty();
         self.after_change(from, changed, out);
-        Ok(is_news)
+        Ok(is_new)
     }
 
     fn finish_pull(
@@ -410,7 +416,7 @@ impl Sync {
         now: Instant,
         from: &NodeId,
         session: Session,
-        seen: Option<&Claims>,
+        seen: Option<&ScopedContexts>,
         out: &mut Vec<Output>,
     ) {
         let Some(pull) = self.pull(from, session) else { return };

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use purlin_core::{Instant, NodeId, WallTime, hlc::NodeTag};
 use purlin_crdt::{DotStore as _, Dots};
 
-use super::{InFlight, Output, Standing, Sync, arrival::Missed, millis, weight};
+use super::{Handshake, InFlight, Output, Sync, delivery::MissedWrites, millis, weight};
 use crate::{
-    cell::{Cell, Written},
+    cell::{Cell, StampedValue},
     interest::Interest,
     journal::Record,
     log::{Next, Seq},
@@ -16,18 +16,18 @@ use crate::{
     wire::Message,
 };
 
-const FORGED: &str = "it claims writes of this node that this node did not make";
+const FORGED: &str = "the update contains dots of this node that it never issued";
 
 /// The fields of an `Updates` message other than the delta.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Heard {
+pub(super) struct BatchHeader {
     pub(super) upto: Seq,
     pub(super) by: u32,
     pub(super) whole: bool,
 }
 
 /// Why a received entry is refused.
-enum Unfit {
+enum InvalidEntry {
     Future(String),
     TooLarge(String),
 }
@@ -37,11 +37,11 @@ impl Sync {
     /// interval has passed.
     pub(super) fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         for (node, peer) in &mut self.peers {
-            match peer.standing {
-                Standing::Speaks(_) if peer.heard == self.number => {}
-                Standing::Speaks(_) | Standing::Greeted => continue,
+            match peer.handshake {
+                Handshake::Agreed(_) if peer.acknowledged == self.number => {}
+                Handshake::Agreed(_) | Handshake::Pending => continue,
                 // An incompatible peer receives no deltas, so the log retains none for it.
-                Standing::Incompatible(_) => {
+                Handshake::Incompatible(_) => {
                     peer.confirmed = self.log.last();
                     continue;
                 }
@@ -56,7 +56,7 @@ impl Sync {
                     // The whole batch came from this peer, so there is nothing to send.
                     Next::Batch { upto, update: None } => peer.confirmed = upto,
                     Next::Batch { upto, update: Some(update) } => {
-                        let (update, whole) = part_of(update, &theirs.keeps);
+                        let (update, whole) = filter_to(update, &theirs.keeps);
                         let Some(update) = update else {
                             peer.confirmed = upto;
                             continue;
@@ -71,7 +71,7 @@ impl Sync {
                     Next::TooOld => {
                         // Ask the peer to fetch the evicted writes by anti-entropy.
                         peer.confirmed = self.log.last();
-                        peer.missed = Some(Missed::upto(self.store.written()));
+                        peer.missed = Some(MissedWrites::upto(self.store.written()));
                         out.push(Output::Send(node.clone(), Message::Behind));
                         break;
                     }
@@ -100,11 +100,11 @@ impl Sync {
         now: Instant,
         wall: WallTime,
         from: &NodeId,
-        heard: Heard,
+        header: BatchHeader,
         update: Update,
         out: &mut Vec<Output>,
     ) {
-        if heard.by != self.number {
+        if header.by != self.number {
             // The update was filtered for our previous interest. Joining it would mark the dots of
             // the omitted keys as observed.
             self.greet(now, from, out);
@@ -112,19 +112,19 @@ impl Sync {
         }
         if let Err(reason) = self.check_dots(update.context()) {
             self.counters.updates_refused += 1;
-            let upto = heard.upto;
+            let upto = header.upto;
             out.push(Output::Send(from.clone(), Message::Refuse { upto, reason }));
             return;
         }
-        let (update, unfit) = self.fit_update(wall, update);
+        let (update, invalid) = self.filter_valid(wall, update);
         if !update.context().is_empty() {
             self.counters.updates_joined += 1;
             let changed = self.store.join(&update);
             self.persist(out, || Record::Update(update.clone()));
             self.after_change(from, changed, out);
         }
-        let upto = heard.upto;
-        match &unfit {
+        let upto = header.upto;
+        match &invalid {
             None => out.push(Output::Send(from.clone(), Message::Confirm { upto })),
             // The valid entries were joined. The sender retries the rest together with later
             // writes.
@@ -137,17 +137,17 @@ impl Sync {
         if !self.config.forward || update.store().is_empty() {
             return;
         }
-        if heard.whole && unfit.is_none() {
+        if header.whole && invalid.is_none() {
             self.enqueue(update, Some(from.clone()));
             self.flush(now, out);
         } else {
             // A filtered update has dots of omitted keys, so it is unsafe to forward to a replica
             // that keeps more keys than we do.
-            self.tell_others_to_compare(from, out);
+            self.request_comparisons(from, out);
         }
     }
 
-    pub(super) fn tell_others_to_compare(&self, from: &NodeId, out: &mut Vec<Output>) {
+    pub(super) fn request_comparisons(&self, from: &NodeId, out: &mut Vec<Output>) {
         let others = self.peers.keys().filter(|node| *node != from);
         out.extend(others.map(|node| Output::Send(node.clone(), Message::Behind)));
     }
@@ -158,60 +158,60 @@ impl Sync {
     /// Joining marks an update's dots as observed. So if any entry is removed, the context is
     /// reduced to the dots in the accepted entries. The dots that those replaced arrive again with
     /// the retry.
-    fn fit_update(&mut self, wall: WallTime, update: Update) -> (Update, Option<String>) {
-        let (unfit, reason) = self.unfit(wall, update.store());
+    fn filter_valid(&mut self, wall: WallTime, update: Update) -> (Update, Option<String>) {
+        let (invalid, reason) = self.find_invalid(wall, update.store());
         let Some(reason) = reason else {
             return (update, None);
         };
-        let fit: Entries = update
+        let valid: Entries = update
             .store()
             .iter()
-            .filter(|(slot, _)| !unfit.contains(slot))
+            .filter(|(slot, _)| !invalid.contains(slot))
             .map(|(slot, cell)| (slot.clone(), cell.clone()))
             .collect();
         let mut dots = Dots::default();
-        fit.dots(&mut |dot| dots.insert(*dot));
-        (Update::new(fit, dots), Some(reason))
+        valid.dots(&mut |dot| dots.insert(*dot));
+        (Update::new(valid, dots), Some(reason))
     }
 
     /// Counts and returns the entries that must be refused, with the first reason.
-    pub(super) fn unfit(
+    pub(super) fn find_invalid(
         &mut self,
         wall: WallTime,
         entries: &Entries,
     ) -> (BTreeSet<Slot>, Option<String>) {
         let latest = wall.as_millis().saturating_add(millis(self.config.drift_max));
-        let mut unfit = BTreeSet::new();
+        let mut invalid = BTreeSet::new();
         let mut first = None;
         for (slot, cell) in entries.iter() {
-            let reason = match self.unfit_cell(latest, slot, cell) {
+            let reason = match self.check_cell(latest, slot, cell) {
                 None => continue,
-                Some(Unfit::Future(reason)) => {
+                Some(InvalidEntry::Future(reason)) => {
                     self.counters.future += 1;
                     reason
                 }
-                Some(Unfit::TooLarge(reason)) => {
+                Some(InvalidEntry::TooLarge(reason)) => {
                     self.counters.too_large += 1;
                     reason
                 }
             };
             first.get_or_insert(reason);
-            unfit.insert(slot.clone());
+            invalid.insert(slot.clone());
         }
-        (unfit, first)
+        (invalid, first)
     }
 
-    fn unfit_cell(&self, latest: u64, slot: &Slot, cell: &Cell) -> Option<Unfit> {
-        let future = |written: &&Written| written.at.millis().as_millis() > latest;
+    fn check_cell(&self, latest: u64, slot: &Slot, cell: &Cell) -> Option<InvalidEntry> {
+        let future = |written: &&StampedValue| written.at.millis().as_millis() > latest;
         if let Some(written) = cell.writes().find(future) {
-            return Some(Unfit::Future(format!(
+            return Some(InvalidEntry::Future(format!(
                 "key {slot:?} was written at {}, more than {:?} ahead of this node's clock",
                 written.at, self.config.drift_max
             )));
         }
         let bytes = cell.longest();
         (bytes > VALUE_BYTES_MAX).then(|| {
-            Unfit::TooLarge(format!(
+            InvalidEntry::TooLarge(format!(
                 "key {slot:?} holds a value of {bytes} bytes, which exceeds limit {VALUE_BYTES_MAX}"
             ))
         })
@@ -220,7 +220,7 @@ impl Sync {
     /// Checks that `dots` contains no dot of this incarnation that it never issued.
     pub(super) fn check_dots(&mut self, dots: &Dots<NodeTag>) -> Result<(), String> {
         let written = self.store.written();
-        if dots.spans().any(|(life, _, last)| *life == self.me && last > written) {
+        if dots.spans().any(|(incarnation, _, last)| *incarnation == self.me && last > written) {
             self.counters.forged += 1;
             return Err(FORGED.to_owned());
         }
@@ -255,7 +255,7 @@ impl Sync {
 /// Filters `update` to the receiver's interest `keys`, and returns whether all entries remain. All
 /// dots stay in the context. Dots of other keys are harmless to the receiver and prevent gaps in
 /// its causal context.
-fn part_of(update: Update, keys: &Interest) -> (Option<Update>, bool) {
+fn filter_to(update: Update, keys: &Interest) -> (Option<Update>, bool) {
     if update.store().iter().all(|(slot, _)| keys.covers(slot.key())) {
         return (Some(update), true);
     }

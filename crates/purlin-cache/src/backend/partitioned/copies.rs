@@ -31,7 +31,7 @@ pub(crate) struct Copies {
 
 /// The value of a change counter when a read began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Noted(u64);
+pub(crate) struct Generation(u64);
 
 impl fmt::Debug for Copies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +45,7 @@ impl Copies {
     }
 
     fn group(&self, key: &[u8]) -> &AtomicU64 {
-        let group = usize::try_from(key_hash(key).0 >> 56).expect("8 bits");
+        let group = usize::try_from(key_hash(key).0 >> 56).expect("8 bits fit in usize");
         &self.changes[group]
     }
 
@@ -54,31 +54,31 @@ impl Copies {
     }
 
     /// Reads the change counter for `key`. Call it before fetching from the owner.
-    pub(crate) fn note(&self, key: &[u8]) -> Noted {
-        Noted(self.group(key).load(Ordering::SeqCst))
+    pub(crate) fn generation(&self, key: &[u8]) -> Generation {
+        Generation(self.group(key).load(Ordering::SeqCst))
     }
 
-    /// Stores a fetched copy, unless the key may have changed since `noted`.
-    pub(crate) fn keep(&self, key: &Bytes, copy: Entry, noted: Noted) {
-        if self.note(key) != noted {
+    /// Stores a fetched copy, unless the key may have changed since `generation`.
+    pub(crate) fn insert(&self, key: &Bytes, copy: Entry, generation: Generation) {
+        if self.generation(key) != generation {
             return;
         }
         self.store.set(key.clone(), copy);
-        // `change` increments before it removes, so either it removes this copy or we see the
+        // `invalidate` increments before it removes, so either it removes this copy or we see the
         // increment.
-        if self.note(key) != noted {
+        if self.generation(key) != generation {
             self.store.remove(key);
         }
     }
 
     /// Invalidates the key's stored copy and any fetches of it in progress.
-    pub(crate) fn change(&self, key: &[u8]) {
+    pub(crate) fn invalidate(&self, key: &[u8]) {
         self.group(key).fetch_add(1, Ordering::SeqCst);
         self.store.remove(key);
     }
 
     /// Invalidates all copies and all fetches in progress.
-    pub(crate) fn change_all(&self) {
+    pub(crate) fn invalidate_all(&self) {
         for group in &self.changes {
             group.fetch_add(1, Ordering::SeqCst);
         }
@@ -97,7 +97,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::entry::{Held, Life};
+    use crate::entry::{Content, Lifetime};
 
     fn version() -> HlcTimestamp {
         let node = NodeId::new(NodeName::parse("n1").unwrap(), Incarnation(1));
@@ -105,8 +105,8 @@ mod tests {
     }
 
     fn copy(value: &str) -> Entry {
-        let held = Held::Value(Bytes::copy_from_slice(value.as_bytes()));
-        Entry::new(version(), held, SystemClock::new().now(), Life::default())
+        let held = Content::Value(Bytes::copy_from_slice(value.as_bytes()));
+        Entry::new(version(), held, SystemClock::new().now(), Lifetime::default())
     }
 
     fn copies(bytes_max: u64) -> (Copies, Instant) {
@@ -116,42 +116,42 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_while_the_key_changed_is_not_kept() {
+    fn a_copy_fetched_during_an_invalidation_is_discarded() {
         let (copies, now) = copies(100_000);
         let key = Bytes::from_static(b"k");
-        let noted = copies.note(&key);
-        copies.change(&key);
-        copies.keep(&key, copy("old"), noted);
+        let generation = copies.generation(&key);
+        copies.invalidate(&key);
+        copies.insert(&key, copy("old"), generation);
         assert!(copies.get(&key, now).is_none());
-        copies.keep(&key, copy("new"), copies.note(&key));
+        copies.insert(&key, copy("new"), copies.generation(&key));
         assert!(copies.get(&key, now).is_some());
-        let noted = copies.note(&key);
-        copies.change_all();
-        copies.keep(&key, copy("old"), noted);
+        let generation = copies.generation(&key);
+        copies.invalidate_all();
+        copies.insert(&key, copy("old"), generation);
         assert!(copies.get(&key, now).is_none());
         assert_eq!(copies.bytes(), 0);
     }
 
     #[test]
-    fn no_order_of_a_change_and_a_read_leaves_the_past() {
+    fn a_race_with_an_invalidation_never_leaves_a_stale_copy() {
         let (copies, now) = copies(100_000);
         let key = Bytes::from_static(b"k");
         for _ in 0..2_000 {
-            let noted = copies.note(&key);
+            let generation = copies.generation(&key);
             std::thread::scope(|scope| {
-                scope.spawn(|| copies.keep(&key, copy("old"), noted));
-                scope.spawn(|| copies.change(&key));
+                scope.spawn(|| copies.insert(&key, copy("old"), generation));
+                scope.spawn(|| copies.invalidate(&key));
             });
-            assert!(copies.get(&key, now).is_none(), "the change ended after it began");
+            assert!(copies.get(&key, now).is_none(), "a stale copy survived its invalidation");
         }
     }
 
     #[test]
-    fn copies_stay_within_their_bytes() {
+    fn copies_stay_within_their_byte_budget() {
         let (copies, _) = copies(10_000);
         for n in 0..500 {
             let key = Bytes::from(format!("k{n}"));
-            copies.keep(&key, copy(&"v".repeat(100)), copies.note(&key));
+            copies.insert(&key, copy(&"v".repeat(100)), copies.generation(&key));
             assert!(copies.bytes() <= 10_000);
         }
     }

@@ -13,17 +13,17 @@ use crate::{
     entry::{Entry, Packed},
     error::CacheError,
     stats::count,
-    wire::{GET, How, STORE},
+    wire::{GET, STORE, StoreCondition},
 };
 
-struct Asked {
+struct ReadResponse {
     name: NodeName,
-    answer: Result<Option<Packed>, MemberCallError>,
+    result: Result<Option<Packed>, MemberCallError>,
 }
 
 impl Partitioned {
     /// Returns the local entry in wire form. A key of invalid length is just a miss.
-    pub(crate) fn held_here(&self, key: &Bytes) -> Option<Packed> {
+    pub(crate) fn get_packed(&self, key: &Bytes) -> Option<Packed> {
         let now = self.state.node.now();
         self.store.get(key, now).map(|entry| entry.pack(now))
     }
@@ -41,10 +41,10 @@ impl Partitioned {
         };
         let me = &node.me().name;
         let is_mine = owners.contains(me);
-        if !is_mine && let Some(copy) = self.copy_here(key, now) {
+        if !is_mine && let Some(copy) = self.near_copy(key, now) {
             return Ok(Some(copy));
         }
-        let copies = self.copies.get().map(|copies| (copies, copies.note(key)));
+        let copies = self.copies.get().map(|copies| (copies, copies.generation(key)));
         owners.retain(|owner| owner != me);
         self.nearest_first(&mut owners);
         let deadline = Deadline::after(now, config.within);
@@ -52,11 +52,12 @@ impl Partitioned {
         let mut answered = is_mine;
         let mut missing_at = Vec::new();
         let mut found =
-            self.race(owners, key, deadline, &mut why, &mut answered, &mut missing_at).await;
+            self.hedged_read(owners, key, deadline, &mut why, &mut answered, &mut missing_at).await;
         if found.is_none() {
             let former: Vec<_> = former.into_iter().filter(|name| name != me).collect();
-            found =
-                self.race(former, key, deadline, &mut why, &mut answered, &mut Vec::new()).await;
+            found = self
+                .hedged_read(former, key, deadline, &mut why, &mut answered, &mut Vec::new())
+                .await;
             if found.is_some() {
                 count(&self.state.counts.found_elsewhere);
             }
@@ -70,17 +71,17 @@ impl Partitioned {
         let entry = packed.clone().unpack(node.now());
         if node.observe(entry.version).is_ok() && is_mine {
             self.store.merge(key.clone(), entry.clone()).ok();
-        } else if let Some((copies, noted)) = copies
+        } else if let Some((copies, generation)) = copies
             && entry.has_fresh_value(node.now())
         {
-            copies.keep(key, Entry { known_at: now, ..entry.clone() }, noted);
+            copies.insert(key, Entry { known_at: now, ..entry.clone() }, generation);
         }
         self.repair(&missing_at, key, &packed);
         Ok(Some(Arc::new(entry)))
     }
 
     /// Returns the near copy of `key` if it is certain to reflect all writes older than the lease.
-    fn copy_here(&self, key: &Bytes, now: Instant) -> Option<Arc<Entry>> {
+    fn near_copy(&self, key: &Bytes, now: Instant) -> Option<Arc<Entry>> {
         let copy = self.copies.get()?.get(key, now)?;
         let is_trusted = self.state.trusts(&copy, now);
         count(if is_trusted {
@@ -91,15 +92,15 @@ impl Partitioned {
         is_trusted.then_some(copy)
     }
 
-    async fn held_at(&self, name: NodeName, key: &Bytes, within: Duration) -> Asked {
-        let answer =
+    async fn get_from(&self, name: NodeName, key: &Bytes, within: Duration) -> ReadResponse {
+        let result =
             self.state.node.rpc().call(&name, GET, &(self.spec(), key.clone()), within).await;
-        Asked { name, answer }
+        ReadResponse { name, result }
     }
 
     /// Sends hedged reads to `nodes` in order, asking the next if one is slow. Returns the first
     /// entry found.
-    async fn race(
+    async fn hedged_read(
         &self,
         nodes: Vec<NodeName>,
         key: &Bytes,
@@ -110,19 +111,19 @@ impl Partitioned {
     ) -> Option<Packed> {
         let hedge_after = self.state.config.read().hedge_after;
         let mut waiting = nodes.into_iter();
-        let mut asked = FuturesUnordered::new();
+        let mut pending = FuturesUnordered::new();
         loop {
-            if asked.is_empty() {
+            if pending.is_empty() {
                 let left = deadline.remaining(self.state.node.now())?;
-                asked.push(self.held_at(waiting.next()?, key, left));
+                pending.push(self.get_from(waiting.next()?, key, left));
             }
             let has_more = !waiting.as_slice().is_empty();
             tokio::select! {
                 // Check responses first, because one may make the next request unnecessary.
                 biased;
-                Some(end) = asked.next() => {
-                    let Asked { name, answer } = end;
-                    match answer {
+                Some(outcome) = pending.next() => {
+                    let ReadResponse { name, result } = outcome;
+                    match result {
                         Ok(Some(packed)) => return Some(packed),
                         Ok(None) => {
                             *answered = true;
@@ -134,7 +135,7 @@ impl Partitioned {
                 () = tokio::time::sleep(hedge_after), if has_more => {
                     count(&self.state.counts.hedges);
                     let left = deadline.remaining(self.state.node.now())?;
-                    asked.push(self.held_at(waiting.next()?, key, left));
+                    pending.push(self.get_from(waiting.next()?, key, left));
                 }
             }
         }
@@ -142,8 +143,8 @@ impl Partitioned {
 
     /// Sorts nodes in this node's zone first, then by round-trip time.
     fn nearest_first(&self, names: &mut [NodeName]) {
-        let Some(peers) = self.state.node.peers() else { return };
-        let view = peers.cluster.view();
+        let Some(services) = self.state.node.services() else { return };
+        let view = services.cluster.view();
         let zone = view.get(&self.state.node.me().name).and_then(|me| me.meta.zone.clone());
         names.sort_by_cached_key(|name| {
             let member = view.get(name);
@@ -156,7 +157,7 @@ impl Partitioned {
     /// repeats it.
     fn repair(&self, missing_at: &[NodeName], key: &Bytes, packed: &Packed) {
         for name in missing_at {
-            let message = (self.spec(), vec![(key.clone(), packed.clone())], How::Copy);
+            let message = (self.spec(), vec![(key.clone(), packed.clone())], StoreCondition::Copy);
             let options = call_options(packed.value_bytes(), BATCH_WITHIN);
             drop(self.state.node.rpc().cast(name, STORE, &message, options));
         }

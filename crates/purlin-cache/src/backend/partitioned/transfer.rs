@@ -10,7 +10,7 @@ use purlin_net::{CallOptions, ChannelId};
 use super::{BATCH_WITHIN, Partitioned};
 use crate::{
     placement::Transfer,
-    wire::{How, OFFER, STORE},
+    wire::{OFFER, STORE, StoreCondition},
 };
 
 /// The limits of a rebalancing batch: keys per offer, and bytes per transfer.
@@ -18,7 +18,7 @@ const BATCH_KEYS: usize = 256;
 const BATCH_BYTES: usize = 512 << 10;
 
 /// Why rebalancing stopped early.
-pub(crate) enum Stop {
+pub(crate) enum TransferError {
     /// The membership changed again, so the plan is stale.
     Replan,
     /// Entries could not be sent.
@@ -36,9 +36,9 @@ impl Partitioned {
     pub(crate) async fn send_transfers(
         &self,
         pace: Pace,
-        turn: u64,
-        may_end: bool,
-    ) -> Result<(), Stop> {
+        epoch: u64,
+        drops_strays: bool,
+    ) -> Result<(), TransferError> {
         let store = &self.store;
         let (replicas, rate) = {
             let config = self.state.config.read();
@@ -65,11 +65,11 @@ impl Partitioned {
             .collect();
         for (to, keys) in &by_target {
             for batch in keys.chunks(BATCH_KEYS) {
-                if self.state.node.placement().turn() != turn {
-                    return Err(Stop::Replan);
+                if self.state.node.placement().epoch() != epoch {
+                    return Err(TransferError::Replan);
                 }
                 let sent = self.send_batch(to, batch).await.map_err(|error| {
-                    Stop::Failed(format!("cache {}: {to}: {error}", self.state.name))
+                    TransferError::Failed(format!("cache {}: {to}: {error}", self.state.name))
                 })?;
                 if pace == Pace::Limited && sent > 0 {
                     let micros = (sent as u64).saturating_mul(1_000_000) / rate.max(1);
@@ -77,7 +77,7 @@ impl Partitioned {
                 }
             }
         }
-        if may_end {
+        if drops_strays {
             for (key, version) in versions {
                 store.forget(key, version);
             }
@@ -97,7 +97,7 @@ impl Partitioned {
         let wanted = rpc.call(to, OFFER, &(self.spec(), offered), options).await?;
         let mut wanted = wanted
             .into_iter()
-            .filter_map(|place| entries.get(usize::try_from(place).ok()?))
+            .filter_map(|index| entries.get(usize::try_from(index).ok()?))
             .peekable();
         let mut sent = 0;
         while wanted.peek().is_some() {
@@ -110,7 +110,7 @@ impl Partitioned {
                 batch.push((key.clone(), packed));
             }
             let count = batch.len() as u64;
-            rpc.call(to, STORE, &(self.spec(), batch, How::Copy), options).await?;
+            rpc.call(to, STORE, &(self.spec(), batch, StoreCondition::Copy), options).await?;
             self.state.counts.moved.fetch_add(count, Ordering::Relaxed);
             sent += bytes;
         }
@@ -118,16 +118,16 @@ impl Partitioned {
     }
 
     /// Returns the indexes of the offered entries that are missing or older on this node.
-    pub(crate) fn wanted(&self, offered: &[(Bytes, HlcTimestamp)]) -> Vec<u32> {
+    pub(crate) fn missing_indexes(&self, offered: &[(Bytes, HlcTimestamp)]) -> Vec<u32> {
         let now = self.state.node.now();
         let store = &self.store;
         let lacks = |key: &Bytes, version: HlcTimestamp| {
-            store.get(key, now).is_none_or(|there| there.version < version)
+            store.get(key, now).is_none_or(|stored| stored.version < version)
         };
         (0_u32..)
             .zip(offered)
             .filter(|(_, (key, version))| lacks(key, *version))
-            .map(|(place, _)| place)
+            .map(|(index, _)| index)
             .collect()
     }
 }

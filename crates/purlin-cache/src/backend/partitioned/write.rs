@@ -12,30 +12,30 @@ use purlin_ring::key_hash;
 use super::{Partitioned, RETRY_EVERY, call_options};
 use crate::{
     config::KEY_BYTES_MAX,
-    entry::{Answer, Change, Entry, Packed},
+    entry::{Change, ChangeResult, Entry, Packed},
     error::CacheError,
     stats::count,
-    wire::{CHANGE, CLEAR, How, STORE, Spec},
+    wire::{CHANGE, CLEAR, STORE, Spec, StoreCondition},
 };
 
 /// How a write handles an owner that already has a later version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LaterOne {
+pub(crate) enum OnNewerVersion {
     /// The stored entry arrived first, so this write is actually later. It retries with a newer
     /// version.
-    IsReplaced,
+    Overwrite,
     /// The stored entry was decided after this write and includes or supersedes it, so it is kept.
-    Stays,
+    Keep,
 }
 
 impl Partitioned {
     /// Writes to all owners, retrying until all confirm or the deadline passes. Storing the same
     /// version again has no effect, so retries are safe.
-    pub(crate) async fn spread(
+    pub(crate) async fn write_to_owners(
         &self,
         key: &Bytes,
         mut entry: Entry,
-        later_one: LaterOne,
+        on_newer: OnNewerVersion,
     ) -> Result<(), CacheError> {
         let node = &*self.state.node;
         let (within, replicas) = {
@@ -47,20 +47,22 @@ impl Partitioned {
         let attempt_within = (within / 4).max(Duration::from_millis(100));
         let mut confirmed: Vec<NodeName> = Vec::new();
         let mut may_be_elsewhere = false;
-        let mut why = String::from("no member holds entries");
+        let mut why = String::from("no member is available to store entries");
         loop {
-            let rehoused = node.rehoused.notified();
+            let hosts_changed = node.hosts_changed.notified();
             let owners = node.placement().owners(key_hash(key), replicas);
             let packed = entry.pack(node.now());
             let missing: Vec<_> =
                 owners.iter().filter(|owner| !confirmed.contains(owner)).cloned().collect();
             let left = deadline.remaining(node.now()).unwrap_or_default().min(attempt_within);
-            let sent = missing.iter().map(|to| self.store_at(to, key, &packed, How::IfLater, left));
+            let sent = missing
+                .iter()
+                .map(|to| self.store_at(to, key, &packed, StoreCondition::IfLater, left));
             let mut later: Option<HlcTimestamp> = None;
-            for (name, end) in missing.iter().zip(join_all(sent).await) {
-                match end {
+            for (name, outcome) in missing.iter().zip(join_all(sent).await) {
+                match outcome {
                     Ok(None) => confirmed.push(name.clone()),
-                    Ok(_) if later_one == LaterOne::Stays => confirmed.push(name.clone()),
+                    Ok(_) if on_newer == OnNewerVersion::Keep => confirmed.push(name.clone()),
                     Ok(version) => later = later.max(version),
                     Err(error) => {
                         may_be_elsewhere |= error.outcome() == Outcome::Unknown;
@@ -90,20 +92,20 @@ impl Partitioned {
                 });
             }
             if later.is_none() {
-                drop(tokio::time::timeout(RETRY_EVERY, rehoused).await);
+                drop(tokio::time::timeout(RETRY_EVERY, hosts_changed).await);
             }
         }
     }
 
     /// Sends a loaded entry to all owners. Best effort, because the next load repeats it.
-    pub(crate) async fn fill_owners(&self, key: &Bytes, entry: &Entry, how: How) {
+    pub(crate) async fn fill_owners(&self, key: &Bytes, entry: &Entry, condition: StoreCondition) {
         let (within, replicas) = {
             let config = self.state.config.read();
             (config.within, config.replicas)
         };
         let owners = self.state.node.placement().owners(key_hash(key), replicas);
         let packed = entry.pack(self.state.node.now());
-        let sent = owners.iter().map(|to| self.store_at(to, key, &packed, how, within));
+        let sent = owners.iter().map(|to| self.store_at(to, key, &packed, condition, within));
         if join_all(sent).await.iter().any(Result::is_err) {
             count(&self.state.counts.writes_incomplete);
         }
@@ -114,12 +116,12 @@ impl Partitioned {
         name: &NodeName,
         key: &Bytes,
         packed: &Packed,
-        how: How,
+        condition: StoreCondition,
         within: Duration,
     ) -> Result<Option<HlcTimestamp>, MemberCallError> {
-        let message = (self.spec(), vec![(key.clone(), packed.clone())], how);
+        let message = (self.spec(), vec![(key.clone(), packed.clone())], condition);
         if name == &self.state.node.me().name {
-            return self.take_in(message.1, how).map_err(|refusal| {
+            return self.store_entries(message.1, condition).map_err(|refusal| {
                 let text = refusal.text().to_owned();
                 MemberCallError::Call(CallError::Rejected { text, elsewhere: true })
             });
@@ -134,26 +136,28 @@ impl Partitioned {
         &self,
         key: &Bytes,
         change: Change,
-    ) -> Result<Answer, CacheError> {
+    ) -> Result<ChangeResult, CacheError> {
         let node = &*self.state.node;
         let (within, replicas) = {
             let config = self.state.config.read();
             (config.within, config.replicas)
         };
         let deadline = Deadline::after(node.now(), within);
-        let mut why = String::from("no member holds entries");
+        let mut why = String::from("no member is available to store entries");
         while let Some(left) = deadline.remaining(node.now()) {
-            let rehoused = node.rehoused.notified();
+            let hosts_changed = node.hosts_changed.notified();
             let first = node.placement().owners(key_hash(key), replicas).into_iter().next();
             match first {
                 Some(name) if name == node.me().name => return self.decide(key, change).await,
                 Some(name) => {
                     let message = (self.spec(), key.clone(), change.clone());
                     match node.rpc().call(&name, CHANGE, &message, left).await {
-                        Ok(Some(answer)) => return Ok(answer),
+                        Ok(Some(result)) => return Ok(result),
                         Ok(None) => {
                             let (copies, wanted) = (1, replicas.get());
-                            let why = format!("{name} heard not from all others");
+                            let why = format!(
+                                "{name} did not receive confirmations from all other owners"
+                            );
                             return Err(CacheError::Unknown { copies, wanted, why });
                         }
                         Err(error) if error.outcome() == Outcome::Unknown => {
@@ -166,35 +170,35 @@ impl Partitioned {
                 }
                 None => {}
             }
-            drop(tokio::time::timeout(RETRY_EVERY, rehoused).await);
+            drop(tokio::time::timeout(RETRY_EVERY, hosts_changed).await);
         }
         Err(CacheError::Unreachable(why))
     }
 
     /// Applies a conditional change as the first owner and replicates the result to the other
     /// owners.
-    async fn decide(&self, key: &Bytes, change: Change) -> Result<Answer, CacheError> {
+    async fn decide(&self, key: &Bytes, change: Change) -> Result<ChangeResult, CacheError> {
         let store = &self.store;
         if store.get(key, self.state.node.now()).is_none() {
             // This node may have just become the owner, so the entry may still be on other nodes.
             let _found = self.get_remote(key).await?;
         }
         let now = self.state.node.now();
-        let (changed, answer) =
-            store.update(key.clone(), |existing| self.state.decide_now(&change, existing, now))?;
+        let (changed, result) = store
+            .update(key.clone(), |existing| self.state.apply_change(&change, existing, now))?;
         if let Some(entry) = changed {
-            self.spread(key, entry, LaterOne::Stays).await?;
+            self.write_to_owners(key, entry, OnNewerVersion::Keep).await?;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Handles another node's conditional change. Returns `None` if it was applied but not confirmed by
     /// all owners.
-    pub(crate) async fn change_asked(
+    pub(crate) async fn handle_change(
         &self,
         key: Bytes,
         change: Change,
-    ) -> Result<Option<Answer>, Rejection> {
+    ) -> Result<Option<ChangeResult>, Rejection> {
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             return Err(Rejection::new(CacheError::Key(key.len()).to_string()));
         }
@@ -203,18 +207,18 @@ impl Partitioned {
                 Err(Rejection::here(error.to_string()))
             }
             Err(error) => {
-                tracing::debug!(%error, cache = %self.state.name, "change not confirmed by all");
+                tracing::debug!(%error, cache = %self.state.name, "some owners did not confirm the change");
                 Ok(None)
             }
-            Ok(answer) => Ok(Some(answer)),
+            Ok(result) => Ok(Some(result)),
         }
     }
 
     /// Stores received entries. Returns the highest local version that superseded one of them, if any.
-    pub(crate) fn take_in(
+    pub(crate) fn store_entries(
         &self,
         entries: Vec<(Bytes, Packed)>,
-        how: How,
+        condition: StoreCondition,
     ) -> Result<Option<HlcTimestamp>, Rejection> {
         let store = &self.store;
         let max = self.state.config.read().value_bytes_max;
@@ -234,20 +238,20 @@ impl Partitioned {
             let version = entry.version;
             // A near copy may remain from before this node owned the key.
             self.drop_copy(&key);
-            let key_told = key.clone();
+            let invalidated_key = key.clone();
             let refused = |error: CacheError| Rejection::here(error.to_string());
-            match how {
-                How::Copy => later = later.max(store.merge(key, entry).err()),
-                How::IfLater => {
-                    let merged = self.write_telling(Some(&key_told), version, || {
-                        let end = store.merge(key, entry);
-                        (end, end.is_ok())
+            match condition {
+                StoreCondition::Copy => later = later.max(store.merge(key, entry).err()),
+                StoreCondition::IfLater => {
+                    let merged = self.write_and_invalidate(Some(&invalidated_key), version, || {
+                        let outcome = store.merge(key, entry);
+                        (outcome, outcome.is_ok())
                     });
                     later = later.max(merged.map_err(refused)?.err());
                 }
-                How::IfStill { seen, began } => {
-                    let filled = self.write_telling(Some(&key_told), version, || {
-                        ((), store.fill_from_elsewhere(key, entry, seen, began))
+                StoreCondition::IfStill { seen, began } => {
+                    let filled = self.write_and_invalidate(Some(&invalidated_key), version, || {
+                        ((), store.fill_remote(key, entry, seen, began))
                     });
                     filled.map_err(refused)?;
                 }
@@ -257,18 +261,20 @@ impl Partitioned {
     }
 
     pub(super) async fn clear_everywhere(&self) -> Result<(), CacheError> {
-        self.clear_here()?;
-        let Some(peers) = self.state.node.peers() else { return Ok(()) };
+        self.clear_local()?;
+        let Some(services) = self.state.node.services() else { return Ok(()) };
         let (spec, within) = {
             let config = self.state.config.read();
             (Spec::of(&self.state.name, &config), config.within)
         };
         let message = (spec, self.state.node.stamp()?);
-        let ends = peers.rpc.multi_call(&Selector::all(), CLEAR, &message, within).await;
-        let wanted = ends.len() + 1;
-        let failed: Vec<String> = ends
+        let outcomes = services.rpc.multi_call(&Selector::all(), CLEAR, &message, within).await;
+        let wanted = outcomes.len() + 1;
+        let failed: Vec<String> = outcomes
             .iter()
-            .filter_map(|(node, end)| end.as_ref().err().map(|error| format!("{node}: {error}")))
+            .filter_map(|(node, outcome)| {
+                outcome.as_ref().err().map(|error| format!("{node}: {error}"))
+            })
             .collect();
         if failed.is_empty() {
             return Ok(());
@@ -279,17 +285,17 @@ impl Partitioned {
     }
 
     /// Clears this node's entries and near copies.
-    pub(crate) fn clear_here(&self) -> Result<(), CacheError> {
+    pub(crate) fn clear_local(&self) -> Result<(), CacheError> {
         let version = self.state.node.stamp()?;
         if let Some(copies) = self.copies.get() {
-            copies.change_all();
+            copies.invalidate_all();
         }
-        self.write_telling(None, version, || (self.store.clear(version), true))
+        self.write_and_invalidate(None, version, || (self.store.clear(version), true))
     }
 
     /// Runs `change` on this node's part of a partitioned cache. If it reports a modification and
     /// any node keeps near copies, sends an invalidation.
-    pub(crate) fn write_telling<R>(
+    pub(crate) fn write_and_invalidate<R>(
         &self,
         key: Option<&Bytes>,
         version: HlcTimestamp,
@@ -298,13 +304,13 @@ impl Partitioned {
         if !self.is_copied.load(Ordering::Relaxed) {
             return Ok(change().0);
         }
-        self.state.node.write_and_tell(self.state.invalidation(key, version), change)
+        self.state.node.write_and_invalidate(self.state.invalidation(key, version), change)
     }
 
     /// Invalidates the local near copy when a write to `key` passes through this node.
     fn drop_copy(&self, key: &Bytes) {
         if let Some(copies) = self.copies.get() {
-            copies.change(key);
+            copies.invalidate(key);
         }
     }
 }

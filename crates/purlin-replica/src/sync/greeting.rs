@@ -8,18 +8,18 @@
 
 use purlin_core::{Instant, NodeId};
 
-use super::{Output, Standing, Sync, Theirs};
+use super::{Handshake, Output, PeerInterest, Sync};
 use crate::{
+    context::CONTEXTS_MAX,
     interest::Interest,
     journal::Record,
-    knowledge::CLAIMS_MAX,
     wire::{Greeting, Message, Versions},
 };
 
 /// The change of interest was refused; nothing was changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{CLAIMS_MAX} earlier changes of interest are still being caught up with; try again later")]
-pub struct StillCatchingUp;
+#[error("too many interest changes are still being fetched (limit {CONTEXTS_MAX}): retry later")]
+pub struct InterestBacklogFull;
 
 impl Sync {
     /// Returns the keys that this replica currently keeps and the keys that it wants to keep.
@@ -31,20 +31,20 @@ impl Sync {
     /// Changes which keys this replica keeps.
     ///
     /// # Errors
-    /// [`StillCatchingUp`] if too many earlier additions of keys are still being fetched.
+    /// [`InterestBacklogFull`] if too many earlier additions of keys are still being fetched.
     pub fn set_interest(
         &mut self,
         now: Instant,
         wants: Interest,
         out: &mut Vec<Output>,
-    ) -> Result<(), StillCatchingUp> {
+    ) -> Result<(), InterestBacklogFull> {
         if wants == self.wants {
             return Ok(());
         }
         if !wants.is_within(&self.keeps) {
             let keeps = self.keeps.union(&wants);
-            if !self.store.known_mut().widen(keeps.clone()) {
-                return Err(StillCatchingUp);
+            if !self.store.history_mut().widen(keeps.clone()) {
+                return Err(InterestBacklogFull);
             }
             self.keeps = keeps.clone();
             self.persist(out, || Record::Widened(keeps));
@@ -64,7 +64,7 @@ impl Sync {
                 peer.shared = self.keeps.intersection(&theirs.keeps);
             }
         }
-        self.share();
+        self.update_shared_digests();
         let nodes: Vec<NodeId> = self.peers.keys().cloned().collect();
         for node in &nodes {
             self.greet(now, node, out);
@@ -72,23 +72,23 @@ impl Sync {
     }
 
     /// Maintains a digest tree for each proper subset of our keys that is shared with a neighbour.
-    pub(super) fn share(&mut self) {
+    pub(super) fn update_shared_digests(&mut self) {
         let shared = self.peers.values().filter(|peer| peer.theirs.is_some());
         let others = shared.map(|peer| &peer.shared).filter(|shared| **shared != self.keeps);
         let wanted = others.cloned().collect();
-        self.store.share(wanted);
+        self.store.update_shared_digests(wanted);
     }
 
     pub(super) fn greet(&mut self, now: Instant, node: &NodeId, out: &mut Vec<Output>) {
         let Some(peer) = self.peers.get_mut(node) else { return };
-        let is_answered = peer.heard == self.number && peer.theirs.is_some();
-        let may_answer = !matches!(peer.standing, Standing::Incompatible(_));
+        let is_answered = peer.acknowledged == self.number && peer.theirs.is_some();
+        let may_answer = !matches!(peer.handshake, Handshake::Incompatible(_));
         peer.greet_at = (!is_answered && may_answer).then(|| now + self.config.resend_after);
         let greeting = Greeting {
             speaks: Versions::OURS,
             number: self.number,
             heard: peer.theirs.as_ref().map_or(0, |theirs| theirs.number),
-            asks: peer.heard < self.number,
+            asks: peer.acknowledged < self.number,
             keeps: self.keeps.clone(),
             wants: self.wants.clone(),
             keeps_own: self.keeps_own,
@@ -104,9 +104,9 @@ impl Sync {
         out: &mut Vec<Output>,
     ) {
         let Some(version) = Versions::OURS.common(greeting.speaks) else {
-            let is_news = self.standing(from) != Some(Standing::Incompatible(greeting.speaks));
+            let is_new = self.handshake(from) != Some(Handshake::Incompatible(greeting.speaks));
             self.set_incompatible(from, greeting.speaks, out);
-            if is_news {
+            if is_new {
                 let (heard, speaks) = (greeting.speaks.newest, Versions::OURS);
                 out.push(Output::Send(from.clone(), Message::Unreadable { heard, speaks }));
             }
@@ -118,46 +118,46 @@ impl Sync {
             // A newer greeting has already arrived.
             return;
         }
-        peer.standing = Standing::Speaks(version);
+        peer.handshake = Handshake::Agreed(version);
         // A reordered greeting must not undo a later acknowledgement.
-        peer.heard = peer.heard.max(greeting.heard);
-        let is_news = greeting.number > known;
+        peer.acknowledged = peer.acknowledged.max(greeting.heard);
+        let is_new = greeting.number > known;
         // The peer may have dropped and re-added us without our noticing. It does not stream the
         // writes that it made in between.
-        let starts_over = greeting.heard == 0;
-        if is_news || starts_over {
+        let is_reconnect = greeting.heard == 0;
+        if is_new || is_reconnect {
             // In-flight messages were built for the peer's previous interest.
             peer.in_flight = None;
             peer.pull = None;
             peer.compare = true;
         }
-        if is_news {
+        if is_new {
             peer.shared = self.keeps.intersection(&greeting.keeps);
-            peer.theirs = Some(Theirs {
+            peer.theirs = Some(PeerInterest {
                 number: greeting.number,
                 keeps: greeting.keeps,
                 wants: greeting.wants,
                 keeps_own: greeting.keeps_own,
             });
         }
-        let has_heard = peer.heard == self.number;
-        if has_heard {
+        let is_acknowledged = peer.acknowledged == self.number;
+        if is_acknowledged {
             peer.greet_at = None;
         }
-        if is_news {
-            self.share();
+        if is_new {
+            self.update_shared_digests();
         }
         if greeting.asks || greeting.heard < self.number {
             self.greet(now, from, out);
         }
-        if has_heard && self.peers.get(from).is_some_and(|peer| peer.compare) {
+        if is_acknowledged && self.peers.get(from).is_some_and(|peer| peer.compare) {
             self.compare(now, from, out);
         }
         self.flush(now, out);
     }
 
-    fn standing(&self, node: &NodeId) -> Option<Standing> {
-        self.peers.get(node).map(|peer| peer.standing)
+    fn handshake(&self, node: &NodeId) -> Option<Handshake> {
+        self.peers.get(node).map(|peer| peer.handshake)
     }
 
     /// Marks a neighbour as having no protocol version in common with this release.
@@ -170,8 +170,8 @@ impl Sync {
         self.counters.incompatible += 1;
         let last = self.log.last();
         let Some(peer) = self.peers.get_mut(node) else { return };
-        let standing = Standing::Incompatible(speaks);
-        if std::mem::replace(&mut peer.standing, standing) != standing {
+        let handshake = Handshake::Incompatible(speaks);
+        if std::mem::replace(&mut peer.handshake, handshake) != handshake {
             out.push(Output::Incompatible(node.clone(), speaks));
         }
         peer.confirmed = last;
@@ -196,7 +196,7 @@ impl Sync {
 
     /// Drops unwanted keys if `with` has them and wants them. Called after a comparison found both
     /// states equal.
-    pub(super) fn let_go(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
+    pub(super) fn drop_unwanted(&mut self, now: Instant, with: &NodeId, out: &mut Vec<Output>) {
         if self.keeps == self.wants {
             return;
         }
@@ -213,7 +213,7 @@ impl Sync {
         self.keeps = keys;
         self.keeps_own = false;
         for one in &dropped {
-            self.note_expiry(&one.slot);
+            self.update_expiry(&one.slot);
         }
         if !dropped.is_empty() {
             out.push(Output::Dropped(dropped));

@@ -6,12 +6,12 @@
 
 use purlin_core::{Instant, NodeId, hlc::NodeTag};
 
-use super::{Output, Standing, Sync};
-use crate::{knowledge::Claim, wire::Message};
+use super::{Handshake, Output, Sync};
+use crate::{context::ScopedContext, wire::Message};
 
 /// Writes that are not streamed to a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Missed {
+pub(super) struct MissedWrites {
     /// The counter of this incarnation's last such write, or 0 if all are from earlier
     /// incarnations.
     upto: u64,
@@ -19,7 +19,7 @@ pub(super) struct Missed {
     ask_at: Instant,
 }
 
-impl Missed {
+impl MissedWrites {
     /// Covers this incarnation's writes up to the counter `upto` and all writes of earlier
     /// incarnations.
     pub(super) fn upto(upto: u64) -> Self {
@@ -30,36 +30,41 @@ impl Missed {
 impl Sync {
     /// Returns the writes that a neighbour may lack if streaming starts now, or `None` if this node
     /// has none.
-    pub(super) fn missed(&self) -> Option<Missed> {
-        let has_earlier = self.earlier_runs().next().is_some();
+    pub(super) fn missed(&self) -> Option<MissedWrites> {
+        let has_earlier = self.earlier_incarnations().next().is_some();
         let upto = self.store.written();
-        (upto > 0 || has_earlier).then(|| Missed::upto(upto))
+        (upto > 0 || has_earlier).then(|| MissedWrites::upto(upto))
     }
 
     /// Returns this node's earlier incarnations that still have stored writes.
-    fn earlier_runs(&self) -> impl Iterator<Item = NodeTag> + '_ {
-        let own = self.lives.own().filter(|life| *life != self.me);
-        own.filter(|life| self.store.alive(*life) > 0)
+    fn earlier_incarnations(&self) -> impl Iterator<Item = NodeTag> + '_ {
+        let own = self.incarnations.own().filter(|incarnation| *incarnation != self.me);
+        own.filter(|incarnation| self.store.stored_dots(*incarnation) > 0)
     }
 
     /// Clears the missed writes of `from` if its causal contexts cover them.
-    pub(super) fn note_arrived(&mut self, from: &NodeId, theirs: &[Claim]) {
-        let Some(Missed { upto, .. }) = self.peers.get(from).and_then(|peer| peer.missed) else {
+    pub(super) fn check_delivered(&mut self, from: &NodeId, theirs: &[ScopedContext]) {
+        let Some(MissedWrites { upto, .. }) = self.peers.get(from).and_then(|peer| peer.missed)
+        else {
             return;
         };
         let ours = self.store.context();
-        let has_all = theirs.iter().all(|claim| {
-            let mut seen = claim.seen.iter();
-            let has_mine = upto == 0 || seen.any(|(life, all)| *life == self.me && all >= upto);
-            has_mine && self.earlier_runs().all(|life| claim.seen.covers_life(ours, &life))
+        let has_all = theirs.iter().all(|context| {
+            let mut seen = context.seen.iter();
+            let has_mine =
+                upto == 0 || seen.any(|(incarnation, all)| *incarnation == self.me && all >= upto);
+            has_mine
+                && self
+                    .earlier_incarnations()
+                    .all(|incarnation| context.seen.covers_incarnation(ours, &incarnation))
         });
         if has_all {
-            self.set_arrived(from);
+            self.mark_delivered(from);
         }
     }
 
     /// Records that the neighbour `at` has all the writes that it missed.
-    pub(super) fn set_arrived(&mut self, at: &NodeId) {
+    pub(super) fn mark_delivered(&mut self, at: &NodeId) {
         if let Some(peer) = self.peers.get_mut(at) {
             peer.missed = None;
         }
@@ -67,23 +72,23 @@ impl Sync {
 
     /// Returns the number of neighbours that may lack a local write, and periodically asks those
     /// that need anti-entropy to run it. A neighbour that has not answered the greeting may not run
-    /// this set, so it counts only if `waits_for_silent` is set.
+    /// this set, so it counts only if `waits_for_handshake` is set.
     pub fn neighbours_behind(
         &mut self,
         now: Instant,
-        waits_for_silent: bool,
+        waits_for_handshake: bool,
         out: &mut Vec<Output>,
     ) -> usize {
         let last = self.log.last();
         let mut behind = 0;
         for (node, peer) in &mut self.peers {
-            match peer.standing {
-                Standing::Incompatible(_) => continue,
-                Standing::Greeted => {
-                    behind += usize::from(waits_for_silent);
+            match peer.handshake {
+                Handshake::Incompatible(_) => continue,
+                Handshake::Pending => {
+                    behind += usize::from(waits_for_handshake);
                     continue;
                 }
-                Standing::Speaks(_) => {}
+                Handshake::Agreed(_) => {}
             }
             if peer.theirs.is_some() && peer.shared.is_none() {
                 // The peer shares no keys, so it lacks nothing. No comparison will run to confirm

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The maximum number of tracked keys.
 pub const KEYS_MAX: usize = 32;
 /// The sampling interval, in reads.
-const EVERY: u64 = 16;
+const SAMPLE_EVERY: u64 = 16;
 /// The sample count at which all counts are halved. This first happens after about 130,000 reads
 /// and then every 65,000, so recent reads weigh as much as all earlier ones.
 const HALVE_AT: u64 = 8_192;
@@ -30,42 +30,42 @@ pub struct HotKey {
 
 /// The hottest keys of one cache on one node.
 #[derive(Debug, Default)]
-pub(crate) struct Heat(Mutex<Sketch>);
+pub(crate) struct HotKeys(Mutex<Sketch>);
 
 #[derive(Debug, Default)]
 struct Sketch {
-    looks: u64,
-    keys: Vec<Followed>,
+    samples: u64,
+    keys: Vec<TrackedKey>,
 }
 
 #[derive(Debug)]
-struct Followed {
+struct TrackedKey {
     key: Bytes,
     count: u64,
     /// The part of `count` inherited from the key that this one replaced.
     inherited: u64,
 }
 
-impl Heat {
+impl HotKeys {
     /// Records a read of `key` if its zero-based sequence number `read` is sampled.
-    pub(crate) fn note(&self, read: u64, key: &[u8]) {
-        if read.is_multiple_of(EVERY)
+    pub(crate) fn record(&self, read: u64, key: &[u8]) {
+        if read.is_multiple_of(SAMPLE_EVERY)
             // Skip the sample if another thread holds the lock.
             && let Some(mut sketch) = self.0.try_lock()
         {
-            sketch.look(key);
+            sketch.sample(key);
         }
     }
 
     /// Returns the keys whose guaranteed share is at least one per mille, hottest first.
     pub(crate) fn hottest(&self) -> Vec<HotKey> {
         let sketch = self.0.lock();
-        let share = |followed: &Followed| {
-            let sure = followed.count - followed.inherited;
-            let per_mille = sure * 1_000 / sketch.looks.max(1);
+        let share = |tracked: &TrackedKey| {
+            let guaranteed = tracked.count - tracked.inherited;
+            let per_mille = guaranteed * 1_000 / sketch.samples.max(1);
             HotKey {
-                key: followed.key.to_vec(),
-                per_mille: u16::try_from(per_mille).expect("a part is at most the whole"),
+                key: tracked.key.to_vec(),
+                per_mille: u16::try_from(per_mille).expect("a share is at most 1,000 per mille"),
             }
         };
         let mut hottest: Vec<HotKey> = sketch.keys.iter().map(share).collect();
@@ -76,24 +76,24 @@ impl Heat {
 }
 
 impl Sketch {
-    fn look(&mut self, key: &[u8]) {
-        self.looks += 1;
+    fn sample(&mut self, key: &[u8]) {
+        self.samples += 1;
         if let Some(known) = self.keys.iter_mut().find(|known| known.key == key) {
             known.count += 1;
         } else if self.keys.len() < KEYS_MAX {
             // Copy the key, because the caller's bytes may be a slice of a large buffer.
-            self.keys.push(Followed { key: Bytes::copy_from_slice(key), count: 1, inherited: 0 });
+            self.keys.push(TrackedKey { key: Bytes::copy_from_slice(key), count: 1, inherited: 0 });
         } else {
             let coldest = self.keys.iter_mut().min_by_key(|known| known.count);
-            let coldest = coldest.expect("there are as many as there may be");
-            *coldest = Followed {
+            let coldest = coldest.expect("the sketch is full");
+            *coldest = TrackedKey {
                 key: Bytes::copy_from_slice(key),
                 count: coldest.count + 1,
                 inherited: coldest.count,
             };
         }
-        if self.looks >= HALVE_AT {
-            self.looks /= 2;
+        if self.samples >= HALVE_AT {
+            self.samples /= 2;
             for known in &mut self.keys {
                 known.count /= 2;
                 known.inherited = known.inherited.div_ceil(2).min(known.count);
@@ -108,49 +108,49 @@ mod tests {
 
     use super::*;
 
-    fn read(heat: &Heat, keys: impl IntoIterator<Item = String>) {
+    fn read(hot_keys: &HotKeys, keys: impl IntoIterator<Item = String>) {
         for (read, key) in (0..).zip(keys) {
-            heat.note(read * EVERY, key.as_bytes());
+            hot_keys.record(read * SAMPLE_EVERY, key.as_bytes());
         }
     }
 
     #[test]
     fn a_key_with_a_tenth_of_the_reads_is_found_among_any_number_of_others() {
-        let heat = Heat::default();
+        let hot_keys = HotKeys::default();
         let mut rng = Rng::from_seed(7);
         let mut cold = 0;
         read(
-            &heat,
+            &hot_keys,
             (0..50_000).map(|_| {
                 cold += 1;
                 if rng.below(10) == 0 { "hot".to_owned() } else { format!("cold/{cold}") }
             }),
         );
-        let hottest = heat.hottest();
+        let hottest = hot_keys.hottest();
         assert_eq!(hottest[0].key, b"hot");
         assert!((50..=120).contains(&hottest[0].per_mille), "{hottest:?}");
-        assert!(hottest.len() <= KEYS_MAX && heat.0.lock().keys.len() == KEYS_MAX);
+        assert!(hottest.len() <= KEYS_MAX && hot_keys.0.lock().keys.len() == KEYS_MAX);
         // Keys that were read once are not reported as hot.
         assert!(hottest[1..].iter().all(|other| other.per_mille <= 1), "{hottest:?}");
     }
 
     #[test]
-    fn what_was_hot_yesterday_cools() {
-        let heat = Heat::default();
-        read(&heat, (0..20_000).map(|_| "old".to_owned()));
-        assert_eq!(heat.hottest()[0].per_mille, 1_000);
-        read(&heat, (0..60_000).map(|_| "new".to_owned()));
-        let hottest = heat.hottest();
+    fn recent_reads_outweigh_old_ones() {
+        let hot_keys = HotKeys::default();
+        read(&hot_keys, (0..20_000).map(|_| "old".to_owned()));
+        assert_eq!(hot_keys.hottest()[0].per_mille, 1_000);
+        read(&hot_keys, (0..60_000).map(|_| "new".to_owned()));
+        let hottest = hot_keys.hottest();
         assert_eq!(hottest[0].key, b"new");
         assert!(hottest[0].per_mille >= 990, "{hottest:?}");
     }
 
     #[test]
-    fn reads_between_the_looks_cost_nothing_and_count_for_nothing() {
-        let heat = Heat::default();
-        (1..EVERY).for_each(|read| heat.note(read, b"k"));
-        assert_eq!(heat.hottest(), []);
-        heat.note(EVERY, b"k");
-        assert_eq!(heat.hottest(), [HotKey { key: b"k".to_vec(), per_mille: 1_000 }]);
+    fn unsampled_reads_are_not_counted() {
+        let hot_keys = HotKeys::default();
+        (1..SAMPLE_EVERY).for_each(|read| hot_keys.record(read, b"k"));
+        assert_eq!(hot_keys.hottest(), []);
+        hot_keys.record(SAMPLE_EVERY, b"k");
+        assert_eq!(hot_keys.hottest(), [HotKey { key: b"k".to_vec(), per_mille: 1_000 }]);
     }
 }

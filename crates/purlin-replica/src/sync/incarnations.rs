@@ -14,7 +14,7 @@
 //! Nodes that started without a disk during a partition do not know of such a member, so pruning
 //! always waits for [`super::SyncConfig::prune_after`]. A node that left and returns with an old
 //! disk is sent the pruned incarnations that are still in its context
-//! ([`crate::knowledge::Knowledge`]), so removed values do not reappear.
+//! ([`crate::context::CausalHistory`]), so removed values do not reappear.
 //!
 //! # Source
 //! Baquero, Almeida, Shoker 2014 (causal stability).
@@ -29,7 +29,7 @@ use purlin_core::{Incarnation, Instant, NodeId, NodeName, hlc::NodeTag};
 use serde::{Deserialize, Serialize};
 
 use super::{Output, Sync};
-use crate::{journal::Record, knowledge::Claim};
+use crate::{context::ScopedContext, journal::Record};
 
 /// A snapshot of the cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,42 +56,42 @@ impl Membership {
 
 /// The information about incarnations that a replica persists across restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownLives {
+pub struct KnownIncarnations {
     /// The latest known incarnation of each member, reachable or not.
     members: BTreeMap<NodeName, Incarnation>,
     /// Ended incarnations that are still in the causal context.
-    over: BTreeSet<NodeTag>,
+    #[serde(rename = "over")]
+    ended: BTreeSet<NodeTag>,
     /// This node's own incarnations that are still in the causal context.
     own: BTreeSet<NodeTag>,
 }
 
-impl KnownLives {
+impl KnownIncarnations {
     /// Returns the node names of this node's and the members' incarnations. `me` is this node's
     /// name.
     pub(crate) fn named(&self, me: &NodeName) -> Vec<(NodeTag, NodeName)> {
-        let own = self.own.iter().map(|life| (*life, me.clone()));
-        let members = self
-            .members
-            .iter()
-            .map(|(name, &life)| (NodeTag::of(&NodeId::new(name.clone(), life)), name.clone()));
+        let own = self.own.iter().map(|incarnation| (*incarnation, me.clone()));
+        let members = self.members.iter().map(|(name, &incarnation)| {
+            (NodeTag::of(&NodeId::new(name.clone(), incarnation)), name.clone())
+        });
         own.chain(members).collect()
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Lives {
+pub(super) struct Incarnations {
     epoch: Option<u64>,
-    known: KnownLives,
+    known: KnownIncarnations,
     /// The members in the current view.
     present: BTreeSet<NodeName>,
     /// When pruning first considered each ended incarnation. Reset on restart.
-    over_since: BTreeMap<NodeTag, Instant>,
+    ended_since: BTreeMap<NodeTag, Instant>,
 }
 
-impl Lives {
+impl Incarnations {
     /// Whether the incarnation has ended. Other replicas may already have been notified of this.
-    pub(super) fn is_over(&self, life: NodeTag) -> bool {
-        self.known.over.contains(&life)
+    pub(super) fn has_ended(&self, incarnation: NodeTag) -> bool {
+        self.known.ended.contains(&incarnation)
     }
 
     /// Returns this node's own incarnations that are still in the causal context.
@@ -105,8 +105,8 @@ impl Lives {
         self.epoch?;
         let present = |name: &NodeName| self.present.contains(name);
         let all = self.known.members.keys().all(present);
-        let tag = |(name, &life): (&NodeName, &Incarnation)| {
-            NodeTag::of(&NodeId::new(name.clone(), life))
+        let tag = |(name, &incarnation): (&NodeName, &Incarnation)| {
+            NodeTag::of(&NodeId::new(name.clone(), incarnation))
         };
         all.then(|| self.known.members.iter().map(tag).collect())
     }
@@ -115,31 +115,31 @@ impl Lives {
 impl Sync {
     /// Returns the information about incarnations that must be persisted.
     #[must_use]
-    pub fn known_lives(&self) -> &KnownLives {
-        &self.lives.known
+    pub fn known_incarnations(&self) -> &KnownIncarnations {
+        &self.incarnations.known
     }
 
-    pub(super) fn recover_lives(&mut self, known: &KnownLives) {
-        self.lives.known = known.clone();
+    pub(super) fn recover_incarnations(&mut self, known: &KnownIncarnations) {
+        self.incarnations.known = known.clone();
     }
 
     /// After recovery, marks this node's earlier incarnations as ended and records the current one.
-    pub(super) fn begin_life(&mut self) {
-        let known = &mut self.lives.known;
-        let earlier = known.own.iter().filter(|life| **life != self.me);
+    pub(super) fn begin_incarnation(&mut self) {
+        let known = &mut self.incarnations.known;
+        let earlier = known.own.iter().filter(|incarnation| **incarnation != self.me);
         let earlier: Vec<NodeTag> = earlier.copied().collect();
-        known.over.extend(earlier);
+        known.ended.extend(earlier);
         known.own.insert(self.me);
     }
 
     pub(super) fn handle_members(&mut self, membership: Membership, out: &mut Vec<Output>) {
-        if self.lives.epoch.is_some_and(|epoch| epoch >= membership.epoch) {
+        if self.incarnations.epoch.is_some_and(|epoch| epoch >= membership.epoch) {
             return;
         }
-        self.lives.epoch = Some(membership.epoch);
-        let before = self.lives.known.clone();
+        self.incarnations.epoch = Some(membership.epoch);
+        let before = self.incarnations.known.clone();
         let mut ended: Vec<NodeTag> = Vec::new();
-        let known = &mut self.lives.known;
+        let known = &mut self.incarnations.known;
         for node in &membership.others {
             let last = known.members.entry(node.name.clone()).or_insert(node.incarnation);
             if *last < node.incarnation {
@@ -153,52 +153,65 @@ impl Sync {
                 known.members.remove(&node.name);
             }
         }
-        self.lives.present = membership.others.into_iter().map(|node| node.name).collect();
-        ended.into_iter().for_each(|life| self.end(life));
-        if self.lives.known != before {
-            self.persist(out, || Record::Lives(self.lives.known.clone()));
+        self.incarnations.present = membership.others.into_iter().map(|node| node.name).collect();
+        ended.into_iter().for_each(|incarnation| self.end(incarnation));
+        if self.incarnations.known != before {
+            self.persist(out, || Record::Lives(self.incarnations.known.clone()));
         }
     }
 
     /// Marks an incarnation as ended and stops accepting its messages.
-    fn end(&mut self, life: NodeTag) {
-        if life == self.me || !self.store.context().has_life(&life) {
+    fn end(&mut self, incarnation: NodeTag) {
+        if incarnation == self.me || !self.store.context().has_incarnation(&incarnation) {
             return;
         }
-        self.lives.known.over.insert(life);
-        self.peers.retain(|node, _| NodeTag::of(node) != life);
+        self.incarnations.known.ended.insert(incarnation);
+        self.peers.retain(|node, _| NodeTag::of(node) != incarnation);
     }
 
     /// Returns the ended incarnations in the causal context.
-    pub(super) fn over(&self) -> Vec<NodeTag> {
+    pub(super) fn ended(&self) -> Vec<NodeTag> {
         let seen = self.store.context();
-        self.lives.known.over.iter().filter(|life| seen.has_life(life)).copied().collect()
+        self.incarnations
+            .known
+            .ended
+            .iter()
+            .filter(|incarnation| seen.has_incarnation(incarnation))
+            .copied()
+            .collect()
     }
 
     /// Returns the ended incarnations in our causal context, and the pruned ones that are still in
     /// `theirs`.
-    pub(super) fn over_for(&self, theirs: &[Claim]) -> Vec<NodeTag> {
-        let mut over = self.over();
-        let known = theirs.iter().flat_map(|claim| claim.seen.iter().map(|(life, _)| *life));
-        over.extend(known.filter(|life| self.store.known().is_pruned(*life)));
-        over.sort_unstable();
-        over.dedup();
-        over
+    pub(super) fn ended_for(&self, theirs: &[ScopedContext]) -> Vec<NodeTag> {
+        let mut ended = self.ended();
+        let known = theirs
+            .iter()
+            .flat_map(|context| context.seen.iter().map(|(incarnation, _)| *incarnation));
+        ended.extend(known.filter(|incarnation| self.store.history().is_pruned(*incarnation)));
+        ended.sort_unstable();
+        ended.dedup();
+        ended
     }
 
     /// Records the incarnations that `from` reports as ended, and for which of them our causal
     /// context covers its own.
-    pub(super) fn note_covered(&mut self, from: &NodeId, theirs: &[Claim], over: &[NodeTag]) {
-        for life in over {
-            self.end(*life);
+    pub(super) fn record_ended(
+        &mut self,
+        from: &NodeId,
+        theirs: &[ScopedContext],
+        ended: &[NodeTag],
+    ) {
+        for incarnation in ended {
+            self.end(*incarnation);
         }
         let seen = self.store.context();
         let Some(peer) = self.peers.get_mut(from) else { return };
-        for life in over.iter().filter(|life| seen.has_life(life)) {
-            if theirs.iter().all(|claim| seen.covers_life(&claim.seen, life)) {
-                peer.covered.insert(*life);
+        for incarnation in ended.iter().filter(|incarnation| seen.has_incarnation(incarnation)) {
+            if theirs.iter().all(|context| seen.covers_incarnation(&context.seen, incarnation)) {
+                peer.covered.insert(*incarnation);
             } else {
-                peer.covered.remove(life);
+                peer.covered.remove(incarnation);
             }
         }
     }
@@ -206,37 +219,39 @@ impl Sync {
     /// Prunes stable incarnations. If one still has stored writes, closes its gaps in the context
     /// instead.
     pub(super) fn prune(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let over = self.over();
-        let since = &mut self.lives.over_since;
-        since.retain(|life, _| over.contains(life));
-        let mut old_enough = over;
-        old_enough.retain(|life| {
-            let since = *since.entry(*life).or_insert(now);
+        let ended = self.ended();
+        let since = &mut self.incarnations.ended_since;
+        since.retain(|incarnation, _| ended.contains(incarnation));
+        let mut old_enough = ended;
+        old_enough.retain(|incarnation| {
+            let since = *since.entry(*incarnation).or_insert(now);
             now.saturating_since(since) >= self.config.prune_after
         });
-        let Some(witnesses) = self.lives.witnesses() else { return };
-        if !self.store.known().is_whole() {
+        let Some(witnesses) = self.incarnations.witnesses() else { return };
+        if !self.store.history().is_uniform() {
             return;
         }
-        let covers = |witness: &NodeTag, life: &NodeTag| {
+        let covers = |witness: &NodeTag, incarnation: &NodeTag| {
             let mut peers = self.peers.iter();
-            peers.any(|(node, peer)| NodeTag::of(node) == *witness && peer.covered.contains(life))
+            peers.any(|(node, peer)| {
+                NodeTag::of(node) == *witness && peer.covered.contains(incarnation)
+            })
         };
         let stable: Vec<NodeTag> = old_enough
             .into_iter()
-            .filter(|life| witnesses.iter().all(|witness| covers(witness, life)))
+            .filter(|incarnation| witnesses.iter().all(|witness| covers(witness, incarnation)))
             .collect();
-        for life in stable {
-            if self.store.alive(life) > 0 {
-                self.store.known_mut().close_gaps(life);
-            } else if self.store.known_mut().prune(life) {
+        for incarnation in stable {
+            if self.store.stored_dots(incarnation) > 0 {
+                self.store.history_mut().close_gaps(incarnation);
+            } else if self.store.history_mut().prune(incarnation) {
                 self.counters.pruned += 1;
-                self.lives.known.over.remove(&life);
-                self.lives.known.own.remove(&life);
+                self.incarnations.known.ended.remove(&incarnation);
+                self.incarnations.known.own.remove(&incarnation);
                 for peer in self.peers.values_mut() {
-                    peer.covered.remove(&life);
+                    peer.covered.remove(&incarnation);
                 }
-                self.persist(out, || Record::Pruned(life));
+                self.persist(out, || Record::Pruned(incarnation));
             }
         }
     }
