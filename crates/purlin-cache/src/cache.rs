@@ -237,8 +237,8 @@ impl RawCache {
     /// Writes `value`.
     ///
     /// # Units and limits
-    /// The value can be at most [`crate::CacheConfig::value_bytes_max`] bytes. A full cache evicts its
-    /// least used entries, or its oldest if it is replicated.
+    /// The value can be at most [`crate::CacheConfig::value_bytes_max`] bytes. A full cache evicts
+    /// its least used entries, or its oldest if it is replicated.
     ///
     /// # Errors
     /// [`CacheError`]. [`CacheError::outcome`] says whether the write may have been done. Retrying

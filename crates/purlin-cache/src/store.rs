@@ -183,7 +183,7 @@ impl Store {
         })
     }
 
-    /// Atomically replaces the entry under `key` with the one that `decide` returns, if any.
+    /// Atomically replaces the entry under `key` with the result of `decide`, if any.
     pub fn update<R>(
         &self,
         key: Bytes,

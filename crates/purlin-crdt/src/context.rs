@@ -384,7 +384,8 @@ impl<R: Replica> CausalContext<R> {
         }
     }
 
-    /// Whether this context contains every dot of the incarnation `incarnation` that `other` contains.
+    /// Whether this context contains every dot of the incarnation `incarnation` that `other`
+    /// contains.
     #[must_use]
     pub fn covers_incarnation(&self, other: &Self, incarnation: &R) -> bool {
         let (ours, theirs) = (self.seen.get(incarnation), other.seen.get(incarnation));

@@ -1,8 +1,9 @@
 //! Delta mutators: the write operations of the causal types, defined on bare dot stores.
 //!
 //! A mutator changes a store in place and returns its [`Effect`]. The caller owns the causal
-//! context and supplies the dot. A standalone type runs a mutator through [`crate::Causal::mutate`].
-//! A replica set runs the same mutators on many keys that share one context.
+//! context and supplies the dot. A standalone type runs a mutator through
+//! [`crate::Causal::mutate`]. A replica set runs the same mutators on many keys that share one
+//! context.
 
 pub mod counter;
 pub mod nested;

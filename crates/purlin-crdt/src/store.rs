@@ -52,8 +52,8 @@ pub trait DotStore<R: Replica>: Default + Clone {
         scope: Scope,
     );
 
-    /// Like [`DotStore::join`], and calls `report` for each dot that was added or removed. A dot that
-    /// is stored several times may be reported once per occurrence.
+    /// Like [`DotStore::join`], and calls `report` for each dot that was added or removed. A dot
+    /// that is stored several times may be reported once per occurrence.
     ///
     /// The default implementation scans every stored dot. Stores that can grow large should
     /// override it.

@@ -2,9 +2,9 @@
 //!
 //! A causal context lists dots, not keys. A partial replica merges the contexts of other replicas,
 //! including dots of keys that it does not keep. This is harmless as long as its context applies to
-//! *its own keys only*. A `ScopedContext` therefore pairs a context with the keys that it applies to. When
-//! a replica adds keys to its interest, the new keys get a separate, initially empty context. The
-//! two contexts are merged once they are equal.
+//! *its own keys only*. A `ScopedContext` therefore pairs a context with the keys that it applies
+//! to. When a replica adds keys to its interest, the new keys get a separate, initially empty
+//! context. The two contexts are merged once they are equal.
 //!
 //! An ended incarnation is *pruned* once none of its writes is still stored and every member is
 //! known to have observed no more of them than this replica. It then takes 16 bytes instead of a
@@ -39,7 +39,7 @@ pub struct ScopedContext {
     pub seen: CausalContext<NodeTag>,
 }
 
-/// A replica's causal contexts. The first one that covers a key applies to that key.
+/// A replica's causal contexts. A key uses the first context that covers it.
 pub type ScopedContexts = Vec<ScopedContext>;
 
 /// A replica's causal contexts and pruned incarnations.
@@ -278,8 +278,8 @@ impl CausalHistory {
         true
     }
 
-    /// Marks all dots of `incarnation` below its highest as observed, because no member has the missing
-    /// ones.
+    /// Marks all dots of `incarnation` below its highest as observed, because no member has the
+    /// missing ones.
     pub(crate) fn close_gaps(&mut self, incarnation: NodeTag) {
         for context in &mut self.contexts {
             let highest = context.seen.highest(&incarnation);

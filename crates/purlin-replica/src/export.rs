@@ -52,7 +52,8 @@ enum Item {
 impl ReplicaSet {
     /// Returns all unexpired entries of this replica at one point in time, in key order.
     ///
-    /// Writers wait while the entries are listed. Readers do not.
+    /// Writers wait while the entries are listed. Readers do not. A text without characters is
+    /// imported as a missing key.
     #[must_use]
     pub fn export(&self) -> Vec<ExportedEntry> {
         let now = self.clock().wall();

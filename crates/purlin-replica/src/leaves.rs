@@ -31,8 +31,8 @@ impl List {
 
 type Block = Box<[List; BLOCK]>;
 
-/// The entries of one replica, in slot order. No cell is empty, except a new one that the caller of
-/// [`Leaves::entry`] has yet to fill.
+/// The entries of one replica, in slot order. No cell is empty, except a new cell that the caller
+/// of [`Leaves::entry`] has yet to fill.
 #[derive(Debug, Default)]
 pub(crate) struct Leaves {
     /// Empty until the first entry is inserted.

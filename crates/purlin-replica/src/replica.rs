@@ -241,6 +241,12 @@ impl ReplicaSet {
         self.inner.view.get(key, || self.inner.clock.wall())
     }
 
+    /// Like [`ReplicaSet::get`], for any key type that writes accept, such as `&str`.
+    #[must_use]
+    pub fn read(&self, key: impl AsRef<[u8]>) -> Option<Cell> {
+        self.get(key.as_ref())
+    }
+
     /// Returns up to `limit` entries whose keys begin with `prefix`, in key order, after the key
     /// `after`. The scan is local and lock-free, and is not a snapshot.
     #[must_use]
@@ -306,8 +312,8 @@ impl ReplicaSet {
     /// still wants them is known to have them all, and are then dropped on this node only.
     ///
     /// # Errors
-    /// [`InterestBacklogFull`] if too many earlier additions of keys are still being fetched. Nothing
-    /// was changed.
+    /// [`InterestBacklogFull`] if too many earlier additions of keys are still being fetched.
+    /// Nothing was changed.
     pub fn set_interest(&self, interest: Interest) -> Result<(), InterestBacklogFull> {
         let mut out = Vec::new();
         let mut sync = self.inner.sync.lock();

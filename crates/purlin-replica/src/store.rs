@@ -253,8 +253,8 @@ impl Store {
         self.stored_dots.get(&incarnation).copied().unwrap_or(0)
     }
 
-    /// Returns the digests for `keys` if [`Store::update_shared_digests`] registered them, and otherwise the
-    /// digests of all entries.
+    /// Returns the digests for `keys` if [`Store::update_shared_digests`] registered them, and
+    /// otherwise the digests of all entries.
     pub(crate) fn digests(&self, keys: &Interest) -> &dyn Digests {
         match self.shared.iter().find(|(of, _)| of == keys) {
             Some((_, tree)) => tree,

@@ -23,10 +23,12 @@ impl<T: Clone + Send + 'static> WatchStream<T> {
     pub fn new(receiver: Receiver<T>, stop: impl Future<Output = ()> + Send + 'static) -> Self {
         let items =
             stream::unfold((receiver, Box::pin(stop)), |(mut receiver, mut stop)| async move {
+                // `recv` may yield although items are queued, so the order alone is not enough.
+                let is_drained = receiver.is_empty();
                 let received = tokio::select! {
                     biased;
                     received = receiver.recv() => received,
-                    () = &mut stop => Err(RecvError::Closed),
+                    () = &mut stop, if is_drained => Err(RecvError::Closed),
                 };
                 let item = match received {
                     Ok(item) => Ok(item),

@@ -30,11 +30,12 @@ impl RawCache {
     ///
     /// Each node runs at most one load per key at a time, in a separate task. Concurrent callers
     /// wait for it and get the same result, including an error or a panic. A value past its TTL but
-    /// within [`crate::CacheConfig::stale_for`] is returned immediately and reloaded in the background.
+    /// within [`crate::CacheConfig::stale_for`] is returned immediately and reloaded in the
+    /// background.
     ///
     /// # Units and limits
-    /// A load times out after [`crate::CacheConfig::load_within`]. If the loaded value exceeds the size
-    /// limit, all waiting callers get an error.
+    /// A load times out after [`crate::CacheConfig::load_within`]. If the loaded value exceeds the
+    /// size limit, all waiting callers get an error.
     ///
     /// # Errors
     /// [`LoadError`]. An unreachable cache is not an error: the read counts as a miss and the value

@@ -192,8 +192,8 @@ impl Partitioned {
         Ok(result)
     }
 
-    /// Handles another node's conditional change. Returns `None` if it was applied but not confirmed by
-    /// all owners.
+    /// Handles another node's conditional change. Returns `None` if it was applied but not
+    /// confirmed by all owners.
     pub(crate) async fn handle_change(
         &self,
         key: Bytes,
@@ -214,7 +214,8 @@ impl Partitioned {
         }
     }
 
-    /// Stores received entries. Returns the highest local version that superseded one of them, if any.
+    /// Stores received entries. Returns the highest local version that superseded one of them, if
+    /// any.
     pub(crate) fn store_entries(
         &self,
         entries: Vec<(Bytes, Packed)>,

@@ -2,8 +2,6 @@
 //! get the same operations and the same lost, duplicated and reordered deltas. They must return the
 //! same values on every replica at every step.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use purlin_core::{Hlc, Incarnation, NodeId, NodeName, WallTime, hlc::NodeTag};

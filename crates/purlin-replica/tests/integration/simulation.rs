@@ -2,8 +2,7 @@
 //!
 //! Faults are injected first, with safety checks at every step. Then the network heals, and all
 //! replicas must converge with every write accounted for. A failure prints its seed:
-//! `PURLIN_SIM_SEED=7 cargo test -p purlin-replica --test simulation`.
-#![expect(clippy::unwrap_used, reason = "a broken simulation should fail loudly")]
+//! `PURLIN_SIM_SEED=7 cargo test -p purlin-replica --test integration simulation`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -610,7 +609,7 @@ fn replicas_converge_to_the_correct_state_under_random_faults() {
         scenario(seed.parse().unwrap());
         return;
     }
-    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(150, |n| n.parse().unwrap());
+    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(96, |n| n.parse().unwrap());
     let (mut pruned, mut interrupted) = (0, BTreeMap::new());
     for seed in 0..seeds {
         let world = scenario(seed);

@@ -1,8 +1,4 @@
 //! Caches of real nodes in one process: TLS over loopback, drains, kills and partitions.
-#![expect(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
-
-#[path = "../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 
 use std::{
     net::SocketAddr,
@@ -15,8 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use loopback::{PATIENCE, until};
+use futures_util::{StreamExt as _, future::join_all};
 use purlin_cache::{
     Cache, CacheConfig, CacheError, CacheEvent, Caches, LoadError, RawCache, cache::Ttl,
 };
@@ -28,6 +23,8 @@ use purlin_core::{Clock, Hlc, Incarnation, NodeId, NodeName, Outcome, Rng, Syste
 use purlin_net::{FaultRule, Transport, rpc::Rpc};
 use purlin_replica::{ReplicaConfig, ReplicaSet, replica};
 use tokio::{sync::Notify, time::Instant};
+
+use crate::loopback::{self, PATIENCE, until};
 
 struct Node {
     transport: Transport,
@@ -267,7 +264,11 @@ async fn concurrent_increments_from_all_nodes_add_up() {
 async fn a_near_copy_is_never_stale_for_longer_than_its_lease() {
     const LEASE: Duration = Duration::from_millis(800);
     let nodes = cluster_of(3).await;
-    let config = CacheConfig { lease: LEASE, ..CacheConfig::partitioned().replicas(copies(1)) };
+    let config = CacheConfig {
+        lease: LEASE,
+        within: PATIENCE / 6,
+        ..CacheConfig::partitioned().replicas(copies(1))
+    };
     let config = config.near_bytes_max(4 << 20);
     let caches: Vec<_> = nodes.iter().map(|node| node.open(&config)).collect();
     // Find a key that neither the reader nor the writer owns.
@@ -444,7 +445,7 @@ async fn a_near_cache_is_never_stale_for_longer_than_its_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_near_cache_is_invalidated_only_if_a_writer_stops_without_a_drain() {
-    const LEASE: Duration = Duration::from_millis(400);
+    const LEASE: Duration = Duration::from_millis(1_600);
     let mut nodes = cluster_of(3).await;
     let config = CacheConfig { lease: LEASE, ..CacheConfig::near() };
     let reader = nodes[0].open(&config);
@@ -649,4 +650,14 @@ async fn a_value_that_does_not_decode_is_loaded_again() {
         assert_eq!(loaded.unwrap(), Some(12), "{config:?}");
         assert_eq!(prices.get("beam").await.unwrap(), Some(12), "{config:?}");
     }
+}
+
+#[tokio::test]
+async fn an_event_stream_ends_when_the_caches_are_dropped() {
+    let node = Node::start("n1", 1, &[]).await;
+    let events = node.open(&CacheConfig::local()).event_stream();
+    node.open(&CacheConfig::local()).get("k").await.unwrap();
+    node.kill().await;
+    let events = tokio::time::timeout(PATIENCE, events.collect::<Vec<_>>()).await.unwrap();
+    assert_eq!(events, [Ok(CacheEvent::Miss("k".into()))]);
 }

@@ -1,13 +1,9 @@
 //! Replica sets on real transports: TLS over loopback, connections that break, nodes that restart.
-#![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
-
-#[path = "../../purlin-net/tests/loopback/mod.rs"]
-mod loopback;
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use loopback::until;
+use futures_util::StreamExt as _;
 use purlin_core::{Hlc, Rng, SystemClock};
 use purlin_net::{ServiceId, Transport, fault::FaultRule};
 use purlin_replica::{
@@ -17,12 +13,14 @@ use purlin_replica::{
     replica::StartError,
 };
 
-struct Node {
-    transport: Transport,
-    set: ReplicaSet,
+use crate::loopback::{self, until};
+
+pub(crate) struct Node {
+    pub(crate) transport: Transport,
+    pub(crate) set: ReplicaSet,
 }
 
-async fn node(name: &str, incarnation: u64) -> Node {
+pub(crate) async fn node(name: &str, incarnation: u64) -> Node {
     node_in(name, incarnation, None).await
 }
 
@@ -44,7 +42,7 @@ async fn try_node_in(
     Ok(Node { transport, set })
 }
 
-fn connect_all(nodes: &[&Node]) {
+pub(crate) fn connect_all(nodes: &[&Node]) {
     for one in nodes {
         for other in nodes {
             if one.transport.node() != other.transport.node() {
@@ -56,7 +54,7 @@ fn connect_all(nodes: &[&Node]) {
 }
 
 fn value(set: &ReplicaSet, key: &str) -> Option<Bytes> {
-    set.get(key.as_bytes())?.register().map(|written| written.value.clone())
+    set.read(key)?.register().map(|written| written.value.clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -140,15 +138,18 @@ async fn a_new_node_fetches_a_large_state_in_pieces() {
 async fn an_ephemeral_entry_expires_on_every_node() {
     let (a, b) = (node("a", 1).await, node("b", 1).await);
     connect_all(&[&a, &b]);
+    until("a streams to b", || a.set.status().lag.iter().any(|lag| lag.caught_up.is_some())).await;
     let (mut all, mut others) = (b.set.watch(), b.set.watch_others());
     a.set.put("session", "x", Some(Duration::from_millis(800))).unwrap();
-    until("b sees it", || value(&b.set, "session").is_some()).await;
+    until("b receives the entry", || !all.is_empty()).await;
     until("the entry expires on a", || value(&a.set, "session").is_none()).await;
     until("the entry expires on b", || value(&b.set, "session").is_none()).await;
     until("both stores drop the entry", || a.set.status().keys == 0 && b.set.status().keys == 0)
         .await;
     let from_a = Origin::Told(a.transport.node().clone());
-    assert_eq!(all.try_recv().unwrap().origin, from_a);
+    let received = all.try_recv().unwrap();
+    assert_eq!(received.now.unwrap().register().unwrap().value, "x");
+    assert_eq!(received.origin, from_a);
     assert_eq!(all.try_recv().unwrap().origin, Origin::Expired);
     assert_eq!(others.try_recv().unwrap().origin, from_a);
     assert!(others.try_recv().is_err(), "an expiry is not a remote change");
@@ -227,8 +228,8 @@ async fn a_durable_set_recovers_after_all_nodes_stopped() {
     })
     .await;
     // Write enough to trigger a compaction.
-    for n in 0..60_000 {
-        a.set.put(format!("hot:{}", n % 50), vec![1; 200], None).unwrap();
+    for n in 0..6_000 {
+        a.set.put(format!("hot:{}", n % 50), vec![1; 2_400], None).unwrap();
     }
     a.set.remove("hot:7").unwrap();
     a.set.persisted().await.unwrap();
@@ -370,4 +371,17 @@ async fn a_collection_includes_the_entries_of_a_cell_with_its_name() {
     a.set.insert("tags", "red").unwrap();
     assert_eq!(a.set.catalogue(b"tags", None, 10)[0].kinds, [Kind::Set]);
     assert_eq!((tags.clear().unwrap(), tags.elements(None, 1).len()), (2, 0));
+}
+
+#[tokio::test]
+async fn a_change_stream_ends_after_the_last_change_of_a_closed_set() {
+    let a = node("a", 1).await;
+    let changes = a.set.change_stream();
+    for _ in 0..4_100 {
+        a.set.add("visits", 1).unwrap();
+    }
+    a.set.close().await.unwrap();
+    let changes: Vec<_> = changes.collect().await;
+    assert!(matches!(changes[0], Err(purlin_replica::Lagged(4))));
+    assert_eq!(changes.len(), 1 + 4_096);
 }

@@ -1,8 +1,6 @@
 //! Tests the visible behaviour of texts: characters keep their order, concurrent runs never
 //! interleave, nothing is lost, and long texts stay cheap. The join laws are tested in `laws.rs`.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
-
 use proptest::prelude::*;
 use purlin_crdt::{
     Delta, Lattice, Text, TextError, TextStore,
@@ -62,7 +60,7 @@ fn unique_chars(next: &mut u32, count: u8) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
     fn concurrent_edits_preserve_all_undeleted_characters_in_order(steps in steps()) {

@@ -1,5 +1,4 @@
 //! Recovery from a journal that lacks records because their appends failed.
-#![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
 
 use std::time::Duration;
 

@@ -4,15 +4,18 @@
 //! the same result as joining full states. Reads agree with a naive model that records every
 //! operation and the operations it had seen.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot build its input should fail loudly")]
-
 use std::{collections::BTreeSet, fmt::Debug};
 
 use proptest::prelude::*;
 use purlin_core::{Hlc, HlcTimestamp, Incarnation, NodeId, NodeName, WallTime};
 use purlin_crdt::{
-    AwLwwMap, Causal, Delta, DotMap, DotSet, DotStore, DwFlag, EwFlag, GCounter, GSet, Lattice,
-    LwwRegister, MvRegister, OrMap, OrSet, PnCounter, ResettableCounter, RwSet, Text, TextStore,
+    AwLwwMap, Causal, Delta, DotFun, DotMap, DotSet, DotStore, DwFlag, EwFlag, GCounter, GSet,
+    Lattice, LwwRegister, MvRegister, OrMap, OrSet, PnCounter, ResettableCounter, RwSet, Text,
+    TextStore,
+    mutator::{
+        counter::{self, Accounts, Addition},
+        nested::{self, NestedMap},
+    },
 };
 
 const REPLICAS: u8 = 3;
@@ -207,7 +210,7 @@ subject!(
 );
 subject!(LwwRegister<u8>, u8, LwwRegister<u8>, |s, r, at, op| s.set(at, *op), join);
 subject!(
-    MvRegister<u8, u8>, Option<u8>, Delta<u8, purlin_crdt::DotFun<u8, u8>>,
+    MvRegister<u8, u8>, Option<u8>, Delta<u8, DotFun<u8, u8>>,
     |s, r, at, op| match op {
         Some(value) => s.set(&r, *value),
         None => s.clear(),
@@ -243,6 +246,31 @@ subject!(
         }),
         MapOp::Remove(key) => s.remove_key(*key),
         MapOp::Clear => s.clear(),
+    },
+    join_delta
+);
+
+subject!(
+    Causal<u8, DotFun<u8, i64>>, i8, Delta<u8, DotFun<u8, i64>>,
+    |s, r, at, op| s.mutate(&r, |counts, dot| {
+        let count = counter::own_count(counts, &r) + i64::from(*op);
+        counter::set_count(counts, dot, count)
+    }),
+    join_delta
+);
+subject!(
+    Causal<u8, Accounts<u8>>, Option<i8>, Delta<u8, Accounts<u8>>,
+    |s, r, at, op| s.mutate(&r, |accounts, dot| match op {
+        Some(by) => Addition::new(accounts, &r, i64::from(*by)).unwrap().apply(accounts, dot),
+        None => counter::reset(accounts, &dot),
+    }),
+    join_delta
+);
+subject!(
+    Causal<u8, NestedMap<u8, u8, u8>>, (Vec<u8>, Option<u8>), Delta<u8, NestedMap<u8, u8, u8>>,
+    |s, r, at, op| match op {
+        (path, Some(value)) => s.mutate(&r, |map, dot| nested::put(map, dot, path.clone(), *value)),
+        (path, None) => s.remove_observed(&nested::subtree(s.store(), path)),
     },
     join_delta
 );
@@ -334,6 +362,23 @@ proptest! {
             let sum: i128 = model(&steps).iter().filter_map(|applied| applied.op).map(i128::from).sum();
             prop_assert_eq!(end.value(), sum);
         }
+    }
+
+    #[test]
+    fn dotted_counter_obeys_the_laws(steps in steps(any::<i8>())) {
+        let end = laws::<Causal<u8, DotFun<u8, i64>>>(&steps);
+        let sum: i64 = model(&steps).iter().map(|applied| i64::from(applied.op)).sum();
+        prop_assert_eq!(counter::counts(end.store()).sum::<i64>(), sum);
+    }
+
+    #[test]
+    fn dotted_resettable_counter_obeys_the_laws(steps in steps(prop::option::weighted(0.8, any::<i8>()))) {
+        laws::<Causal<u8, Accounts<u8>>>(&steps);
+    }
+
+    #[test]
+    fn path_map_obeys_the_laws(steps in steps((prop::collection::vec(0..2_u8, 1..4), any::<Option<u8>>()))) {
+        laws::<Causal<u8, NestedMap<u8, u8, u8>>>(&steps);
     }
 
     #[test]

@@ -1,0 +1,11 @@
+//! Tests of the public API of `purlin-replica`.
+#![expect(clippy::unwrap_used, reason = "a broken fixture should fail the test")]
+
+mod export;
+mod follower;
+mod journal;
+mod kinds;
+#[path = "../../../purlin-net/tests/loopback/mod.rs"]
+mod loopback;
+mod nodes;
+mod simulation;
