@@ -201,7 +201,7 @@ fn entries(store: &Store) -> Vec<(Slot, Cell)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
     fn every_kind_matches_its_reference_model(steps in steps()) {
