@@ -16,39 +16,48 @@
 //! | [`Kind::Replicated`] | every node | is local, then replicated to all | a round trip; each side of a partition continues independently |
 //!
 //! In reading order:
-//! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`heat`] and [`events`]
+//! - [`config`]: [`CacheConfig`]; [`error`]: error types; [`stats`], [`hot_keys`] and [`events`]
 //! - [`cache`]: [`Cache`], typed by serde, and the underlying [`RawCache`]
 //! - [`caches`]: [`Caches`], all caches of a node; [`decorate`]: support for `#[cache_put]` and
 //!   `#[cache_evict]`
 //! - [`entry`], [`store`]: entries, and their storage within the byte budget
 //! - [`flight`]: one load per key at a time
 //! - [`placement`], [`coherence`], [`invalidation`]: the protocol logic, without I/O
-//! - `partitioned`, `copies`, `near`, `replicated`: the I/O shells; [`wire`]: their messages
+//! - `backend`: one type per kind; `registry`: the open caches; `node`, `invalidator`: their
+//!   shared services
+//! - `service`, `poll`, `rebalance`: request handlers and background tasks; [`wire`]: messages
 
+mod backend;
 pub mod cache;
 pub mod caches;
 pub mod coherence;
 pub mod config;
-mod copies;
 pub mod decorate;
+mod deprecated;
 pub mod entry;
 pub mod error;
 pub mod events;
 pub mod flight;
-pub mod heat;
+pub mod hot_keys;
 pub mod invalidation;
-mod near;
-mod partitioned;
+mod invalidator;
+mod node;
 pub mod placement;
-mod replicated;
+mod poll;
+mod rebalance;
+mod registry;
+mod service;
 pub mod stats;
 pub mod store;
 pub mod wire;
 
-pub use cache::{Cache, RawCache};
+pub use cache::{Cache, RawCache, Ttl};
 pub use caches::Caches;
 pub use config::{CacheConfig, ConfigError, Kind};
 pub use error::{CacheError, LoadError};
 pub use events::CacheEvent;
-pub use heat::HotKey;
+pub use hot_keys::HotKey;
 pub use stats::CacheStats;
+
+#[doc(hidden)]
+pub use hot_keys as heat;

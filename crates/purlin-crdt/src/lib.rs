@@ -9,6 +9,7 @@
 //! - [`context`]: [`CausalContext`], exactly which updates were seen
 //! - `tree`: a copy-on-write B-tree
 //! - [`store`]: the dot stores [`DotSet`], [`DotFun`] and [`DotMap`], and their join rule
+//! - [`mutator`]: the write operations, shared by the types below and by replica sets
 //! - [`causal`]: [`Causal`] states and their [`Delta`]s
 //! - [`counter`]: [`GCounter`], [`PnCounter`], [`ResettableCounter`]
 //! - [`set`]: [`GSet`], add-wins [`OrSet`], remove-wins [`RwSet`]
@@ -29,8 +30,10 @@
 pub mod causal;
 pub mod context;
 pub mod counter;
+mod deprecated;
 pub mod flag;
 pub mod map;
+pub mod mutator;
 pub mod register;
 pub mod set;
 pub mod store;
@@ -38,7 +41,7 @@ pub mod text;
 mod tree;
 
 pub use causal::{Causal, Delta};
-pub use context::{CausalContext, Dots, Knows};
+pub use context::{CausalContext, DotLookup, Dots};
 pub use counter::{CounterOverflow, GCounter, PnCounter, ResettableCounter};
 pub use flag::{DwFlag, EwFlag};
 pub use map::{AwLwwMap, OrMap};
@@ -48,6 +51,9 @@ pub use store::{DotFun, DotMap, DotSet, DotStore};
 pub use text::{Text, TextError, TextStore};
 
 use std::{fmt::Debug, hash::Hash};
+
+#[doc(hidden)]
+pub use context::Knows;
 
 /// Identifies one incarnation of a writer. It must be small, ordered and never reused.
 ///

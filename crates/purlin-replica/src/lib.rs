@@ -7,26 +7,30 @@
 //!
 //! In reading order:
 //! - [`slot`], [`cell`]: keys, and the value of one key
-//! - [`interest`], [`knowledge`]: the keys that a replica stores, and their causal contexts
+//! - [`interest`], [`context`]: the keys that a replica stores, and their causal contexts
 //! - [`store`]: one replica's state, which produces and joins deltas
 //! - [`log`], [`digest`], [`wire`], [`sync`]: the replication protocol, without I/O
 //! - [`journal`]: the records that a durable replica persists
 //! - [`replica`]: [`ReplicaSet`], the I/O shell: channels, time, disk, readers
+//! - [`follower`]: keeps derived state up to date; [`ExportedEntry`]: backups
 //! - [`index`]: a hash index with lock-free reads
 //! - [`collection`]: named maps and sets of any size, and a catalogue of names
 //! - [`flag`], [`flags`]: feature flag definitions and their replicated storage
 
 pub mod cell;
 pub mod collection;
+pub mod context;
+mod deprecated;
 pub mod digest;
 mod expiry;
+mod export;
 pub mod flag;
 pub mod flags;
+pub mod follower;
 pub mod index;
 pub mod interest;
 pub mod journal;
 mod kinds;
-pub mod knowledge;
 mod leaves;
 pub mod log;
 mod pack;
@@ -35,11 +39,14 @@ pub mod slot;
 pub mod store;
 pub mod sync;
 mod view;
+mod watch_stream;
 pub mod wire;
 
-pub use cell::{Cell, Kind, Path, UnknownKind, Wins, Written};
+pub use cell::{Cell, Kind, Path, StampedValue, UnknownKind, Wins};
 pub use collection::{Map, NamedState, Set};
-pub use flags::Flags;
+pub use export::ExportedEntry;
+pub use flag::{Evaluation, EvaluationContext, EvaluationReason, Flag, FlagError, Rollout, Rule};
+pub use flags::{Flags, FlagsError, Reason};
 pub use interest::{Interest, InterestError};
 pub use journal::JournalConfig;
 pub use kinds::Splice;
@@ -48,3 +55,11 @@ pub use replica::{Change, LateWrites, Origin, ReplicaConfig, ReplicaSet, SetStat
 pub use slot::{KEY_BYTES_MAX, KeyError};
 pub use store::{PATH_KEYS_MAX, VALUE_BYTES_MAX, WriteError};
 pub use sync::{Counters, Lag, SyncConfig};
+pub use watch_stream::{Lagged, WatchStream};
+
+#[doc(hidden)]
+pub use context as knowledge;
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use deprecated::{Asker, Written};

@@ -6,50 +6,54 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use purlin_core::{Dot, HlcTimestamp, WallTime, hlc::NodeTag};
 use purlin_crdt::{
-    CausalContext, Delta, DotFun, DotMap, DotSet, DotStore, Dots, Knows, TextError,
-    store::{Moved, Scope},
+    CausalContext, Delta, DotLookup, DotMap, DotStore, Dots, TextError,
+    mutator::{self, Effect, assign, counter, under_key},
+    store::{DotChange, Scope, dots_of},
 };
 use purlin_ring::key_hash;
 
 use crate::{
-    cell::{Cell, Kind, Parts, Written},
+    cell::{Cell, Kind, Parts, StampedValue},
+    context::{self, CausalHistory, ScopedContext},
     digest::{DigestTree, Digests, Leaf, digest},
     interest::Interest,
-    journal::Part,
-    knowledge::{self, Claim, Knowledge},
     leaves::Leaves,
     slot::{KEY_BYTES_MAX, KeyError, Slot},
 };
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "re-exports former names")]
+pub use crate::deprecated::Made;
 
 /// A delta that carries one or more writes to other replicas.
 pub type Update = Delta<NodeTag, DotMap<Slot, Cell>>;
 
 /// The result of a write, which can be converted to a delta if one is needed.
 #[derive(Debug)]
-pub enum Made {
+pub enum WriteEffect {
     /// An update.
     Update(Update),
     /// One write of a register.
     Put(Put),
 }
 
-impl From<Update> for Made {
+impl From<Update> for WriteEffect {
     fn from(update: Update) -> Self {
         Self::Update(update)
     }
 }
 
-impl From<Put> for Made {
+impl From<Put> for WriteEffect {
     fn from(put: Put) -> Self {
         Self::Put(put)
     }
 }
 
-impl From<Made> for Update {
-    fn from(made: Made) -> Self {
-        match made {
-            Made::Update(update) => update,
-            Made::Put(put) => put.into(),
+impl From<WriteEffect> for Update {
+    fn from(effect: WriteEffect) -> Self {
+        match effect {
+            WriteEffect::Update(update) => update,
+            WriteEffect::Put(put) => put.into(),
         }
     }
 }
@@ -65,8 +69,7 @@ pub struct Put {
 
 impl From<Put> for Update {
     fn from(put: Put) -> Self {
-        let mut context = Dots::default();
-        put.replaced.dots(&mut |dot| context.insert(*dot));
+        let mut context = dots_of(&put.replaced);
         context.insert(put.dot);
         Self::new(Entries::one(put.slot, put.cell), context)
     }
@@ -102,7 +105,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// This node's share of the counter would leave the range of 64 bits.
-    #[error("adding {by} to this node's count of {count} leaves the range of 64 bits")]
+    #[error("adding {by} to this node's count of {count} overflows 64 bits")]
     Overflow {
         /// This node's count.
         count: i64,
@@ -110,7 +113,7 @@ pub enum WriteError {
         by: i64,
     },
     /// Elements cannot be removed from a grow-only set.
-    #[error("key {key:?} holds a {kind}, which nothing is removed from")]
+    #[error("key {key:?} holds a {kind}, which does not support removal")]
     OnlyGrows {
         /// The key.
         key: Slot,
@@ -122,8 +125,8 @@ pub enum WriteError {
     Text(#[from] TextError),
     /// A nested map path is empty, contains an empty key, or has too many keys or bytes.
     #[error(
-        "path of {keys} keys and {bytes} bytes; it has 1 to {PATH_KEYS_MAX} keys, none of them \
-         empty, of at most {KEY_BYTES_MAX} bytes together"
+        "invalid path of {keys} keys and {bytes} bytes: use 1 to {PATH_KEYS_MAX} non-empty keys \
+         of at most {KEY_BYTES_MAX} bytes in total"
     )]
     Path {
         /// The number of keys in the path.
@@ -132,7 +135,7 @@ pub enum WriteError {
         bytes: usize,
     },
     /// The key is outside this replica's interest. Write on a node that keeps it.
-    #[error("key {key:?} is outside of what this node keeps: {keeps}")]
+    #[error("key {key:?} is not stored on this node, which keeps {keeps}")]
     OutsideInterest {
         /// The key.
         key: Slot,
@@ -165,13 +168,13 @@ pub struct Changed {
 pub struct Store {
     me: NodeTag,
     entries: Leaves,
-    known: Knowledge,
+    history: CausalHistory,
     /// The counter of the last local write.
     written: u64,
     /// Digest trees of the keys shared with neighbours that have a different interest.
     shared: Vec<(Interest, DigestTree)>,
     /// The number of stored dots per incarnation.
-    alive: BTreeMap<NodeTag, u64>,
+    stored_dots: BTreeMap<NodeTag, u64>,
 }
 
 impl Store {
@@ -182,10 +185,10 @@ impl Store {
         Self {
             me,
             entries: Leaves::default(),
-            known: Knowledge::default(),
+            history: CausalHistory::default(),
             written: 0,
             shared: Vec::new(),
-            alive: BTreeMap::new(),
+            stored_dots: BTreeMap::new(),
         }
     }
 
@@ -222,22 +225,22 @@ impl Store {
     /// are still catching up.
     #[must_use]
     pub fn context(&self) -> &CausalContext<NodeTag> {
-        self.known.first()
+        self.history.first()
     }
 
     /// Returns all causal contexts, with the keys that each applies to.
     #[must_use]
-    pub fn known(&self) -> &Knowledge {
-        &self.known
+    pub fn history(&self) -> &CausalHistory {
+        &self.history
     }
 
-    pub(crate) fn known_mut(&mut self) -> &mut Knowledge {
-        &mut self.known
+    pub(crate) fn history_mut(&mut self) -> &mut CausalHistory {
+        &mut self.history
     }
 
     /// Replaces the causal contexts, for example with those from the journal.
-    pub(crate) fn set_known(&mut self, known: Knowledge) {
-        self.known = known;
+    pub(crate) fn set_history(&mut self, history: CausalHistory) {
+        self.history = history;
     }
 
     /// Returns the counter of the last local write.
@@ -245,13 +248,13 @@ impl Store {
         self.written
     }
 
-    /// Returns the number of stored dots of the incarnation `life`.
-    pub(crate) fn alive(&self, life: NodeTag) -> u64 {
-        self.alive.get(&life).copied().unwrap_or(0)
+    /// Returns the number of stored dots of the incarnation `incarnation`.
+    pub(crate) fn stored_dots(&self, incarnation: NodeTag) -> u64 {
+        self.stored_dots.get(&incarnation).copied().unwrap_or(0)
     }
 
-    /// Returns the digests for `keys` if [`Store::share`] registered them, and otherwise the
-    /// digests of all entries.
+    /// Returns the digests for `keys` if [`Store::update_shared_digests`] registered them, and
+    /// otherwise the digests of all entries.
     pub(crate) fn digests(&self, keys: &Interest) -> &dyn Digests {
         match self.shared.iter().find(|(of, _)| of == keys) {
             Some((_, tree)) => tree,
@@ -261,7 +264,7 @@ impl Store {
 
     /// Maintains an extra digest tree for each interest in `wanted`. Building a new tree scans all
     /// entries.
-    pub(crate) fn share(&mut self, mut wanted: Vec<Interest>) {
+    pub(crate) fn update_shared_digests(&mut self, mut wanted: Vec<Interest>) {
         wanted.sort_unstable();
         wanted.dedup();
         let mut had = std::mem::take(&mut self.shared);
@@ -297,13 +300,13 @@ impl Store {
         if let Some(cell) = before {
             each_dot_once(cell, |dot| {
                 delta ^= digest(slot, dot);
-                forget_dot(&mut self.alive, dot.node);
+                forget_dot(&mut self.stored_dots, dot.node);
             });
         }
         if let Some(cell) = after {
             each_dot_once(cell, |dot| {
                 delta ^= digest(slot, dot);
-                *self.alive.entry(dot.node).or_default() += 1;
+                *self.stored_dots.entry(dot.node).or_default() += 1;
             });
         }
         self.toggle(slot, delta);
@@ -313,7 +316,7 @@ impl Store {
         self.me
     }
 
-    pub(crate) fn writable(
+    pub(crate) fn check_writable(
         &self,
         slot: &Slot,
         asked: Kind,
@@ -329,17 +332,28 @@ impl Store {
         }
     }
 
-    /// Changes the entry in place. `change` returns the delta's cell and the dots that it replaced.
-    pub(crate) fn write(
-        &mut self,
-        slot: Slot,
-        change: impl FnOnce(&mut Cell, Dot<NodeTag>) -> (Cell, Dots<NodeTag>),
-    ) -> Update {
-        self.write_with(1, slot, change)
+    /// Returns the parts of the cell under `slot`, unless it is empty or a single register write.
+    pub(crate) fn parts(&self, slot: &Slot) -> Option<&Parts> {
+        self.get(slot)?.parts()
     }
 
-    /// Like [`Store::write`], for a change that needs `count` consecutive dots. `change` receives
-    /// the first and must store all of them.
+    /// Runs `mutator` on one part of the entry under `slot`, without checking the entry's kind.
+    pub(crate) fn mutate<S>(
+        &mut self,
+        slot: Slot,
+        part: impl Fn(&mut Parts) -> &mut S,
+        mutator: impl FnOnce(&mut S, Dot<NodeTag>) -> Effect<NodeTag, S>,
+    ) -> Update {
+        self.write_with(1, slot, |cell, dot| {
+            let (written, replaced) = cell.edit(|parts| mutator(part(parts), dot));
+            let mut delta = Parts::default();
+            *part(&mut delta) = written;
+            (Cell::of(delta), replaced)
+        })
+    }
+
+    /// Changes the entry in place with `count` consecutive dots. `change` receives the first dot,
+    /// must store all of them, and returns the delta's cell and the replaced dots.
     pub(crate) fn write_with(
         &mut self,
         count: u64,
@@ -350,24 +364,24 @@ impl Store {
         self.written += count;
         let mut fresh = Dots::default();
         fresh.insert_span(self.me, dot.counter, self.written);
-        self.known.insert_all(&fresh);
+        self.history.insert_all(&fresh);
         let (cell, mut context) = change(self.entries.entry(&slot), dot);
         let mut delta = 0;
         for replaced in context.iter() {
             delta ^= digest(&slot, &replaced);
-            forget_dot(&mut self.alive, replaced.node);
+            forget_dot(&mut self.stored_dots, replaced.node);
         }
         for written in fresh.iter() {
             delta ^= digest(&slot, &written);
         }
-        *self.alive.entry(self.me).or_default() += count;
+        *self.stored_dots.entry(self.me).or_default() += count;
         self.toggle(&slot, delta);
         context.join(&fresh);
         Update::new(Entries::one(slot, cell), context)
     }
 
     /// Removes part of the entry in place. `change` returns the removed dots.
-    pub(crate) fn withdraw_in_place(
+    pub(crate) fn remove_in_place(
         &mut self,
         slot: &Slot,
         change: impl FnOnce(&mut Cell) -> Dots<NodeTag>,
@@ -378,9 +392,9 @@ impl Store {
             self.entries.forget(slot);
         }
         let mut delta = 0;
-        for gone in context.iter() {
-            delta ^= digest(slot, &gone);
-            forget_dot(&mut self.alive, gone.node);
+        for removed in context.iter() {
+            delta ^= digest(slot, &removed);
+            forget_dot(&mut self.stored_dots, removed.node);
         }
         self.toggle(slot, delta);
         Update::new(Entries::one(slot.clone(), Cell::default()), context)
@@ -390,12 +404,16 @@ impl Store {
     ///
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
-    pub fn put(&mut self, slot: Slot, written: Written) -> Result<Update, WriteError> {
-        self.put_over(slot, written).map(Update::from)
+    pub fn put(&mut self, slot: Slot, written: StampedValue) -> Result<Update, WriteError> {
+        self.put_lazy(slot, written).map(Update::from)
     }
 
     /// Like [`Store::put`], but defers building the delta, which may not be needed.
-    pub(crate) fn put_over(&mut self, slot: Slot, written: Written) -> Result<Put, WriteError> {
+    pub(crate) fn put_lazy(
+        &mut self,
+        slot: Slot,
+        written: StampedValue,
+    ) -> Result<Put, WriteError> {
         let bytes = written.value.len();
         if bytes > VALUE_BYTES_MAX {
             return Err(WriteError::TooLarge { bytes });
@@ -403,19 +421,19 @@ impl Store {
         // This is the most common write, so it does one lookup and builds only what the delta
         // needs.
         let present = self.entries.entry(&slot);
-        if present.as_one().is_none()
+        if present.as_single_write().is_none()
             && let Some(is) = present.kinds().find(|&kind| kind != Kind::Register)
         {
             return Err(WriteError::WrongKind { key: slot, is, asked: Kind::Register });
         }
         self.written += 1;
         let dot = Dot { node: self.me, counter: self.written };
-        self.known.insert(&dot);
+        self.history.insert(&dot);
         let mut delta = digest(&slot, &dot);
-        *self.alive.entry(self.me).or_default() += 1;
+        *self.stored_dots.entry(self.me).or_default() += 1;
         present.dots(&mut |replaced| {
             delta ^= digest(&slot, replaced);
-            forget_dot(&mut self.alive, replaced.node);
+            forget_dot(&mut self.stored_dots, replaced.node);
         });
         let cell = Cell::one(dot, written);
         let replaced = std::mem::replace(present, cell.clone());
@@ -433,24 +451,24 @@ impl Store {
     pub fn put_if(
         &mut self,
         slot: Slot,
-        written: Written,
+        written: StampedValue,
         expected: Option<HlcTimestamp>,
     ) -> Result<Update, WriteError> {
-        self.put_over_if(slot, written, expected).map(Update::from)
+        self.put_lazy_if(slot, written, expected).map(Update::from)
     }
 
     /// Like [`Store::put_if`], but defers building the delta, which may not be needed.
-    pub(crate) fn put_over_if(
+    pub(crate) fn put_lazy_if(
         &mut self,
         slot: Slot,
-        written: Written,
+        written: StampedValue,
         expected: Option<HlcTimestamp>,
     ) -> Result<Put, WriteError> {
         let is = self.live_version(&slot, written.at.millis());
         if is != expected {
             return Err(WriteError::Overwritten { key: slot, is, expected });
         }
-        self.put_over(slot, written)
+        self.put_lazy(slot, written)
     }
 
     /// Writes a multi-value register, replacing all observed values.
@@ -458,12 +476,12 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn set_value(&mut self, slot: Slot, value: Bytes) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::MultiValue, value.len())?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| it.multi_value.replace(dot, value.clone()));
-            let multi_value = DotFun::one(dot, value);
-            (Cell::of(Parts { multi_value, ..Parts::default() }), replaced)
-        }))
+        self.check_writable(&slot, Kind::MultiValue, value.len())?;
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.multi_value,
+            |values, dot| assign(values, dot, value),
+        ))
     }
 
     /// Adds to a counter.
@@ -471,17 +489,15 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::Overflow`].
     pub fn add(&mut self, slot: Slot, by: i64) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Counter, 0)?;
-        let me = self.me;
-        let count = self.get(&slot).map_or(0, |cell| own_count(cell, me));
+        self.check_writable(&slot, Kind::Counter, 0)?;
+        let count =
+            self.parts(&slot).map_or(0, |parts| counter::own_count(&parts.counter, &self.me));
         let sum = count.checked_add(by).ok_or(WriteError::Overflow { count, by })?;
-        Ok(self.write(slot, |present, dot| {
-            // One dot per incarnation is enough, because the new count includes its earlier
-            // increments.
-            let replaced = present.edit(|it| it.counter.replace_own(dot, sum));
-            let counter = DotFun::one(dot, sum);
-            (Cell::of(Parts { counter, ..Parts::default() }), replaced)
-        }))
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.counter,
+            |counts, dot| counter::set_count(counts, dot, sum),
+        ))
     }
 
     /// Adds an element to a set.
@@ -489,12 +505,12 @@ impl Store {
     /// # Errors
     /// [`WriteError::WrongKind`], [`WriteError::TooLarge`].
     pub fn insert(&mut self, slot: Slot, element: Bytes) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Set, element.len())?;
-        Ok(self.write(slot, |present, dot| {
-            let replaced = present.edit(|it| it.set.entry(element.clone()).replace(dot));
-            let set = DotMap::one(element, DotSet::one(dot));
-            (Cell::of(Parts { set, ..Parts::default() }), replaced)
-        }))
+        self.check_writable(&slot, Kind::Set, element.len())?;
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.set,
+            |set, dot| under_key(set, element, |adds| mutator::enable(adds, dot)),
+        ))
     }
 
     /// Writes a field of a map.
@@ -505,21 +521,20 @@ impl Store {
         &mut self,
         slot: Slot,
         field: Bytes,
-        written: Written,
+        written: StampedValue,
     ) -> Result<Update, WriteError> {
-        self.writable(&slot, Kind::Map, field.len().max(written.value.len()))?;
-        Ok(self.write(slot, |present, dot| {
-            let put = written.clone();
-            let replaced = present.edit(|it| it.map.entry(field.clone()).replace(dot, put));
-            let map = DotMap::one(field, DotFun::one(dot, written));
-            (Cell::of(Parts { map, ..Parts::default() }), replaced)
-        }))
+        self.check_writable(&slot, Kind::Map, field.len().max(written.value.len()))?;
+        Ok(self.mutate(
+            slot,
+            |parts| &mut parts.map,
+            |map, dot| under_key(map, field, |values| assign(values, dot, written)),
+        ))
     }
 
     /// Removes everything seen under `slot`, whatever its kind. `None` when there is nothing.
     pub fn remove(&mut self, slot: &Slot) -> Option<Update> {
         let present = self.get(slot)?.clone();
-        Some(self.withdraw(slot, present))
+        Some(self.remove_observed(slot, present))
     }
 
     /// Removes the observed value of one kind under `slot`. Returns `None` if the key is absent.
@@ -534,7 +549,7 @@ impl Store {
             return Err(WriteError::WrongKind { key: slot.clone(), is, asked: kind });
         }
         let seen = present.only(kind);
-        Ok(Some(self.withdraw(slot, seen)))
+        Ok(Some(self.remove_observed(slot, seen)))
     }
 
     /// Removes a register if its value, live at `now`, was written at `expected`.
@@ -565,20 +580,19 @@ impl Store {
     pub fn remove_element(&mut self, slot: &Slot, element: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.set.get(element)?.clone();
         let set = DotMap::one(element.clone(), seen);
-        Some(self.withdraw(slot, Cell::of(Parts { set, ..Parts::default() })))
+        Some(self.remove_observed(slot, Cell::of(Parts { set, ..Parts::default() })))
     }
 
     /// Removes a field from a map. Returns `None` if the field is absent.
     pub fn remove_field(&mut self, slot: &Slot, field: &Bytes) -> Option<Update> {
         let seen = self.get(slot)?.parts()?.map.get(field)?.clone();
         let map = DotMap::one(field.clone(), seen);
-        Some(self.withdraw(slot, Cell::of(Parts { map, ..Parts::default() })))
+        Some(self.remove_observed(slot, Cell::of(Parts { map, ..Parts::default() })))
     }
 
-    pub(crate) fn withdraw(&mut self, slot: &Slot, seen: Cell) -> Update {
-        let mut dots = Dots::default();
-        seen.dots(&mut |dot| dots.insert(*dot));
-        let update = Update::new(Entries::one(slot.clone(), seen.emptied()), dots);
+    pub(crate) fn remove_observed(&mut self, slot: &Slot, seen: Cell) -> Update {
+        let (emptied, dots) = Delta::removing(&seen).into_inner();
+        let update = Update::new(Entries::one(slot.clone(), emptied), dots);
         drop(self.join(&update));
         update
     }
@@ -589,7 +603,7 @@ impl Store {
         for (slot, cell) in update.store().iter() {
             self.join_key(slot, cell, update.context(), Scope::Named, &mut changed);
         }
-        self.known.insert_all(update.context());
+        self.history.insert_all(update.context());
         changed
     }
 
@@ -602,22 +616,22 @@ impl Store {
         from: &Slot,
         to: Option<&Slot>,
         entries: &Entries,
-        theirs: &[Claim],
+        theirs: &[ScopedContext],
     ) -> Vec<Changed> {
         let here = self.range(from, to).map(|(slot, _)| slot);
         let absent: Vec<Slot> = here
             .filter(|slot| entries.get(*slot).is_none() && keys.covers(slot.key()))
             .cloned()
             .collect();
-        let (mut changed, nothing) = (Vec::new(), Cell::default());
+        let (mut changed, empty) = (Vec::new(), Cell::default());
         for slot in &absent {
-            let seen = knowledge::of_key(theirs, slot.key());
-            self.join_key(slot, &nothing, &seen, Scope::Whole, &mut changed);
+            let seen = context::for_key(theirs, slot.key());
+            self.join_key(slot, &empty, &seen, Scope::Whole, &mut changed);
         }
         for (slot, cell) in entries.iter().filter(|(slot, _)| keys.covers(slot.key())) {
-            let seen = knowledge::of_key(theirs, slot.key());
+            let seen = context::for_key(theirs, slot.key());
             self.join_key(slot, cell, &seen, Scope::Whole, &mut changed);
-            cell.dots(&mut |dot| self.known.insert(dot));
+            cell.dots(&mut |dot| self.history.insert(dot));
         }
         changed
     }
@@ -626,7 +640,7 @@ impl Store {
         &mut self,
         slot: &Slot,
         cell: &Cell,
-        theirs: &impl Knows<NodeTag>,
+        theirs: &impl DotLookup<NodeTag>,
         scope: Scope,
         changed: &mut Vec<Changed>,
     ) {
@@ -634,15 +648,21 @@ impl Store {
         // text.
         let kept = self.entries.entry(slot);
         let (mut delta, mut has_changed) = (0, false);
-        let alive = &mut self.alive;
-        kept.join_noting(&self.known.of(slot.key()), cell, theirs, scope, &mut |moved, dot| {
-            has_changed = true;
-            delta ^= digest(slot, dot);
-            match moved {
-                Moved::Came => *alive.entry(dot.node).or_default() += 1,
-                Moved::Went => forget_dot(alive, dot.node),
-            }
-        });
+        let stored_dots = &mut self.stored_dots;
+        kept.join_reporting(
+            &self.history.of(slot.key()),
+            cell,
+            theirs,
+            scope,
+            &mut |moved, dot| {
+                has_changed = true;
+                delta ^= digest(slot, dot);
+                match moved {
+                    DotChange::Added => *stored_dots.entry(dot.node).or_default() += 1,
+                    DotChange::Removed => forget_dot(stored_dots, dot.node),
+                }
+            },
+        );
         let now = (!kept.is_empty()).then(|| kept.clone());
         if now.is_none() {
             self.entries.forget(slot);
@@ -654,19 +674,19 @@ impl Store {
     }
 
     /// Overwrites a range of leaves with a snapshot part.
-    pub(crate) fn restore(&mut self, part: &Part) {
-        let (start, _) = part.from.range();
-        let end = part.to.map(|leaf| leaf.range().0);
+    pub(crate) fn restore(&mut self, from: Leaf, to: Option<Leaf>, entries: &Entries) {
+        let (start, _) = from.range();
+        let end = to.map(|leaf| leaf.range().0);
         let here: Vec<Slot> =
             self.range(&start, end.as_ref()).map(|(slot, _)| slot.clone()).collect();
-        let gone = here.into_iter().filter(|slot| part.entries.get(slot).is_none());
-        let gone: Vec<_> = gone.map(|slot| (slot, None)).collect();
-        let kept = part.entries.iter().map(|(slot, cell)| (slot.clone(), Some(cell.clone())));
-        for (slot, cell) in gone.into_iter().chain(kept.collect::<Vec<_>>()) {
+        let removed = here.into_iter().filter(|slot| entries.get(slot).is_none());
+        let removed: Vec<_> = removed.map(|slot| (slot, None)).collect();
+        let kept = entries.iter().map(|(slot, cell)| (slot.clone(), Some(cell.clone())));
+        for (slot, cell) in removed.into_iter().chain(kept.collect::<Vec<_>>()) {
             let before = self.entries.get(&slot).cloned();
             self.change(&slot, before.as_ref(), cell.as_ref());
             if let Some(cell) = &cell {
-                cell.dots(&mut |dot| self.known.insert(dot));
+                cell.dots(&mut |dot| self.history.insert(dot));
             }
             self.set(&slot, cell);
         }
@@ -680,17 +700,17 @@ impl Store {
     }
 
     /// Merges another replica's causal contexts after all pieces of its state have arrived. See
-    /// [`Knowledge::absorb`] for `author`.
-    pub(crate) fn absorb(&mut self, theirs: &[Claim], author: Option<NodeTag>) {
-        self.known.absorb(theirs, author);
-        if self.known.is_whole() {
+    /// [`CausalHistory::absorb`] for `author`.
+    pub(crate) fn absorb(&mut self, theirs: &[ScopedContext], author: Option<NodeTag>) {
+        self.history.absorb(theirs, author);
+        if self.history.is_uniform() {
             return;
         }
         // Every stored dot has been observed. Adding it to all contexts makes them converge sooner.
         let mut dots = Vec::new();
         self.entries.iter().for_each(|(_, cell)| cell.dots(&mut |dot| dots.push(*dot)));
-        dots.iter().for_each(|dot| self.known.insert(dot));
-        self.known.melt();
+        dots.iter().for_each(|dot| self.history.insert(dot));
+        self.history.merge_equal();
     }
 
     /// Restricts the store to `keys`. Other entries are dropped on this replica only.
@@ -702,7 +722,7 @@ impl Store {
             self.change(slot, before.as_ref(), None);
             self.entries.forget(slot);
         }
-        self.known.narrow(keys);
+        self.history.narrow(keys);
         outside.into_iter().map(|slot| Changed { slot, now: None }).collect()
     }
 
@@ -736,25 +756,29 @@ impl Store {
 
 /// Visits each dot once, although a cell may store the same dot in several places.
 fn each_dot_once(cell: &Cell, mut visit: impl FnMut(&Dot<NodeTag>)) {
-    if let Some((dot, _)) = cell.as_one() {
+    if let Some((dot, _)) = cell.as_single_write() {
         visit(&dot);
     } else {
-        let mut dots = Dots::default();
-        cell.dots(&mut |dot| dots.insert(*dot));
-        dots.iter().for_each(|dot| visit(&dot));
+        dots_of(cell).iter().for_each(|dot| visit(&dot));
     }
 }
 
-fn forget_dot(alive: &mut BTreeMap<NodeTag, u64>, life: NodeTag) {
-    if let Some(dots) = alive.get_mut(&life) {
+fn forget_dot(stored_dots: &mut BTreeMap<NodeTag, u64>, incarnation: NodeTag) {
+    if let Some(dots) = stored_dots.get_mut(&incarnation) {
         *dots -= 1;
         if *dots == 0 {
-            alive.remove(&life);
+            stored_dots.remove(&incarnation);
         }
     }
 }
 
-fn own_count(cell: &Cell, me: NodeTag) -> i64 {
-    let counts = cell.parts().into_iter().flat_map(|parts| parts.counter.iter());
-    counts.into_iter().find(|(dot, _)| dot.node == me).map_or(0, |(_, &count)| count)
+/// Estimates the encoded size of one entry.
+pub(crate) fn cell_weight(slot: &Slot, cell: &Cell) -> usize {
+    let mut dots = 0;
+    // A text encodes its dots as runs.
+    let text = cell.text().map_or(0, purlin_crdt::TextStore::overhead);
+    if text == 0 {
+        cell.dots(&mut |_| dots += 1);
+    }
+    slot.key().len() + 12 * dots + text + cell.bytes() + 20 * cell.writes().count() + 8
 }
