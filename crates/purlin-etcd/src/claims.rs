@@ -9,23 +9,33 @@
 //! The recipes of etcd's own clients (`concurrency.Mutex`, `concurrency.Election`), whose keys are
 //! compatible with these. They derive from Hunt et al. 2010 §2.4 (ZooKeeper).
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use futures_util::Stream;
 use purlin_core::{Advice, Clock, SystemClock};
-use purlin_raft::{
-    client::{
-        AskError, Keeper, KvError, Leader, Lessor, LockError, LockOptions, Lost, Renewal, Written,
-    },
-    coordination::{By, Command, Kind, Mode, Operation, Outcome, Resource, Txn},
-    services::{ElectionService, Follow, Holding, LockService},
+use purlin_services::{
+    election::{ElectionService, Leader},
+    error::{AskError, Refused},
+    follow::{Follow, FollowStream},
+    keeper::{Keeper, Lessor, Renewal},
+    kv::{KvError, Operation, Outcome, Txn, Written},
+    lock::{Holding, LockError, LockOptions, LockService, Lost},
+    resource::{Kind, Resource},
+    validate,
 };
 use tokio::time::sleep;
 
 use crate::{
     Etcd,
     connection::{Again, PAUSE},
-    kv::{check, end_of, odd, revision},
+    kv::{end_of, odd, refusal, revision},
     watch::Feed,
     wire::{
         Compare, CompareResult, Empty, KeyValue, LeaseRequest, LeaseResponse, PutRequest,
@@ -40,6 +50,14 @@ async fn later(error: AskError) -> Result<(), AskError> {
     }
     sleep(PAUSE).await;
     Ok(())
+}
+
+/// Applies the same checks to a claim as a coordination group.
+fn check(resource: &Resource, options: &LockOptions) -> Result<(), Refused> {
+    resource.check()?;
+    validate::claim_value(&options.value)?;
+    validate::ttl(u64::try_from(options.ttl.as_millis()).unwrap_or(u64::MAX))?;
+    validate::owner(&options.owner)
 }
 
 /// The key prefix of a resource's claims.
@@ -152,10 +170,10 @@ impl Lessor for OfEtcd {
         let (method, lease) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseRequest { id: self.id });
         match self.on.connections.ask(method, lease, Again::Harmless, within).await {
             Ok(LeaseResponse { ttl, .. }) if ttl > 0 => Renewal::Renewed,
-            Ok(_) => Renewal::Over,
+            Ok(_) => Renewal::Ended,
             Err(error) => {
                 tracing::debug!(lease = self.id, %error, "a lease could not be renewed");
-                Renewal::Unanswered
+                Renewal::Unknown
             }
         }
     }
@@ -191,12 +209,10 @@ impl Etcd {
         resource: Resource,
         options: LockOptions,
     ) -> Result<EtcdGuard, LockError> {
+        check(&resource, &options).map_err(refusal)?;
         let LockOptions { ttl, wait, owner, value } = options;
         let waits = wait != Some(Duration::ZERO);
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let by = By::New { ttl_ms, owner: owner.clone(), again: false };
-        let (mode, said) = (Mode::Exclusive, value.clone());
-        check(&Command::Claim { resource: resource.clone(), mode, by, wait: waits, value: said })?;
+
         let place = Place::of(&resource).expect("a lock or an election");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
         let asked = clock.continuous();
@@ -222,7 +238,7 @@ impl Etcd {
         let guard = EtcdGuard { keeper, on: self.clone(), place, key, token: written };
         if holder.key != guard.key {
             if !waits {
-                let (owner, _) = self::said(holder.value);
+                let (owner, _) = said(holder.value);
                 let ends_in = self.time_left(holder.lease).await?;
                 return Err(LockError::Taken { name: resource.name, owner, ends_in });
             }
@@ -296,7 +312,7 @@ impl Etcd {
 
 /// A lock or leadership held in etcd. Dropping it releases it.
 ///
-/// As with a group's [`Guard`](purlin_raft::client::Guard), it is considered lost before etcd
+/// As with a group's `Guard`, it is considered lost before etcd
 /// grants the resource to another client.
 #[derive(Debug)]
 pub struct EtcdGuard {
@@ -369,18 +385,52 @@ impl ElectionService for Etcd {
     }
 
     async fn leader(&self, name: &str) -> Result<Option<Leader>, AskError> {
-        Ok(self.observe(name).look().await?.0)
+        Ok(Cursor::new(self, name).look().await?.0)
     }
 
     fn observe(&self, name: &str) -> EtcdObserver {
-        let place = Place::of(&Resource::new(Kind::Election, name)).expect("an election");
-        EtcdObserver { on: self.clone(), place, feed: None, is_stale: true, told: None }
+        EtcdObserver { stream: FollowStream::new(Cursor::new(self, name)) }
     }
 }
 
 /// Watches an election in etcd for leader changes.
+///
+/// As a [`Stream`], it yields its first error and then ends with `None`.
 #[derive(Debug)]
 pub struct EtcdObserver {
+    stream: FollowStream<Cursor>,
+}
+
+impl EtcdObserver {
+    /// Waits for the next update. See [`Follow::next`].
+    ///
+    /// # Errors
+    /// [`AskError`] if the stream cannot continue without a gap.
+    pub async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+        self.stream.recv().await
+    }
+}
+
+impl Follow for EtcdObserver {
+    type Item = Option<Leader>;
+    type Error = AskError;
+
+    async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+        self.stream.recv().await
+    }
+}
+
+impl Stream for EtcdObserver {
+    type Item = Result<Option<Leader>, AskError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.stream).poll_next(cx)
+    }
+}
+
+/// The state that an observer last reported.
+#[derive(Debug)]
+struct Cursor {
     on: Etcd,
     place: Place,
     feed: Option<Feed>,
@@ -389,7 +439,13 @@ pub struct EtcdObserver {
     told: Option<Option<Leader>>,
 }
 
-impl EtcdObserver {
+impl Cursor {
+    fn new(on: &Etcd, name: &str) -> Self {
+        let place =
+            Place::of(&Resource::new(Kind::Election, name)).expect("etcd supports elections");
+        Self { on: on.clone(), place, feed: None, is_stale: true, told: None }
+    }
+
     /// Returns the current leader and the revision of the read.
     async fn look(&self) -> Result<(Option<Leader>, u64), AskError> {
         let found = self.on.range(self.place.first()).await?;
@@ -397,7 +453,7 @@ impl EtcdObserver {
     }
 }
 
-impl Follow for EtcdObserver {
+impl Follow for Cursor {
     type Item = Option<Leader>;
     type Error = AskError;
 

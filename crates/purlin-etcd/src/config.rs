@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use purlin_raft::client::WITHIN;
+use purlin_services::WITHIN;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 /// The keep-alive interval while a request is pending. etcd closes connections that ping more often
@@ -14,12 +14,13 @@ const PONG_WITHIN: Duration = Duration::from_secs(5);
 /// Connection settings for an etcd cluster.
 ///
 /// ```
-/// use purlin_etcd::{Etcd, EtcdConfig};
+/// # mod purlin { pub use purlin_etcd as etcd; }
+/// use purlin::etcd::{Etcd, EtcdConfig};
 ///
-/// // Connects when it is asked for something.
+/// // Connects on first use.
 /// let etcd = Etcd::new(EtcdConfig::at(["http://10.0.0.1:2379", "http://10.0.0.2:2379"]))?;
 /// # let _ = etcd;
-/// # Ok::<_, purlin_etcd::ConfigError>(())
+/// # Ok::<_, purlin::etcd::ConfigError>(())
 /// ```
 #[derive(Debug, Clone)]
 pub struct EtcdConfig {

@@ -9,7 +9,7 @@ use std::{error::Error, fmt, time::Duration};
 use futures_util::stream;
 use http::uri::PathAndQuery;
 use purlin_core::{Advice, Outcome};
-use purlin_raft::client::ServiceError;
+use purlin_services::error::ServiceError;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout, timeout_at},

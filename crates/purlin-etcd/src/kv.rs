@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use purlin_core::Outcome as Ended;
-use purlin_raft::{
-    client::{AskError, Got, KvError, Listing, ServiceError},
-    coordination::{
-        Command, Condition, Entry, Operation, Outcome, Relation, Resource, Txn, limits,
-    },
-    error::CommandError,
-    machine::{LogTime, Refused},
-    services::KvStore,
+use purlin_services::{
+    LogTime,
+    error::{AskError, CommandError, Refused, ServiceError},
+    kv::{Condition, Entry, Got, KvError, KvStore, Listing, Operation, Outcome, Relation, Txn},
+    limits,
+    resource::Resource,
+    validate,
 };
 
 use crate::{
@@ -70,13 +68,11 @@ pub(crate) fn odd(answer: &impl std::fmt::Debug) -> AskError {
 }
 
 fn refused(field: &str, value: impl ToString, why: &str) -> AskError {
-    let (field, value, why) = (field.to_owned(), value.to_string(), why.to_owned());
-    CommandError::from(Refused::Malformed { field, value, why }).into()
+    refusal(validate::malformed(field, value, why))
 }
 
-/// Applies the same stateless checks as a coordination group.
-pub(crate) fn check(command: &Command) -> Result<(), AskError> {
-    Ok(command.check().map_err(CommandError::from)?)
+pub(crate) fn refusal(refused: Refused) -> AskError {
+    CommandError::from(refused).into()
 }
 
 impl Etcd {
@@ -109,9 +105,7 @@ impl Etcd {
         mut only_if: Vec<Compare>,
         txn: Txn,
     ) -> Result<(bool, Vec<Outcome>, u64), KvError> {
-        let command = Command::Txn { txn };
-        check(&command)?;
-        let Command::Txn { txn } = command else { unreachable!("it was made one line above") };
+        txn.check().map_err(refusal)?;
         let mut other_than = Vec::new();
         for condition in txn.conditions {
             match condition {
@@ -153,7 +147,7 @@ impl Etcd {
             Err(error) => {
                 // If the outcome is unknown, revoking the leases could delete keys that were
                 // written.
-                if error.outcome == Ended::NotDone {
+                if error.outcome == purlin_core::Outcome::NotDone {
                     self.give_back([leases.0, leases.1].concat());
                 }
                 return Err(AskError::from(error).into());

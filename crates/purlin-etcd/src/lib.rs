@@ -1,16 +1,20 @@
 //! Purlin's keys, locks and elections, backed by an existing etcd cluster.
 //!
-//! [`Etcd`] implements the traits of [`purlin_raft::services`], so code written against them runs
+//! [`Etcd`] implements the traits of [`purlin_services`], so code written against them runs
 //! on either etcd or a Purlin group. One test suite checks both backends.
 //!
 //! ```no_run
-//! use purlin_etcd::{Etcd, EtcdConfig};
-//! use purlin_raft::{
+//! # mod purlin {
+//! #     pub use purlin_etcd as etcd;
+//! #     pub mod agreement { pub use purlin_services::{self as services, lock as client}; }
+//! # }
+//! use purlin::etcd::{Etcd, EtcdConfig};
+//! use purlin::agreement::{
 //!     client::{LockError, LockOptions},
 //!     services::{Holding, LockService},
 //! };
 //!
-//! // Knows nothing of etcd.
+//! // Works with any backend.
 //! async fn close_books(locks: &impl LockService) -> Result<(), LockError> {
 //!     let guard = locks.lock("books", LockOptions::default()).await?;
 //!     guard.fenced_write("books/closed", "2031").await?;
@@ -29,7 +33,7 @@
 //! - Restoring a backup rolls back the state, including fencing tokens.
 //! - When the leader's disk hangs or the leader changes, releases before 3.5.23 may expire a
 //!   renewed lease or confirm the renewal of an expired one. The holder notices late, but its
-//!   [`fenced_write`](purlin_raft::services::Holding::fenced_write) calls are still refused.
+//!   [`fenced_write`](purlin_services::Holding::fenced_write) calls are still refused.
 //! - A transaction has at most 128 operations in total (`--max-txn-ops`), and a request at most 1.5
 //!   MiB (`--max-request-bytes`). A larger request is refused and has no effect.
 //! - A write that finds the database full (`--quota-backend-bytes`) may have been done. Its outcome
@@ -67,9 +71,9 @@ use connection::Connections;
 /// A client for an etcd cluster. Clones share one connection.
 ///
 /// # Guarantees
-/// Those of the traits it implements: [`KvStore`](purlin_raft::services::KvStore),
-/// [`LockService`](purlin_raft::services::LockService) and
-/// [`ElectionService`](purlin_raft::services::ElectionService).
+/// Those of the traits it implements: [`KvStore`](purlin_services::KvStore),
+/// [`LockService`](purlin_services::LockService) and
+/// [`ElectionService`](purlin_services::ElectionService).
 #[derive(Debug, Clone)]
 pub struct Etcd {
     connections: Arc<Connections>,

@@ -1,13 +1,19 @@
 //! Watches that resume after a lost connection.
 
-use std::{collections::VecDeque, fmt};
+use std::{
+    collections::VecDeque,
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
+use futures_util::Stream;
 use purlin_core::{Advice, Outcome};
-use purlin_raft::{
-    client::{AskError, KvError, ServiceError},
-    coordination::{Change, Compacted, Versioned},
-    services::Follow,
+use purlin_services::{
+    error::{AskError, ServiceError},
+    follow::{Follow, FollowStream},
+    kv::{Change, Compacted, KvError, Versioned},
 };
 use tokio::time::sleep;
 use tonic::Streaming;
@@ -152,16 +158,50 @@ impl Feed {
 }
 
 /// An ordered, gap-free stream of key changes in etcd.
+///
+/// As a [`Stream`], it yields its first error and then ends with `None`.
 #[derive(Debug)]
 pub struct EtcdWatch {
-    feed: Feed,
-    ready: VecDeque<Change>,
+    stream: FollowStream<Cursor>,
 }
 
 impl EtcdWatch {
     pub(crate) fn new(on: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
-        Self { feed: Feed::new(on, key, range_end, after), ready: VecDeque::new() }
+        let cursor = Cursor { feed: Feed::new(on, key, range_end, after), ready: VecDeque::new() };
+        Self { stream: FollowStream::new(cursor) }
     }
+
+    /// Waits for the next update. See [`Follow::next`].
+    ///
+    /// # Errors
+    /// [`KvError`] if the stream cannot continue without a gap.
+    pub async fn next(&mut self) -> Result<Change, KvError> {
+        self.stream.recv().await
+    }
+}
+
+impl Follow for EtcdWatch {
+    type Item = Change;
+    type Error = KvError;
+
+    async fn next(&mut self) -> Result<Change, KvError> {
+        self.stream.recv().await
+    }
+}
+
+impl Stream for EtcdWatch {
+    type Item = Result<Change, KvError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.stream).poll_next(cx)
+    }
+}
+
+/// The events of a watch, and the changes not yet returned.
+#[derive(Debug)]
+struct Cursor {
+    feed: Feed,
+    ready: VecDeque<Change>,
 }
 
 /// Converts an event to a change. Returns `None` if its key is not valid UTF-8.
@@ -173,7 +213,7 @@ fn change(event: Event) -> Option<Change> {
     Some(Change { revision: kv.mod_revision, key, value })
 }
 
-impl Follow for EtcdWatch {
+impl Follow for Cursor {
     type Item = Change;
     type Error = KvError;
 

@@ -12,11 +12,17 @@
 //! Only the local clock decides this, because a partitioned node cannot be notified. That clock
 //! includes time during which the system was suspended ([`Clock::continuous`]).
 
+mod background;
+#[cfg(test)]
+mod tests;
+
 use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use purlin_core::{Clock, Deadline, Instant, time::reached, watch};
 use tokio::time::sleep;
+
+pub use self::background::{Keeper, Lessor};
 
 /// The longest delay before a failed renewal is retried.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);

@@ -1,0 +1,270 @@
+//! openraft's log storage, backed by the node's shared log.
+
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, RangeBounds},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use openraft::{
+    LogState, RaftLogReader,
+    storage::{IOFlushed, RaftLogStorage},
+};
+use parking_lot::Mutex;
+use purlin_store::{AppendError, shared::GroupLog};
+use tokio::sync::oneshot;
+
+use super::{
+    codec::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote},
+    confirm::Promised,
+    machine::Applied,
+    types::{Entry, LogId, Types, Vote},
+    witness::Witness,
+};
+
+/// Metadata key of the vote.
+const VOTE: u8 = 0;
+/// Metadata key of the commit index.
+const COMMITTED: u8 = 1;
+
+/// Metadata key of the known committed index of each member's log.
+const WITNESS: u8 = 3;
+
+/// Delay before an append is retried when the write queue is full.
+const BUSY_PAUSE: Duration = Duration::from_millis(1);
+
+/// Maximum bytes read at once for replication or applying. At least one entry is always read, and
+/// an entry is at most 4 MiB.
+const READ_BYTES_MAX: usize = 1 << 20;
+
+/// One group's part of the shared log.
+#[derive(Clone)]
+pub(super) struct Log {
+    log: GroupLog,
+    promised: Arc<Promised>,
+    witness: Arc<Witness>,
+    applied: Arc<Applied>,
+}
+
+impl Log {
+    pub(super) fn open(
+        log: GroupLog,
+        promised: Arc<Promised>,
+        witness: Arc<Witness>,
+        applied: Arc<Applied>,
+    ) -> io::Result<Self> {
+        if let Some(vote) = log.meta(VOTE) {
+            let vote = decode_vote(&vote)?;
+            promised.raise(vote.leader_id.term);
+        }
+        promised.hold_until(log.bounds().end);
+        if let Some(kept) = log.meta(WITNESS) {
+            witness.restore(&kept);
+        }
+        Ok(Self { log, promised, witness, applied })
+    }
+
+    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let stored = self.log.read(from..to, bytes_max).map_err(io::Error::other)?;
+        let mut entries = Vec::with_capacity(stored.len());
+        for (index, bytes) in stored {
+            entries.push(decode_entry(index, &bytes)?);
+        }
+        Ok(entries)
+    }
+
+    fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
+        Ok(self.read(index, index + 1, READ_BYTES_MAX)?.pop())
+    }
+
+    fn purged(&self) -> io::Result<Option<LogId>> {
+        match self.log.mark() {
+            Some(mark) => decode_log_id(&mark),
+            None => Ok(None),
+        }
+    }
+}
+
+/// Waits for a change of the log to be durable.
+pub(super) async fn durable(
+    begin: impl FnOnce(Box<dyn FnOnce(Result<(), AppendError>) + Send>),
+) -> io::Result<()> {
+    let (done, wait) = oneshot::channel();
+    begin(Box::new(move |result| {
+        // The receiver is dropped if the group was stopped.
+        drop(done.send(result));
+    }));
+    match wait.await {
+        Ok(result) => result.map_err(io::Error::other),
+        Err(_) => Err(io::Error::other("the shared log ended")),
+    }
+}
+
+fn limits(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let from = match range.start_bound() {
+        Bound::Included(from) => *from,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let to = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(to) => *to,
+        Bound::Unbounded => u64::MAX,
+    };
+    (from, to)
+}
+
+impl RaftLogReader<Types> for Log {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<Entry>> {
+        let (mut from, to) = limits(&range);
+        let mut all = Vec::new();
+        loop {
+            let some = self.read(from, to, READ_BYTES_MAX)?;
+            let Some(last) = some.last() else { return Ok(all) };
+            from = last.log_id.index + 1;
+            all.extend(some);
+        }
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.read(start, end, READ_BYTES_MAX)
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        self.log.meta(VOTE).map(|bytes| decode_vote(&bytes)).transpose()
+    }
+}
+
+impl RaftLogStorage<Types> for Log {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let last_purged_log_id = self.purged()?;
+        let last_log_id = match self.log.bounds() {
+            there if there.is_empty() => last_purged_log_id,
+            there => self.entry(there.end - 1)?.map(|entry| entry.log_id),
+        };
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        // Raise the term before any other member can see the vote. See `Promised`.
+        self.promised.raise(vote.leader_id.term);
+        let bytes = encode_vote(vote);
+        durable(|done| self.log.put_meta(VOTE, bytes, done)).await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        // Only a hint that keeps a restarted member from serving older state than before. The
+        // leader determines the real commit index, so no flush is needed.
+        self.log.note_meta(COMMITTED, encode_log_id(committed.as_ref()));
+        if let Some(news) = self.witness.news() {
+            self.log.note_meta(WITNESS, news);
+        }
+        // openraft calls this just before it queues the entries for the state machine.
+        self.applied.is_told_to_apply();
+        Ok(())
+    }
+
+    /// Capped at the last local entry. A full disk may have refused entries that the others
+    /// committed, and openraft does not start if committed entries are missing.
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let Some(bytes) = self.log.meta(COMMITTED) else { return Ok(None) };
+        Ok(decode_log_id(&bytes)?.min(self.get_log_state().await?.last_log_id))
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+        I::IntoIter: Send,
+    {
+        let entries: Vec<(u64, Bytes)> =
+            entries.into_iter().map(|entry| (entry.log_id.index, encode_entry(&entry))).collect();
+        if let Some((last, _)) = entries.last() {
+            self.promised.hold_until(last + 1);
+        }
+        let flushed = Arc::new(Mutex::new(Some(flushed)));
+        loop {
+            let is_busy = Arc::new(AtomicBool::new(false));
+            let (waits, refused) = (Arc::clone(&flushed), Arc::clone(&is_busy));
+            self.log.append(entries.clone(), move |result| match result {
+                Err(AppendError::Busy { .. }) => refused.store(true, Ordering::SeqCst),
+                result => {
+                    if let Some(flushed) = waits.lock().take() {
+                        flushed.io_completed(result.map_err(io::Error::other));
+                    }
+                }
+            });
+            // `Busy` is reported synchronously. Retrying here blocks openraft, which is the
+            // backpressure.
+            if !is_busy.load(Ordering::SeqCst) {
+                return Ok(());
+            }
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+    }
+
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        let from = last.map_or(0, |id| id.index + 1);
+        durable(|done| self.log.truncate_from(from, done)).await
+    }
+
+    async fn purge(&mut self, through: LogId) -> io::Result<()> {
+        self.promised.hold_until(through.index + 1);
+        let mark = encode_log_id(Some(&through));
+        durable(|done| self.log.purge_through(through.index, mark, done)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use purlin_store::{
+        FaultyDisk,
+        shared::{GroupId, SharedLog, SharedLogConfig},
+    };
+
+    use super::{super::codec::log_id, *};
+    use crate::{
+        engine::types::Payload,
+        hosted::{Hosted, tests::Ledger},
+    };
+
+    #[tokio::test]
+    async fn a_log_claims_no_committed_entry_that_its_disk_refused() {
+        let disk = FaultyDisk::new(1);
+        let config = SharedLogConfig { segment_bytes: 16 << 10, ..SharedLogConfig::default() };
+        let shared = SharedLog::open(disk.mount(), Path::new("/log"), config);
+        let group = shared.expect("an empty log").group(GroupId(1));
+        let applied = Applied::new(1, Box::new(Hosted::<Ledger>::new()));
+        let log = Log::open(group.clone(), Arc::default(), Arc::default(), applied);
+        let mut log = log.expect("it is empty");
+        let entry =
+            |index| encode_entry(&Entry { log_id: log_id(1, index), payload: Payload::Blank });
+        let append =
+            async |index| durable(|done| group.append(vec![(index, entry(index))], done)).await;
+        append(0).await.expect("there is room");
+        disk.limit(disk.bytes());
+        let mut refused = 1;
+        while append(refused).await.is_ok() {
+            refused += 1;
+        }
+        log.save_committed(Some(log_id(1, refused))).await.expect("it is only noted");
+        let committed = log.read_committed().await.expect("it reads");
+        assert_eq!(committed, Some(log_id(1, refused - 1)));
+    }
+}

@@ -1,0 +1,446 @@
+//! openraft's state machine: a hosted machine behind a read-write lock.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
+use openraft::{
+    EntryPayload, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
+};
+use parking_lot::{Mutex, RwLock};
+use purlin_core::watch;
+
+use super::{
+    codec::{decode_meta, encode_meta, term_of},
+    snapshots::{Snapshots, Stored},
+    types::{LogId, Proposal, SnapshotMeta, StoredMembership, Types},
+};
+use crate::{
+    erased::{CannotApply, Erased, Position, Status},
+    hosted,
+};
+
+/// Maximum number of entries applied per write lock, which bounds how long readers wait.
+const BATCH_MAX: usize = 256;
+
+/// How long a status query waits for the lock, so that a hung machine does not block it.
+const STATUS_WITHIN: Duration = Duration::from_millis(20);
+/// A task blocks its thread this long on a busy machine, then sleeps for `BUSY_PAUSE`.
+const BUSY_FOR: Duration = Duration::from_millis(1);
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The applied state of a group's machine.
+pub(crate) struct Applied {
+    pub(super) group: u64,
+    state: RwLock<State>,
+    /// Held by the one task that may block its thread on `state`.
+    looking: tokio::sync::Mutex<()>,
+    /// The last applied entry, readable without locking `state`.
+    last: Mutex<Option<LogId>>,
+    /// The last applied index, for tasks that wait for an index.
+    index: watch::Sender<u64>,
+    /// How many snapshots were installed from a leader.
+    pub(super) installed: AtomicU64,
+    /// Bytes of commands that were applied since a snapshot was last begun or installed.
+    pub(super) bytes_since_snapshot: AtomicU64,
+    /// Number of apply commands that openraft has queued and the machine has not started.
+    backlog: Mutex<u64>,
+    /// Why this member has stopped applying entries, if it has.
+    stuck: RwLock<Option<String>>,
+    /// Whether the group has ended.
+    over: watch::Sender<bool>,
+    /// Notified when the outbox may have new effects for the leader to run.
+    issued: tokio::sync::Notify,
+    /// The machine's kind and its cached status.
+    seen: Mutex<(&'static str, Status)>,
+}
+
+pub(crate) struct State {
+    pub(crate) machine: Box<dyn Erased>,
+    pub(super) last: Option<LogId>,
+    members: StoredMembership,
+}
+
+impl State {
+    /// The last entry applied: its term and index.
+    pub(crate) fn position(&self) -> Option<(u64, u64)> {
+        self.last.map(|id| (term_of(&id), id.index))
+    }
+
+    /// Returns the last applied index and the result of `read`.
+    pub(super) fn show<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
+        (self.position().map_or(0, |(_, index)| index), read(&*self.machine))
+    }
+}
+
+impl Applied {
+    pub(super) fn new(group: u64, machine: Box<dyn Erased>) -> Arc<Self> {
+        let seen = Mutex::new((machine.kind(), machine.status()));
+        let state = State { machine, last: None, members: StoredMembership::default() };
+        Arc::new(Self {
+            group,
+            state: RwLock::new(state),
+            looking: tokio::sync::Mutex::default(),
+            last: Mutex::new(None),
+            index: watch::Sender::new(0),
+            installed: AtomicU64::new(0),
+            bytes_since_snapshot: AtomicU64::new(0),
+            backlog: Mutex::new(0),
+            stuck: RwLock::new(None),
+            over: watch::Sender::new(false),
+            issued: tokio::sync::Notify::new(),
+            seen,
+        })
+    }
+
+    /// Takes the read lock on the state. Hold it only briefly.
+    pub(crate) fn read(&self) -> parking_lot::RwLockReadGuard<'_, State> {
+        self.state.read()
+    }
+
+    /// As [`Applied::read`], for async tasks. A hung machine does not block one thread per reader.
+    pub(crate) async fn look(&self) -> parking_lot::RwLockReadGuard<'_, State> {
+        if let Some(state) = self.state.try_read() {
+            return state;
+        }
+        // Only one task at a time blocks its thread, or readers could block all runtime threads.
+        let _alone = self.looking.lock().await;
+        loop {
+            if let Some(state) = self.state.try_read_for(BUSY_FOR) {
+                return state;
+            }
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+    }
+
+    /// Returns the machine's kind and status. The status is the cached one if the machine stays
+    /// busy.
+    pub(crate) fn status(&self) -> (&'static str, Status) {
+        let state = self.state.try_read_for(STATUS_WITHIN);
+        let mut seen = self.seen.lock();
+        if let Some(state) = state {
+            seen.1 = state.machine.status();
+        }
+        seen.clone()
+    }
+
+    /// Returns the last applied entry. Any later read of the state includes it.
+    pub(super) fn last(&self) -> Option<LogId> {
+        *self.last.lock()
+    }
+
+    /// Publishes that all entries up to `last` are applied.
+    fn reaches(&self, last: Option<LogId>) {
+        *self.last.lock() = last;
+        self.index.send_replace(last.map_or(0, |id| id.index));
+    }
+
+    /// Records that openraft is about to queue an apply command.
+    pub(super) fn is_told_to_apply(&self) {
+        *self.backlog.lock() += 1;
+    }
+
+    /// Returns the number of queued apply commands that have not started.
+    pub(super) fn backlog(&self) -> u64 {
+        *self.backlog.lock()
+    }
+
+    /// The index of the last entry applied.
+    pub(crate) fn index(&self) -> u64 {
+        *self.index.borrow()
+    }
+
+    /// Returns why this member has stopped applying entries, if it has.
+    pub(crate) fn stuck(&self) -> Option<String> {
+        self.stuck.read().clone()
+    }
+
+    /// Records that this member has stopped applying entries. It still replicates and votes.
+    fn stick(&self, why: String) {
+        tracing::error!(group = self.group, why, "this member applies nothing more");
+        *self.stuck.write() = Some(why);
+    }
+
+    /// Checks whether this member can use the snapshot that the chunk `bytes` belongs to. The first
+    /// chunk names the machine and its version.
+    pub(super) fn can_use(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
+        if let Some(why) = self.stuck() {
+            return Err(why);
+        }
+        if offset > 0 {
+            return Ok(());
+        }
+        let (kind, supported) = {
+            let seen = self.seen.lock();
+            (seen.0, seen.1.supported)
+        };
+        let unknown = hosted::unknown_snapshot(bytes, kind, supported);
+        unknown.map_or(Ok(()), |unknown| {
+            let why = format!("{unknown}: start a newer release here");
+            self.stick(why.clone());
+            Err(why)
+        })
+    }
+
+    /// Waits until the outbox may have new effects.
+    ///
+    /// # Cancel safety
+    /// Safe: a notification without a waiter completes the next call.
+    pub(crate) async fn issued(&self) {
+        self.issued.notified().await;
+    }
+
+    /// Waits until the entry that ends the group has been applied.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn over(&self) {
+        let mut changes = self.over.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        drop(changes.wait_for(|over| *over).await);
+    }
+
+    /// Waits until entry `index` has been applied.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn reached(&self, index: u64) {
+        let mut changes = self.index.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        drop(changes.wait_for(|applied| *applied >= index).await);
+    }
+}
+
+/// Implements openraft's state machine trait.
+pub(super) struct Machine {
+    applied: Arc<Applied>,
+    snapshots: Snapshots,
+}
+
+impl Machine {
+    pub(super) fn new(applied: Arc<Applied>, snapshots: Snapshots) -> Self {
+        Self { applied, snapshots }
+    }
+
+    /// Applies `batch` and replies to its proposers.
+    fn apply_batch(&self, batch: Vec<EntryResponder<Types>>) -> Result<(), CannotApply> {
+        let mut answers = Vec::with_capacity(batch.len());
+        let mut has_issued = false;
+        let mut bytes = 0;
+        let mut is_over = *self.applied.over.borrow();
+        let mut state = self.applied.state.write();
+        let mut result = Ok(());
+        for (entry, responder) in batch {
+            let id = entry.log_id;
+            let answer = match entry.payload {
+                EntryPayload::Blank => Bytes::new(),
+                EntryPayload::Membership(members) => {
+                    state.members = StoredMembership::new(Some(id), members);
+                    Bytes::new()
+                }
+                // The group has ended and no member keeps this command, so it gets no reply.
+                EntryPayload::Normal(_) if is_over => {
+                    state.last = Some(id);
+                    continue;
+                }
+                EntryPayload::Normal(Proposal(body)) => {
+                    bytes += body.len() as u64;
+                    let at =
+                        Position { group: self.applied.group, index: id.index, term: term_of(&id) };
+                    match state.machine.apply(at, &body) {
+                        Ok(applied) => {
+                            has_issued |= !applied.effects.is_empty();
+                            is_over |= applied.is_last;
+                            applied.answer
+                        }
+                        Err(error) => {
+                            result = Err(error);
+                            break;
+                        }
+                    }
+                }
+            };
+            state.last = Some(id);
+            if let Some(responder) = responder {
+                answers.push((responder, answer));
+            }
+        }
+        let last = state.last;
+        drop(state);
+        self.applied.bytes_since_snapshot.fetch_add(bytes, Ordering::Relaxed);
+        self.applied.reaches(last);
+        if has_issued {
+            self.applied.issued.notify_one();
+        }
+        // Reply after the state is published, so that a read after the reply sees the command.
+        for (responder, answer) in answers {
+            responder.send(answer);
+        }
+        if is_over {
+            self.applied.over.send_replace(true);
+        }
+        result
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = Bytes;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let state = self.applied.read();
+        Ok((state.last, state.members.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        {
+            // Saturates because, at startup, openraft applies entries without announcing them.
+            let mut backlog = self.applied.backlog.lock();
+            *backlog = backlog.saturating_sub(1);
+        }
+        let mut batch = Vec::new();
+        loop {
+            let next = entries.next().await.transpose()?;
+            let is_last = next.is_none();
+            batch.extend(next);
+            if !is_last && batch.len() < BATCH_MAX {
+                continue;
+            }
+            if let Err(error) = self.apply_batch(std::mem::take(&mut batch)) {
+                self.applied.stick(error.to_string());
+                // Block instead of returning an error, which would also stop replication and
+                // voting. The operator must restart the node with a newer release.
+                std::future::pending::<()>().await;
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        let state = self.applied.read();
+        // Reset even if the snapshot fails, so that it is not retried immediately.
+        self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
+        let meta = SnapshotMeta { last_log_id: state.last, last_membership: state.members.clone() };
+        let mut bytes = Vec::new();
+        let taken = match *self.applied.over.borrow() {
+            // A snapshot would hide the end of the group from a restarted member.
+            true => Err(io::Error::other("the group has ended")),
+            // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
+            false => state.machine.snapshot(&mut bytes).map(|()| Bytes::from(bytes)),
+        };
+        let group = self.applied.group;
+        Builder { group, meta, taken, snapshots: self.snapshots.clone() }
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
+        {
+            let mut state = self.applied.state.write();
+            state
+                .machine
+                .restore(&mut &snapshot[..])
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            state.last = meta.last_log_id;
+            state.members = meta.last_membership.clone();
+        }
+        self.applied.installed.fetch_add(1, Ordering::Relaxed);
+        self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
+        self.applied.reaches(meta.last_log_id);
+        self.applied.issued.notify_one();
+        self.snapshots.keep(Stored { meta: encode_meta(meta), bytes: snapshot }).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let Some(stored) = self.snapshots.newest().await? else { return Ok(None) };
+        let meta = decode_meta(&stored.meta)?;
+        Ok(Some(Snapshot { meta, snapshot: stored.bytes }))
+    }
+}
+
+pub(super) type Snapshot =
+    openraft::Snapshot<super::types::CommittedLeaderId, u64, super::types::Place, Bytes>;
+
+/// A snapshot that is being written.
+pub(super) struct Builder {
+    group: u64,
+    meta: SnapshotMeta,
+    taken: io::Result<Bytes>,
+    snapshots: Snapshots,
+}
+
+impl RaftSnapshotBuilder<Types> for Builder {
+    type SnapshotData = Bytes;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let taken = std::mem::replace(&mut self.taken, Ok(Bytes::new()));
+        let kept = async {
+            let snapshot = taken?;
+            let stored = Stored { meta: encode_meta(&self.meta), bytes: snapshot.clone() };
+            self.snapshots.keep(stored).await?;
+            io::Result::Ok(Snapshot { meta: self.meta.clone(), snapshot })
+        };
+        Ok(kept.await.unwrap_or_else(|error| {
+            // An error would stop the group on this node, although its log is intact. openraft
+            // ignores an empty snapshot and tries again after the usual number of entries.
+            let group = self.group;
+            tracing::error!(group, %error, "no snapshot could be taken: the log goes on growing");
+            Snapshot { meta: SnapshotMeta::default(), snapshot: Bytes::new() }
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use purlin_store::{Disk as _, FaultyDisk};
+
+    use super::{super::codec::log_id, *};
+    use crate::hosted::{Hosted, tests::Ledger};
+
+    #[tokio::test]
+    async fn a_snapshot_that_cannot_be_taken_is_none_and_leaves_no_half_on_the_disk() {
+        let disk = FaultyDisk::new(1);
+        disk.create_dir(Path::new("/s")).expect("there is room");
+        let snapshots = Snapshots::new(disk.mount(), Path::new("/s"), 1);
+        let last = Some(log_id(1, 5));
+        let build = async |taken| {
+            let meta = SnapshotMeta { last_log_id: last, ..SnapshotMeta::default() };
+            let mut builder = Builder { group: 1, meta, taken, snapshots: snapshots.clone() };
+            builder.build_snapshot().await.expect("an error would end the group").meta.last_log_id
+        };
+        let state = || Ok(Bytes::from_static(b"all of it"));
+        disk.limit(disk.bytes() + 10);
+        assert_eq!(build(state()).await, None);
+        assert_eq!(disk.bytes(), 0);
+        disk.limit(u64::MAX);
+        assert_eq!(build(Err(io::ErrorKind::InvalidData.into())).await, None);
+        assert_eq!(build(state()).await, last);
+    }
+
+    #[test]
+    fn a_snapshot_of_a_later_version_is_refused_at_its_first_piece_and_shows_why() {
+        let machine = Hosted::<Ledger>::new();
+        let mut snapshot = Vec::new();
+        machine.snapshot(&mut snapshot).expect("memory takes it");
+        let applied = Applied::new(1, Box::new(machine));
+        assert_eq!(applied.can_use(0, &snapshot), Ok(()));
+        // Simulates a release older than the snapshot.
+        applied.seen.lock().1.supported = 0;
+        assert_eq!(applied.can_use(0, &[]), Ok(()), "a question how far it got");
+        let why = applied.can_use(0, &snapshot).expect_err("it is of version 1");
+        assert_eq!(applied.stuck(), Some(why));
+    }
+}

@@ -1,0 +1,162 @@
+//! The type-erased hosted machine that the engine drives. It takes and returns bytes.
+
+use std::{
+    any::Any,
+    collections::BTreeSet,
+    io::{self, Read, Write},
+};
+
+use bytes::Bytes;
+use purlin_core::{NodeName, WallTime};
+
+use crate::{
+    machine::{Effect, EffectKey, LogTime, Process, Refused, Seen, Told},
+    snapshot::Cut,
+};
+
+/// The position of an entry in a group's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    /// The group's number.
+    pub group: u64,
+    /// The entry's index.
+    pub index: u64,
+    /// The term in which the entry was appended.
+    pub term: u64,
+}
+
+/// The result of applying an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applied {
+    /// An encoded [`Answer`](crate::hosted::Answer) for the proposer.
+    pub answer: Bytes,
+    /// The effects for the leader to run. Other members can ignore them, as they stay in the
+    /// outbox.
+    pub effects: Vec<Issued>,
+    /// Whether this entry ended the group.
+    pub is_last: bool,
+}
+
+/// An effect in the outbox.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Issued {
+    /// The effect's identity, which is the same in every attempt.
+    pub key: EffectKey,
+    /// The effect to run.
+    pub effect: Effect,
+}
+
+/// Why this member cannot apply an entry that others can. It must stop applying and report the
+/// error. Its log keeps growing, and a newer release resumes from that entry.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CannotApply {
+    /// The group was upgraded to a version that this release does not support.
+    #[error(
+        "the group runs version {version} of machine {kind:?}, and this release knows up to {known}: \
+         start a newer release here"
+    )]
+    TooOld {
+        /// The name of the machine.
+        kind: &'static str,
+        /// The group's new version.
+        version: u32,
+        /// The highest version that this release supports.
+        known: u32,
+    },
+    /// The entry has an unknown format, because a newer release wrote it.
+    #[error(
+        "entry {index} has format {format}, and this release reads 1: start a newer release here"
+    )]
+    Format {
+        /// The entry's index.
+        index: u64,
+        /// The entry's format byte.
+        format: u8,
+    },
+}
+
+/// The status of a hosted machine, apart from the user's state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    /// The group's own clock, as of the last entry.
+    pub time: LogTime,
+    /// The leader's wall clock as of the last entry. It never decreases.
+    pub wall: WallTime,
+    /// The version of the machine's behaviour that is in force.
+    pub version: u32,
+    /// The highest version that this release supports.
+    pub supported: u32,
+    /// When the leader must append a [`Request::Tick`](crate::hosted::Request::Tick), at the
+    /// latest.
+    pub due: Option<LogTime>,
+    /// When the next timer of the machine fires. [`say_after`](crate::hosted::say_after) says when
+    /// the leader appends a tick before that.
+    pub timer: Option<LogTime>,
+    /// Open sessions.
+    pub sessions: usize,
+    /// Effects that wait to be confirmed.
+    pub outbox: usize,
+    /// If the machine is halted, the index of the command that panicked and the panic message.
+    pub halted: Option<(u64, String)>,
+}
+
+/// A type-erased hosted machine.
+pub trait Erased: Send + Sync + 'static {
+    /// Returns the machine's [`Machine::NAME`](crate::Machine::NAME).
+    fn kind(&self) -> &'static str;
+
+    /// Applies one entry. Never panics because of the entry or the machine.
+    ///
+    /// # Errors
+    /// [`CannotApply`]; nothing was changed.
+    fn apply(&mut self, at: Position, entry: &[u8]) -> Result<Applied, CannotApply>;
+
+    /// Checks on the leader whether `request`, an encoded [`Request`](crate::hosted::Request), may
+    /// be appended to the log.
+    ///
+    /// # Errors
+    /// [`Refused`], also if the machine's check panics.
+    fn check(&self, request: &[u8]) -> Result<(), Refused>;
+
+    /// Writes a snapshot of the whole state, followed by a trailer.
+    ///
+    /// # Errors
+    /// Any error from writing to `to`.
+    fn snapshot(&self, to: &mut dyn Write) -> io::Result<()>;
+
+    /// Replaces the state with that of a snapshot.
+    ///
+    /// # Errors
+    /// [`Cut`]; nothing was changed.
+    fn restore(&mut self, from: &mut dyn Read) -> Result<(), Cut>;
+
+    /// See [`Machine::wants_upgrade`](crate::Machine::wants_upgrade).
+    fn wants_upgrade(&self) -> bool {
+        true
+    }
+
+    /// Returns the machine's status.
+    fn status(&self) -> Status;
+
+    /// Returns up to `most` unconfirmed effects after `after`, in order. A new leader runs all
+    /// unconfirmed effects from the start.
+    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued>;
+
+    /// Returns the monitored nodes with the last status reported for each. Empty while the machine
+    /// is halted, because it cannot receive reports.
+    fn monitors(&self) -> Vec<(NodeName, Option<Seen>)>;
+
+    /// Returns the monitored processes. Empty while the machine is halted.
+    fn processes(&self) -> BTreeSet<Process>;
+
+    /// Hashes the state for comparison between members. Different states collide with probability 1
+    /// in 2^64. Costs as much as a snapshot.
+    fn digest(&self) -> u64;
+
+    /// Answers a query from a non-member. See [`Machine::tell`](crate::Machine::tell).
+    fn tell(&self, question: &[u8]) -> Option<Told>;
+
+    /// Returns the user's machine for reading. Use `downcast_ref` to recover its type.
+    fn machine(&self) -> &dyn Any;
+}

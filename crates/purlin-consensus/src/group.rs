@@ -1,0 +1,646 @@
+//! The user's handle to a group. A command is done, not done or unknown, and a read carries its
+//! consistency guarantee in its type.
+//!
+//! Any node may use a group, member or not. Each attempt sends a command to the leader at most
+//! once. An attempt that was not done is retried until the deadline. An attempt with an unknown
+//! outcome is retried only if the command has a session sequence number, by which the machine
+//! deduplicates it.
+//!
+//! - this file: [`Group`] and its type-erased implementation
+//! - `commands`, `reads`: routing and retries; `peers`: leader discovery; `status`: status reports
+
+mod commands;
+mod peers;
+mod reads;
+mod status;
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fmt,
+    marker::PhantomData,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize},
+    },
+    time::Duration,
+};
+
+use parking_lot::{Mutex, RwLock};
+use purlin_cluster::{MembersRpc, Selector};
+use purlin_core::{Clock, NodeName, Outcome, watch};
+use purlin_ring::Bucket;
+use purlin_store::shared::Room;
+use tokio::{sync::Notify, time::Instant};
+use tracing::{Instrument as _, Span, field::Empty};
+
+use crate::{
+    engine::Engine,
+    error::{CommandError, ReadError},
+    hosted::{Answer, ClientSession, Hosted},
+    machine::Machine,
+};
+
+pub use crate::engine::Role;
+use commands::ATTEMPT_MAX;
+pub(crate) use commands::{Forwarded, PAUSE, PROPOSE, TURN};
+pub(crate) use peers::{ASK_WITHIN, ROOM, SUPPORTED};
+use reads::HELD_MAX;
+pub(crate) use reads::{Indexed, QUESTION, READ_INDEX, When};
+pub use status::{FollowerStatus, GroupStatus};
+
+/// Marker types for read guarantees. A function that takes a `Seen<_, Linearizable>` cannot be
+/// passed the result of a weaker read.
+pub mod guarantee {
+    /// The read sees every command acknowledged before it began. A majority confirms this, without
+    /// relying on clocks.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Linearizable {}
+
+    /// As [`Linearizable`], as long as no two members' monotonic clocks differ in rate by more than
+    /// a tenth. Answered by the leader alone.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Leased {}
+
+    /// The state is no older than the age that the reader specified.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Bounded {}
+
+    /// The member's local state, which may be arbitrarily stale.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Stale {}
+}
+
+use guarantee::{Bounded, Leased, Linearizable, Stale};
+
+/// The result of a read, with its guarantee in the type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Seen<T, G> {
+    /// The value that was read.
+    pub value: T,
+    /// The index of the last entry applied to the state that was read.
+    pub index: u64,
+    promise: PhantomData<G>,
+}
+
+impl<T, G> Seen<T, G> {
+    fn new((index, value): (u64, T)) -> Self {
+        Self { value, index, promise: PhantomData }
+    }
+
+    /// Returns the value without its guarantee.
+    pub fn into_inner(self) -> T {
+        self.value
+    }
+}
+
+impl<T, G> Deref for Seen<T, G> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+/// The result of an applied command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Done<R> {
+    /// The machine's reply.
+    pub reply: R,
+    /// The log index of the attempt that got the reply.
+    pub index: u64,
+}
+
+/// The type-erased implementation of a group handle.
+pub(crate) struct Shell {
+    pub(crate) name: String,
+    pub(crate) id: u64,
+    pub(crate) me: NodeName,
+    /// The nodes to contact while no leader is known.
+    pub(crate) voters: BTreeSet<NodeName>,
+    pub(crate) rpc: MembersRpc,
+    /// Whether this node's disk has free space.
+    pub(crate) room: Room,
+    /// The engine, if this node is a member. It is replaced when the group is reopened.
+    engine: RwLock<Option<Engine>>,
+    /// Whether this node knows that the group has permanently ended.
+    over: watch::Sender<bool>,
+    /// Whether this node has stopped all its groups.
+    pub(crate) shut_down: watch::Sender<bool>,
+    leader_changes: AtomicU64,
+    /// The times of the most recent leader changes.
+    lately: Mutex<VecDeque<Instant>>,
+    /// The last reported leader. Mainly used on nodes without an engine.
+    hint: Mutex<Option<NodeName>>,
+    /// Round-robin counter that selects the next node to ask for the leader.
+    turn: AtomicUsize,
+    session: tokio::sync::Mutex<()>,
+    slots: Mutex<Option<ClientSession>>,
+    /// Notified when a session slot becomes free.
+    freed: Notify,
+    /// The last read index and when it was requested, on the continuous clock.
+    bounded: Mutex<Option<(purlin_core::Instant, u64)>>,
+    /// When this node last checked that it is still a member.
+    looked: Mutex<Option<Instant>>,
+}
+
+impl Shell {
+    pub(crate) fn new(
+        name: String,
+        id: u64,
+        me: NodeName,
+        voters: BTreeSet<NodeName>,
+        rpc: MembersRpc,
+        room: Room,
+        engine: Option<Engine>,
+    ) -> Self {
+        Self {
+            name,
+            id,
+            me,
+            voters,
+            rpc,
+            room,
+            engine: RwLock::new(engine),
+            over: watch::Sender::new(false),
+            shut_down: watch::Sender::new(false),
+            leader_changes: AtomicU64::new(0),
+            lately: Mutex::default(),
+            hint: Mutex::new(None),
+            turn: AtomicUsize::new(0),
+            session: tokio::sync::Mutex::new(()),
+            slots: Mutex::new(None),
+            freed: Notify::new(),
+            bounded: Mutex::new(None),
+            looked: Mutex::new(None),
+        }
+    }
+
+    /// Returns the current engine, if this node is a member.
+    pub(crate) fn engine(&self) -> Option<Engine> {
+        self.engine.read().clone()
+    }
+
+    /// Sets the engine that runs the group on this node.
+    pub(crate) fn run_by(&self, engine: Engine) {
+        *self.engine.write() = Some(engine);
+    }
+
+    /// Makes this node a client only. Returns the engine, which the caller must stop.
+    pub(crate) fn leave(&self) -> Option<Engine> {
+        self.engine.write().take()
+    }
+
+    /// Marks the group as permanently ended.
+    pub(crate) fn end(&self) {
+        self.engine.write().take();
+        self.over.send_replace(true);
+    }
+
+    fn is_over(&self) -> bool {
+        *self.over.borrow()
+    }
+
+    /// Whether this node has left the cluster, so that no other member replies to it. Always false
+    /// for a sole voter, which accepts commands until it is stopped.
+    fn has_left(&self) -> bool {
+        self.rpc.cluster().has_left() && !self.is_only_voter()
+    }
+
+    fn is_only_voter(&self) -> bool {
+        let Some(engine) = self.engine() else { return false };
+        let voters = engine.standing().voters;
+        // A group that is not initialised yet has only its configured voters.
+        let voters = if voters.is_empty() { &self.voters } else { &voters };
+        voters.iter().eq([&self.me])
+    }
+
+    /// Waits until the group has permanently ended.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn over(&self) {
+        let mut changes = self.over.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        drop(changes.wait_for(|over| *over).await);
+    }
+
+    /// Waits until this member has applied entry `index`, even if the group is reopened meanwhile.
+    async fn reached(&self, index: u64) -> Result<(), ReadError> {
+        loop {
+            let engine = self.member()?;
+            tokio::select! {
+                biased;
+                () = engine.applied().reached(index) => return Ok(()),
+                () = engine.ended() => tokio::time::sleep(PAUSE.1).await,
+            }
+        }
+    }
+
+    /// As [`Shell::reached`], for as long as this node is a member.
+    async fn awaited(&self, index: u64) -> Result<(), ReadError> {
+        tokio::select! {
+            biased;
+            reached = self.reached(index) => reached,
+            not_member = self.left_out() => Err(not_member),
+        }
+    }
+
+    /// Opens the span of one command, which covers all its attempts.
+    fn command_span(&self, machine: &'static str) -> Span {
+        tracing::debug_span!(
+            target: "purlin::span",
+            "raft_command",
+            otel.kind = "client",
+            group = self.name,
+            machine,
+            index = Empty,
+            outcome = Empty,
+        )
+    }
+
+    fn no_leader(&self) -> CommandError {
+        CommandError::NoLeader { group: self.name.clone() }
+    }
+
+    fn no_quorum(&self) -> CommandError {
+        CommandError::NoQuorum { group: self.name.clone() }
+    }
+
+    fn left(&self) -> CommandError {
+        CommandError::Left { group: self.name.clone(), node: self.me.clone() }
+    }
+
+    fn stopped(&self, node: &NodeName) -> CommandError {
+        CommandError::Stopped { group: self.name.clone(), node: node.clone() }
+    }
+}
+
+/// A handle to a group that runs the machine `M`. Cheap to clone. The node owns the group.
+///
+/// # Guarantees
+/// An acknowledged command is on the disks of a majority, and every later linearizable read sees
+/// it. This holds while a minority is down, and across restarts. If a majority is down or
+/// unreachable, new commands are not done and in-flight commands are unknown. Linearizable and
+/// lease reads are then refused within an election timeout, while stale reads continue. A member
+/// whose messages are lost in a one-way partition is treated as fully partitioned. Clock jumps have
+/// no effect.
+pub struct Group<M> {
+    shell: Arc<Shell>,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M> Clone for Group<M> {
+    fn clone(&self) -> Self {
+        Self { shell: Arc::clone(&self.shell), machine: PhantomData }
+    }
+}
+
+impl<M> fmt::Debug for Group<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} on {}", self.shell.name, self.shell.me)
+    }
+}
+
+impl<M: Machine> Group<M> {
+    pub(crate) fn new(shell: Arc<Shell>) -> Self {
+        Self { shell, machine: PhantomData }
+    }
+
+    /// Returns the group's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.shell.name
+    }
+
+    /// Returns the group's number, which is derived from its name.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.shell.id
+    }
+
+    /// Returns the name of this node.
+    #[must_use]
+    pub fn node(&self) -> &NodeName {
+        &self.shell.me
+    }
+
+    /// The clock of this node.
+    #[must_use]
+    pub fn clock(&self) -> &Arc<dyn Clock> {
+        self.shell.rpc.clock()
+    }
+
+    /// Whether this node is a member: it has the state, and can read it.
+    #[must_use]
+    pub fn is_member(&self) -> bool {
+        self.shell.member().is_ok()
+    }
+
+    /// Returns the last known leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeName> {
+        match self.shell.engine() {
+            Some(engine) => engine.leader(),
+            None => self.shell.hint.lock().clone(),
+        }
+    }
+
+    /// Sends `command` to the leader, to be applied exactly once.
+    ///
+    /// # Units and limits
+    /// `within` counts from this call on the local monotonic clock. A request has at most
+    /// [`REQUEST_BYTES_MAX`](crate::hosted::REQUEST_BYTES_MAX) bytes. A node has at most
+    /// [`WINDOW`](crate::hosted::WINDOW) commands in flight, and further commands wait for a slot.
+    ///
+    /// # Errors
+    /// [`CommandError`]; [`CommandError::outcome`] says whether it may have been done.
+    ///
+    /// # Guarantees
+    /// Each call is applied at most once, even if it is resent after a leader change or a lost
+    /// connection, unless the group receives nothing from this node for five minutes in between. A
+    /// call made after another has returned is applied after it.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown.
+    ///
+    /// # Source
+    /// Ongaro 2014 §6.3.
+    pub async fn command(
+        &self,
+        command: &M::Command,
+        within: Duration,
+    ) -> Result<Done<M::Reply>, CommandError> {
+        let deadline = Instant::now() + within;
+        let build = |slot| Hosted::<M>::request(command, slot).encode();
+        let span = self.shell.command_span(M::NAME);
+        let submitted = self.shell.submit_once(build, deadline).instrument(span.clone()).await;
+        record_outcome(&span, submitted.and_then(done))
+    }
+
+    /// As [`Group::command`], at low priority. The leader admits it when no other command is
+    /// pending.
+    ///
+    /// # Units and limits
+    /// A leader that is never idle admits one every 100 ms, in arrival order. At most 1,024 may
+    /// wait.
+    ///
+    /// # Errors
+    /// As [`Group::command`]; [`CommandError::Full`] when too many wait.
+    ///
+    /// # Guarantees
+    /// As [`Group::command`], but later commands may be applied before it.
+    ///
+    /// # Cancel safety
+    /// As [`Group::command`].
+    pub async fn command_low(
+        &self,
+        command: &M::Command,
+        within: Duration,
+    ) -> Result<Done<M::Reply>, CommandError> {
+        let deadline = Instant::now() + within;
+        self.shell.turn(deadline).await?;
+        self.command(command, deadline.saturating_duration_since(Instant::now())).await
+    }
+
+    /// Sends `command` without a session sequence number, and does not retry if the outcome is
+    /// unknown. Use it for commands that are safe to apply twice or that the machine deduplicates.
+    ///
+    /// # Errors
+    /// As [`Group::command`].
+    ///
+    /// # Cancel safety
+    /// As [`Group::command`].
+    pub async fn command_unnumbered(
+        &self,
+        command: &M::Command,
+        within: Duration,
+    ) -> Result<Done<M::Reply>, CommandError> {
+        let deadline = Instant::now() + within;
+        let request = Hosted::<M>::request(command, None).encode();
+        let span = self.shell.command_span(M::NAME);
+        let submitted = self.shell.submit(&request, deadline, false).instrument(span.clone()).await;
+        record_outcome(&span, submitted.and_then(done))
+    }
+
+    /// Resumes the machine after a command halted it.
+    ///
+    /// # Errors
+    /// As [`Group::command`].
+    pub async fn resume(&self, within: Duration) -> Result<(), CommandError> {
+        self.shell.resume(Instant::now() + within).await
+    }
+
+    /// Reads a state that includes every command acknowledged before this call.
+    ///
+    /// The leader confirms its leadership with a majority and returns its applied index. This
+    /// member waits until it has applied that index, then reads locally. On the leader this costs
+    /// one round trip to the nearest majority, shared by concurrent reads, and no disk access.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn linearizable<R>(
+        &self,
+        within: Duration,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<Seen<R, Linearizable>, ReadError> {
+        let deadline = Instant::now() + within;
+        self.shell.caught_up(deadline).await?;
+        self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
+    }
+
+    /// Reads on the leader under its lease, without contacting other members.
+    ///
+    /// # Errors
+    /// [`ReadError::NotLeader`] on other members, and [`ReadError::NoQuorum`] without a lease.
+    /// Retry with [`Group::linearizable`]. A group that has been idle for a few seconds has no
+    /// lease. The failed read makes its leader acquire one.
+    ///
+    /// # Guarantees
+    /// As [`guarantee::Leased`]. A lease lasts nine tenths of the shortest time in which the others
+    /// could elect a new leader. It counts from the send time of the last request that a majority
+    /// acknowledged.
+    pub fn leased<R>(&self, read: impl FnOnce(&M) -> R) -> Result<Seen<R, Leased>, ReadError> {
+        let engine = self.shell.member()?;
+        engine
+            .read_leased(|machine| read(of(machine)))
+            .map(Seen::new)
+            .map_err(|error| self.shell.engine_error(error))
+    }
+
+    /// Reads the local state. Catches up with the leader first if it may be older than `age_max`.
+    ///
+    /// # Errors
+    /// [`ReadError`] if this member must catch up and cannot do so in time.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn bounded<R>(
+        &self,
+        age_max: Duration,
+        within: Duration,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<Seen<R, Bounded>, ReadError> {
+        let applied = self.shell.member()?.applied().index();
+        let now = self.clock().continuous();
+        let is_fresh = |(asked, _): &(purlin_core::Instant, u64)| now - *asked <= age_max;
+        let known = self.shell.bounded.lock().filter(is_fresh);
+        let has_it = known.is_some_and(|(_, index)| applied >= index);
+        let deadline = Instant::now() + within;
+        if !has_it {
+            self.shell.caught_up(deadline).await?;
+        }
+        self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
+    }
+
+    /// Reads the local state, which may be arbitrarily stale.
+    ///
+    /// # Errors
+    /// [`ReadError::NotMember`].
+    pub fn stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<Seen<R, Stale>, ReadError> {
+        let engine = self.shell.member()?;
+        Ok(Seen::new(engine.read_here(|machine| read(of(machine)))))
+    }
+
+    /// Waits, with no timeout, until this member has applied entry `index`. Pass a command's
+    /// [`Done::index`] to make sure that [`Group::stale`] sees the command.
+    ///
+    /// # Errors
+    /// [`ReadError::NotMember`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn applied(&self, index: u64) -> Result<(), ReadError> {
+        self.shell.awaited(index).await
+    }
+
+    /// Waits until this member has applied an entry after `seen`, and returns its applied index.
+    ///
+    /// # Errors
+    /// [`ReadError::NotMember`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn applied_after(&self, seen: u64) -> Result<u64, ReadError> {
+        self.shell.awaited(seen.saturating_add(1)).await?;
+        Ok(self.shell.member()?.applied().index())
+    }
+
+    /// Runs an encoded query ([`Machine::tell`]) on the leader. Use it on non-members, which have
+    /// no local state for [`Group::linearizable`].
+    ///
+    /// # Errors
+    /// [`ReadError`]. [`ReadError::NotMember`] also means that the machine does not support the
+    /// query.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn ask(
+        &self,
+        question: &[u8],
+        within: Duration,
+    ) -> Result<Seen<Vec<u8>, Linearizable>, ReadError> {
+        let deadline = Instant::now() + within;
+        self.shell.question(When::Now, question, deadline).await.map(Seen::new)
+    }
+
+    /// Long-polls an encoded query on a member that has applied entry `behind`, locally if this
+    /// node is a member. Returns as soon as the machine reports something new. Also returns
+    /// periodically without a change, so that the caller can advance its position. Retries until a
+    /// member replies.
+    ///
+    /// # Errors
+    /// [`ReadError::NotMember`] if the machine does not support the query, or [`ReadError::Left`]
+    /// if this node has left the cluster.
+    ///
+    /// # Guarantees
+    /// If `behind` is the [`Seen::index`] of the previous answer, answers never go back in time.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn news(
+        &self,
+        question: &[u8],
+        behind: u64,
+    ) -> Result<Seen<Vec<u8>, Stale>, ReadError> {
+        loop {
+            let deadline = Instant::now() + HELD_MAX + ATTEMPT_MAX;
+            match self.shell.question(When::News(behind), question, deadline).await {
+                Ok(answer) => return Ok(Seen::new(answer)),
+                Err(error @ (ReadError::NotMember { .. } | ReadError::Left { .. })) => {
+                    return Err(error);
+                }
+                // Keep retrying until the partition heals.
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Returns the reachable nodes that match `among`, use this group and have free disk space.
+    pub async fn able(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
+        self.shell.able(among).await
+    }
+
+    /// Waits until [`Raft::stop`](crate::Raft::stop) has stopped the group on this node, and returns
+    /// the error for reads that are still waiting.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn stopped(&self) -> ReadError {
+        let mut changes = self.shell.shut_down.subscribe();
+        // Cannot fail, because `self` owns the sender.
+        drop(changes.wait_for(|is_shut_down| *is_shut_down).await);
+        ReadError::Stopped { group: self.shell.name.clone(), node: self.shell.me.clone() }
+    }
+
+    /// Returns the group's status on this member, or `None` if this node is not a member.
+    #[must_use]
+    pub fn status(&self) -> Option<GroupStatus> {
+        self.shell.status()
+    }
+}
+
+fn of<M: Machine>(machine: &dyn crate::Erased) -> &M {
+    // The group was made with this type: `Raft::group` compares the kinds.
+    machine.machine().downcast_ref().expect("a group has one type of machine")
+}
+
+fn record_outcome<R>(
+    span: &Span,
+    result: Result<Done<R>, CommandError>,
+) -> Result<Done<R>, CommandError> {
+    if !span.is_disabled() {
+        match result.as_ref().map_err(CommandError::outcome) {
+            Ok(committed) => span.record("index", committed.index).record("outcome", "done"),
+            Err(Outcome::NotDone) => span.record("outcome", "not_done"),
+            Err(Outcome::Unknown) => span.record("outcome", "unknown"),
+        };
+    }
+    result
+}
+
+fn done<R: crate::machine::Stored>(
+    (index, answer): (u64, Answer),
+) -> Result<Done<R>, CommandError> {
+    match answer {
+        Answer::Done { reply } => match crate::hosted::decode_whole(&reply) {
+            Ok(reply) => Ok(Done { reply, index }),
+            Err(why) => Err(CommandError::ReplyLost(why)),
+        },
+        Answer::Forgotten | Answer::Acknowledged => {
+            Err(CommandError::ReplyLost("it is no longer kept".to_owned()))
+        }
+        Answer::Halted { index, why } => Err(CommandError::Halted { index, why }),
+        Answer::Poisoned { index, why } => Err(CommandError::Poisoned { index, why }),
+        Answer::Undecodable { why } => Err(CommandError::Undecodable(why)),
+        Answer::TooNew { since, version } => Err(CommandError::TooNew { since, version }),
+        Answer::SessionsFull { limit } => Err(CommandError::SessionsFull(limit)),
+        Answer::NoSession => Err(CommandError::Unknown),
+        other @ (Answer::Noted | Answer::Opened { .. } | Answer::OutsideWindow { .. }) => {
+            Err(CommandError::ReplyLost(format!("{other:?} to a command")))
+        }
+    }
+}

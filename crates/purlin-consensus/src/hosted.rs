@@ -1,0 +1,621 @@
+//! The wrapper that every group puts around the user's state machine.
+//!
+//! A bare state machine has five problems: a retry is applied twice, a timer is lost with its
+//! leader, so is a message, two releases apply a command differently, and a command panics on every
+//! member at every start. [`Hosted`] solves them in the replicated state, which survives snapshots
+//! and leader changes. It is pure: it takes entries and returns replies and effects.
+//!
+//! - `envelope`: [`Stamp`], [`Request`] and [`Answer`], the formats of entries and replies
+//! - `clock`: [`LogClock`], the group's clock, which never runs ahead of real time
+//! - `sessions`: a retry is applied once; [`ClientSession`] is the caller's side
+//! - `timers`, `outbox`: the machine's pending timers and effects
+//!
+//! The leader timestamps each request. Applying an entry first advances the group's clock, which
+//! expires sessions and fires timers, and then runs the request.
+
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write},
+    panic::{AssertUnwindSafe, catch_unwind},
+};
+
+use minicbor::{Decode, Encode};
+use purlin_core::{Fnv1a, NodeName, WallTime};
+
+use crate::{
+    erased::{Applied, CannotApply, Erased, Issued, Position, Status},
+    machine::{
+        Asked, EffectKey, Effects, Ended, LogTime, Machine, Meta, Process, Refused, Room, Seen,
+        Told,
+    },
+    snapshot::{Cut, SnapshotReader, SnapshotWriter},
+};
+
+mod clock;
+mod envelope;
+pub(crate) mod names;
+mod outbox;
+mod sessions;
+#[cfg(test)]
+pub(crate) mod tests;
+mod timers;
+
+pub use clock::{LogClock, say_after};
+pub use envelope::{Answer, REQUEST_BYTES_MAX, Request, Slot, Stamp};
+#[doc(hidden)]
+pub use envelope::{decode_whole, encoded};
+pub use outbox::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX};
+pub use sessions::{ANSWER_BYTES_MAX, ClientSession, SESSIONS_MAX, TTL, WINDOW};
+pub use timers::TIMERS_MAX;
+
+use outbox::{Outbox, Waiting};
+use sessions::{Session, Sessions};
+use timers::Timers;
+
+/// Maximum number of nodes and processes that a machine may monitor.
+pub const MONITORS_MAX: usize = 1_000;
+/// Maximum number of timers that one entry fires. The next entry, due immediately, fires more.
+pub const TIMERS_FIRED_MAX: usize = 1_000;
+
+/// Maximum stored size of a panic message or exit reason, in bytes.
+const WHY_BYTES_MAX: usize = 1_024;
+/// The version of the snapshot format.
+const SNAPSHOT_FORMAT: u32 = 1;
+
+/// A user's machine together with its sessions, timers, monitors, outbox and version.
+#[derive(Debug)]
+pub struct Hosted<M> {
+    machine: M,
+    own: Own,
+}
+
+/// The wrapper's own replicated state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Own {
+    time: LogTime,
+    wall: WallTime,
+    version: u32,
+    halted: Option<(u64, String)>,
+    sessions: Sessions,
+    timers: Timers,
+    monitors: BTreeMap<NodeName, Option<Seen>>,
+    processes: BTreeSet<Process>,
+    outbox: Outbox,
+}
+
+/// The first record of a snapshot.
+#[derive(Debug, Encode, Decode)]
+struct Head {
+    #[n(0)]
+    format: u32,
+    #[n(1)]
+    kind: String,
+    #[n(2)]
+    version: u32,
+    #[n(3)]
+    time: LogTime,
+    #[n(4)]
+    wall_ms: u64,
+    #[n(5)]
+    halted: Option<(u64, String)>,
+    /// The monitored processes. `None` in snapshots that predate process monitors.
+    #[n(6)]
+    processes: Option<BTreeSet<Process>>,
+}
+
+#[derive(Debug, Encode, Decode)]
+struct Monitored {
+    #[cbor(n(0), with = "crate::hosted::names")]
+    node: NodeName,
+    #[n(1)]
+    told: Option<Seen>,
+}
+
+impl<M: Machine> Default for Hosted<M> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// The entry being applied: its position and the effects it has issued so far.
+struct Step {
+    at: Position,
+    effects: Vec<Issued>,
+    next: u32,
+}
+
+impl Step {
+    fn key(&mut self) -> EffectKey {
+        let key = EffectKey { index: self.at.index, n: self.next };
+        self.next += 1;
+        key
+    }
+}
+
+impl<M: Machine> Hosted<M> {
+    /// A machine before its first command. Its version is 1 until every member is known to support
+    /// a higher one.
+    #[must_use]
+    pub fn new() -> Self {
+        let own = Own {
+            time: LogTime::ZERO,
+            wall: WallTime::default(),
+            version: 1,
+            halted: None,
+            sessions: Sessions::default(),
+            timers: Timers::default(),
+            monitors: BTreeMap::new(),
+            processes: BTreeSet::new(),
+            outbox: Outbox::default(),
+        };
+        Self { machine: M::default(), own }
+    }
+
+    /// Returns the user's machine for reading.
+    #[must_use]
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    pub(crate) fn into_machine(self) -> M {
+        self.machine
+    }
+
+    /// Wraps `command` in a request.
+    ///
+    /// # Panics
+    /// If the command's `Encode` fails, which derived ones do not.
+    #[must_use]
+    pub fn request(command: &M::Command, slot: Option<Slot>) -> Request {
+        let since = M::since(command);
+        let body = encoded(command);
+        Request::Command { slot, since, body }
+    }
+
+    fn meta(&self, at: Position) -> Meta {
+        Meta {
+            group: at.group,
+            index: at.index,
+            term: at.term,
+            time: self.own.time,
+            wall: self.own.wall,
+            version: self.own.version,
+        }
+    }
+
+    /// Calls into the user's machine. A panic halts the machine, identically on every member.
+    fn run<T>(
+        &mut self,
+        step: &mut Step,
+        what: impl FnOnce(&mut M, &Meta, &mut Effects) -> T,
+    ) -> Result<T, Answer> {
+        let meta = self.meta(step.at);
+        let mut effects = Effects { asked: Vec::new(), room: self.own.room() };
+        let machine = &mut self.machine;
+        let ran = catch_unwind(AssertUnwindSafe(|| what(machine, &meta, &mut effects)));
+        match ran {
+            Ok(result) => {
+                self.own.take(effects.asked, step);
+                Ok(result)
+            }
+            Err(panic) => {
+                let why = said(panic.as_ref());
+                self.own.halted = Some((step.at.index, why.clone()));
+                Err(Answer::Poisoned { index: step.at.index, why })
+            }
+        }
+    }
+
+    fn fire_timers(&mut self, step: &mut Step) {
+        for _ in 0..TIMERS_FIRED_MAX {
+            if self.own.halted.is_some() {
+                return;
+            }
+            let Some(name) = self.own.timers.take_due(self.own.time) else {
+                return;
+            };
+            // A panic is recorded in `halted`. A timer has no caller to reply to.
+            self.run(step, |machine, meta, effects| machine.timeout(meta, &name, effects))
+                .unwrap_or_default();
+        }
+    }
+
+    fn answer(&mut self, step: &mut Step, request: Result<Request, Refused>) -> Answer {
+        let request = match request {
+            Ok(request) => request,
+            Err(refused) => return Answer::Undecodable { why: refused.to_string() },
+        };
+        match request {
+            Request::Command { slot: None, since, body } => self.command(step, since, &body),
+            Request::Command { slot: Some(slot), since, body } => {
+                self.command_once(step, &slot, since, &body)
+            }
+            Request::Open { ttl_ms } => {
+                self.own.sessions.open(step.at.index, self.own.time, ttl_ms)
+            }
+            Request::Keep { session } => {
+                let kept = self.own.sessions.keep(session, self.own.time);
+                if kept { Answer::Noted } else { Answer::NoSession }
+            }
+            Request::Close { session } => {
+                self.own.sessions.close(session);
+                Answer::Noted
+            }
+            Request::Tick | Request::End => Answer::Noted,
+            Request::NodeSeen { node, seen } => self.node_seen(step, &node, seen),
+            Request::Upgrade { to } => self.upgrade(step, to),
+            Request::Ran { through } => {
+                self.own.outbox.ran(through);
+                Answer::Noted
+            }
+            Request::Appended { key } => self.appended(step, key),
+            Request::Resume => self.resume(step),
+            Request::ProcessEnded { process, how } => self.process_ended(step, &process, &how),
+        }
+    }
+
+    fn command(&mut self, step: &mut Step, since: u32, body: &[u8]) -> Answer {
+        if let Some(halted) = self.own.halted_answer() {
+            return halted;
+        }
+        // Check before decoding, because only some members might be able to decode the command.
+        if since > self.own.version {
+            return Answer::TooNew { since, version: self.own.version };
+        }
+        let command: M::Command = match decode_whole(body) {
+            Ok(command) => command,
+            Err(why) => return Answer::Undecodable { why },
+        };
+        let applied = self.run(step, |machine, meta, effects| {
+            let reply = machine.apply(meta, command, effects);
+            encoded(&reply)
+        });
+        applied.map_or_else(|poisoned| poisoned, |reply| Answer::Done { reply })
+    }
+
+    fn command_once(&mut self, step: &mut Step, slot: &Slot, since: u32, body: &[u8]) -> Answer {
+        if let Some(known) = self.own.sessions.known(slot, self.own.time) {
+            return known;
+        }
+        let answer = self.command(step, since, body);
+        // A command that was not applied is not recorded, so that a retry can still apply it.
+        if matches!(answer, Answer::Done { .. } | Answer::Poisoned { .. }) {
+            self.own.sessions.remember(slot, &answer);
+        }
+        answer
+    }
+
+    fn appended(&mut self, step: &mut Step, key: EffectKey) -> Answer {
+        if let Some(halted) = self.own.halted_answer() {
+            return halted;
+        }
+        match self.own.outbox.take_command(&key) {
+            Some(command) => self.command(step, 0, &command),
+            None => Answer::Noted,
+        }
+    }
+
+    fn node_seen(&mut self, step: &mut Step, node: &NodeName, seen: Seen) -> Answer {
+        if let Some(halted) = self.own.halted_answer() {
+            return halted;
+        }
+        match self.own.monitors.get_mut(node) {
+            Some(told) if *told != Some(seen) => *told = Some(seen),
+            _ => return Answer::Noted,
+        }
+        let told = |machine: &mut M, meta: &Meta, effects: &mut Effects| {
+            machine.node_changed(meta, node, seen, effects);
+        };
+        self.run(step, told).map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+    }
+
+    fn process_ended(&mut self, step: &mut Step, process: &Process, how: &Ended) -> Answer {
+        if let Some(halted) = self.own.halted_answer() {
+            return halted;
+        }
+        if !self.own.processes.remove(process) {
+            return Answer::Noted;
+        }
+        self.run(step, |machine, meta, effects| machine.process_ended(meta, process, how, effects))
+            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+    }
+
+    fn upgrade(&mut self, step: &mut Step, to: u32) -> Answer {
+        if let Some(halted) = self.own.halted_answer() {
+            return halted;
+        }
+        let from = self.own.version;
+        if to <= from {
+            return Answer::Noted;
+        }
+        self.own.version = to;
+        self.run(step, |machine, meta, effects| machine.upgraded(meta, from, to, effects))
+            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+    }
+
+    fn resume(&mut self, step: &mut Step) -> Answer {
+        if self.own.halted.take().is_none() {
+            return Answer::Noted;
+        }
+        // Node changes were not reported while the machine was halted, so report them all again.
+        self.own.monitors.values_mut().for_each(|told| *told = None);
+        self.run(step, |machine, meta, effects| machine.resumed(meta, effects))
+            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+    }
+
+    fn write(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        let own = &self.own;
+        into.record(&Head {
+            format: SNAPSHOT_FORMAT,
+            kind: M::NAME.to_owned(),
+            version: own.version,
+            time: own.time,
+            wall_ms: own.wall.as_millis(),
+            halted: own.halted.clone(),
+            processes: Some(own.processes.clone()),
+        })?;
+        into.many(own.sessions.iter())?;
+        into.many(own.timers.iter())?;
+        let monitors = own.monitors.iter();
+        into.many(monitors.map(|(node, told)| Monitored { node: node.clone(), told: *told }))?;
+        into.many(own.outbox.iter())?;
+        self.machine.snapshot(into)
+    }
+
+    fn read(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+        let head = head(from, M::NAME, M::VERSION)?;
+        let mut sessions = Sessions::default();
+        from.many(|(id, session): (u64, Session)| sessions.insert(id, session))?;
+        let mut timers = Timers::default();
+        from.many(|(name, at): (String, LogTime)| timers.set(name, at))?;
+        let mut monitors = BTreeMap::new();
+        from.many(|Monitored { node, told }| {
+            monitors.insert(node, told);
+        })?;
+        let mut outbox = Outbox::default();
+        from.many(|(key, waiting): (EffectKey, Waiting)| {
+            outbox.put(key, waiting);
+        })?;
+        let own = Own {
+            time: head.time,
+            wall: WallTime::from_millis(head.wall_ms),
+            version: head.version,
+            halted: head.halted,
+            sessions,
+            timers,
+            monitors,
+            processes: head.processes.unwrap_or_default(),
+            outbox,
+        };
+        Ok(Self { machine: M::restore(from)?, own })
+    }
+}
+
+/// Reads a snapshot's header and checks its format, machine name and version.
+fn head(from: &mut SnapshotReader<'_>, name: &str, supported: u32) -> Result<Head, Cut> {
+    let head: Head = from.record()?;
+    if head.format != SNAPSHOT_FORMAT || head.kind != name || head.version > supported {
+        let Head { format, kind, version, .. } = head;
+        let found = format!("machine {kind:?}, version {version}, in format {format}");
+        let expected =
+            format!("machine {name:?} up to version {supported} in format {SNAPSHOT_FORMAT}");
+        return Err(Cut::Kind { found, expected });
+    }
+    Ok(head)
+}
+
+/// Returns an error if the first bytes of a snapshot show that this machine cannot restore it.
+pub(crate) fn unknown_snapshot(begin: &[u8], name: &str, supported: u32) -> Option<Cut> {
+    match head(&mut SnapshotReader::new(&mut &*begin), name, supported) {
+        Err(unknown @ Cut::Kind { .. }) => Some(unknown),
+        Ok(_) | Err(Cut::Short { .. } | Cut::Unexpected { .. }) => None,
+    }
+}
+
+impl Own {
+    fn room(&self) -> Room {
+        Room {
+            outbox_count: self.outbox.len(),
+            outbox_bytes: self.outbox.bytes(),
+            outbox_count_max: OUTBOX_COUNT_MAX,
+            outbox_bytes_max: OUTBOX_BYTES_MAX,
+            timers: TIMERS_MAX.saturating_sub(self.timers.len()),
+            timers_max: TIMERS_MAX,
+            monitors: MONITORS_MAX.saturating_sub(self.monitors.len() + self.processes.len()),
+            monitors_max: MONITORS_MAX,
+        }
+    }
+
+    fn take(&mut self, asked: Vec<Asked>, step: &mut Step) {
+        for one in asked {
+            match one {
+                Asked::Send(to, body) => {
+                    let key = step.key();
+                    step.effects.push(self.outbox.put(key, Waiting::send(to, body)));
+                }
+                Asked::Append(command) => {
+                    let key = step.key();
+                    step.effects.push(self.outbox.put(key, Waiting::Append { command }));
+                }
+                Asked::Timer(name, after) => self.timers.set(name, self.time.after(after)),
+                Asked::Cancel(name) => self.timers.cancel(&name),
+                Asked::Monitor(node) => {
+                    self.monitors.entry(node).or_default();
+                }
+                Asked::Demonitor(node) => {
+                    self.monitors.remove(&node);
+                }
+                Asked::MonitorProcess(process) => {
+                    self.processes.insert(process);
+                }
+                Asked::DemonitorProcess(process) => {
+                    self.processes.remove(&process);
+                }
+            }
+        }
+    }
+
+    fn halted_answer(&self) -> Option<Answer> {
+        let (index, why) = self.halted.clone()?;
+        Some(Answer::Halted { index, why })
+    }
+
+    fn timer(&self) -> Option<LogTime> {
+        if self.halted.is_some() { None } else { self.timers.next() }
+    }
+
+    /// Returns when the next timer fires or session expires.
+    fn due(&self) -> Option<LogTime> {
+        [self.timer(), self.sessions.next_end()].into_iter().flatten().min()
+    }
+}
+
+impl<M: Machine> Erased for Hosted<M> {
+    fn kind(&self) -> &'static str {
+        M::NAME
+    }
+
+    fn apply(&mut self, at: Position, entry: &[u8]) -> Result<Applied, CannotApply> {
+        let (stamp, request) = Stamp::split(entry)
+            .map_err(|unknown| CannotApply::Format { index: at.index, format: unknown.0 })?;
+        let request = Request::decode(request);
+        if let Ok(Request::Upgrade { to }) = request
+            && to > M::VERSION
+        {
+            return Err(CannotApply::TooOld { kind: M::NAME, version: to, known: M::VERSION });
+        }
+        if stamp.term == at.term {
+            self.own.time = self.own.time.max(stamp.time);
+            self.own.wall = self.own.wall.max(stamp.wall);
+        }
+        self.own.sessions.expire(self.own.time);
+        let mut step = Step { at, effects: Vec::new(), next: 0 };
+        self.fire_timers(&mut step);
+        let is_last = matches!(request, Ok(Request::End));
+        let answer = self.answer(&mut step, request).encode();
+        Ok(Applied { answer, effects: step.effects, is_last })
+    }
+
+    fn check(&self, request: &[u8]) -> Result<(), Refused> {
+        if request.len() > REQUEST_BYTES_MAX {
+            return Err(Refused::AboveLimit {
+                field: "bytes of a command".to_owned(),
+                value: request.len() as u64,
+                limit: REQUEST_BYTES_MAX as u64,
+            });
+        }
+        let Request::Command { since, body, .. } = Request::decode(request)? else {
+            return Ok(());
+        };
+        if since > self.own.version {
+            return Ok(());
+        }
+        let looked = catch_unwind(AssertUnwindSafe(|| {
+            let malformed = |value: String, why: String| Refused::Malformed {
+                field: "command".to_owned(),
+                value,
+                why,
+            };
+            let command: M::Command = decode_whole(&body)
+                .map_err(|why| malformed(format!("of {} bytes", body.len()), why))?;
+            self.machine.check(&command)
+        }));
+        looked.unwrap_or_else(|panic| {
+            Err(Refused::Malformed {
+                field: "command".to_owned(),
+                value: format!("of {} bytes", body.len()),
+                why: format!("makes the machine's check panic: {}", said(panic.as_ref())),
+            })
+        })
+    }
+
+    fn snapshot(&self, to: &mut dyn Write) -> io::Result<()> {
+        let mut into = SnapshotWriter::new(to);
+        self.write(&mut into)?;
+        into.finish()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> Result<(), Cut> {
+        let mut from = SnapshotReader::new(from);
+        let restored = Self::read(&mut from)?;
+        from.finish()?;
+        *self = restored;
+        Ok(())
+    }
+
+    fn wants_upgrade(&self) -> bool {
+        self.machine.wants_upgrade()
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            time: self.own.time,
+            wall: self.own.wall,
+            version: self.own.version,
+            supported: M::VERSION,
+            due: self.own.due(),
+            timer: self.own.timer(),
+            sessions: self.own.sessions.len(),
+            outbox: self.own.outbox.len(),
+            halted: self.own.halted.clone(),
+        }
+    }
+
+    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued> {
+        self.own.outbox.after(after, most)
+    }
+
+    fn monitors(&self) -> Vec<(NodeName, Option<Seen>)> {
+        let monitors = self.own.monitors.iter().filter(|_| self.own.halted.is_none());
+        monitors.map(|(node, told)| (node.clone(), *told)).collect()
+    }
+
+    fn processes(&self) -> BTreeSet<Process> {
+        if self.own.halted.is_some() { BTreeSet::new() } else { self.own.processes.clone() }
+    }
+
+    fn digest(&self) -> u64 {
+        let mut digest = DigestWriter(Fnv1a::new());
+        self.snapshot(&mut digest).expect("a digest takes every byte, and records have a bound");
+        digest.0.finish()
+    }
+
+    fn tell(&self, question: &[u8]) -> Option<Told> {
+        self.machine.tell(question)
+    }
+
+    fn machine(&self) -> &dyn Any {
+        &self.machine
+    }
+}
+
+/// Returns a panic's message, truncated to `WHY_BYTES_MAX`.
+fn said(panic: &(dyn Any + Send)) -> String {
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("a panic without words");
+    cut(text).to_owned()
+}
+
+/// Truncates `text` to `WHY_BYTES_MAX` at a character boundary.
+pub(crate) fn cut(text: &str) -> &str {
+    let end = (0..=text.len().min(WHY_BYTES_MAX)).rev().find(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
+}
+
+/// 64-bit FNV-1a. Detects accidental divergence, but is not collision resistant.
+struct DigestWriter(Fnv1a);
+
+impl Write for DigestWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,540 @@
+//! The deterministic state machine that a user implements.
+//!
+//! Every member applies the same commands in the same order and must reach the same state. Reading
+//! a clock, a random number or a file breaks this: members diverge unnoticed, and the next leader
+//! serves different data. [`Machine::apply`] therefore receives the time in [`Meta`] and requests
+//! side effects through [`Effects`]. Use [`replay`](crate::replay::replay) in a test to find
+//! remaining nondeterminism.
+//!
+//! # Source
+//! Schneider 1990. Effects, timers and monitors are modelled on RabbitMQ's Ra, where they are lost
+//! on a leader change. Here they are replicated state.
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use minicbor::{Decode, Encode};
+use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
+use purlin_process::{ExitReason, Pid, ProcessId};
+pub use purlin_services::{LogTime, error::Refused};
+
+use crate::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+
+/// Maximum size of a timer's name, in bytes.
+pub const TIMER_NAME_BYTES_MAX: usize = 256;
+/// Maximum size of a machine's message, in bytes. A node's own message limit may be configured
+/// lower, or higher for other senders.
+pub const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+
+/// A type that can be stored on disk. Its fields are numbered, so a later release can add more.
+///
+/// Implemented by everything that has `minicbor`'s `Encode` and `Decode`; usually derived.
+pub trait Stored: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static {}
+
+impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
+
+/// A deterministic state machine that a group replicates.
+///
+/// Use it only for state that needs consensus. Each command costs a round trip to a majority and a
+/// disk flush on each of those members.
+///
+/// # Determinism
+/// Given the same state, [`Meta`] and command, `apply` must leave the same state and give the same
+/// reply and effects, on every member, architecture and release of the same [`Meta::version`]. No
+/// clock, no randomness, no file, no iteration over a hash map.
+///
+/// # Panic handling
+/// If `apply` panics, every member records the command's index and halts the machine. That command
+/// and all later ones get an error. No command is applied until an operator resumes the machine,
+/// which calls [`Machine::resumed`]. No member crashes, then or at a restart.
+///
+/// # Restart
+/// The state is rebuilt from the last snapshot and the later commands in the log, so every
+/// acknowledged command survives.
+///
+/// # Example
+/// ```
+/// # mod purlin { pub use {purlin_consensus as agreement}; }
+/// use purlin::agreement::machine::{Effects, Machine, Meta};
+/// // The derives need the name `minicbor` in scope, but no dependency on that crate.
+/// use purlin::agreement::minicbor::{self, Decode, Encode};
+/// use purlin::agreement::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+///
+/// #[derive(Encode, Decode)]
+/// struct Add {
+///     #[n(0)]
+///     by: u64,
+/// }
+///
+/// #[derive(Default)]
+/// struct Counter(u64);
+///
+/// impl Machine for Counter {
+///     const NAME: &'static str = "counter";
+///     const VERSION: u32 = 1;
+///     type Command = Add;
+///     type Reply = u64;
+///
+///     fn apply(&mut self, _: &Meta, Add { by }: Add, _: &mut Effects) -> u64 {
+///         self.0 = self.0.saturating_add(by);
+///         self.0
+///     }
+///
+///     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> std::io::Result<()> {
+///         into.record(&self.0)
+///     }
+///
+///     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+///         Ok(Self(from.record()?))
+///     }
+/// }
+/// ```
+pub trait Machine: Default + Send + Sync + 'static {
+    /// The name of this kind of machine. Stored in snapshots, so that no other kind restores them.
+    const NAME: &'static str;
+
+    /// The highest behaviour version that this release supports, at least 1. Increment it whenever
+    /// a command's behaviour changes.
+    ///
+    /// A group keeps its old version until every member supports the new one. See
+    /// [`Meta::version`].
+    const VERSION: u32;
+
+    /// The command type. It is stored in the log, so extend it with new numbered fields and
+    /// variants.
+    type Command: Stored;
+
+    /// The reply type. Replies are cached for a while, so that a retry gets the same reply.
+    type Reply: Stored;
+
+    /// Applies one command.
+    fn apply(&mut self, meta: &Meta, command: Self::Command, effects: &mut Effects) -> Self::Reply;
+
+    /// Validates `command` on the leader before it is appended to the log.
+    ///
+    /// Use it to reject oversized or invalid arguments without the cost of a write. The state may
+    /// change before the command is applied, so `apply` must not rely on this check.
+    ///
+    /// # Errors
+    /// [`Refused`], naming field, value and bound.
+    fn check(&self, command: &Self::Command) -> Result<(), Refused> {
+        let _ = command;
+        Ok(())
+    }
+
+    /// Returns the version that introduced `command`. While the group runs an older version, every
+    /// member refuses the command, including members that support it.
+    #[must_use]
+    fn since(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
+    /// Returns whether the leader should raise the group's version once all members support it.
+    ///
+    /// Older releases cannot run an upgraded group. Return `false` until the state shows that the
+    /// new version is needed, to keep a rollback possible until then.
+    fn wants_upgrade(&self) -> bool {
+        true
+    }
+
+    /// Called when a timer set with [`Effects::timer`] is due.
+    fn timeout(&mut self, meta: &Meta, timer: &str, effects: &mut Effects) {
+        let _ = (meta, timer, effects);
+    }
+
+    /// Called when the leader sees a status change of a node monitored with [`Effects::monitor`].
+    ///
+    /// The status is only the leader's view, so `up` may follow `down`. All members receive the
+    /// same report at the same log index.
+    fn node_changed(&mut self, meta: &Meta, node: &NodeName, seen: Seen, effects: &mut Effects) {
+        let _ = (meta, node, seen, effects);
+    }
+
+    /// Called when a process monitored with [`Effects::monitor_process`] ends. The monitor is
+    /// removed.
+    fn process_ended(
+        &mut self,
+        meta: &Meta,
+        process: &Process,
+        how: &Ended,
+        effects: &mut Effects,
+    ) {
+        let _ = (meta, process, how, effects);
+    }
+
+    /// Called when the group moves to a newer behaviour version. `meta.version` is `to`.
+    fn upgraded(&mut self, meta: &Meta, from: u32, to: u32, effects: &mut Effects) {
+        let _ = (meta, from, to, effects);
+    }
+
+    /// Called when an operator resumes the machine after a panic. The state is as the panic left
+    /// it, so repair it here if a command can panic half-way.
+    fn resumed(&mut self, meta: &Meta, effects: &mut Effects) {
+        let _ = (meta, effects);
+    }
+
+    /// Answers a query from a node that has no replica. The machine defines the encoding of both.
+    /// Returns `None` for an unsupported query, which the default implementation always does.
+    ///
+    /// Queries are sent with [`Group::ask`](crate::Group::ask) and
+    /// [`Group::news`](crate::Group::news).
+    fn tell(&self, question: &[u8]) -> Option<Told> {
+        let _ = question;
+        None
+    }
+
+    /// Writes the whole state, as records.
+    ///
+    /// Commands are blocked meanwhile, so the state should fit comfortably in memory. A few hundred
+    /// megabytes take about a second.
+    ///
+    /// # Errors
+    /// Any error from the writer.
+    fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> std::io::Result<()>;
+
+    /// Reads back what [`Machine::snapshot`] wrote, possibly in an older release.
+    ///
+    /// # Errors
+    /// [`Cut`] when the records end early or are not what was expected. The member then takes an
+    /// older snapshot, or one from the leader.
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut>;
+}
+
+/// A machine's answer to a query from a node that has no replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Told {
+    /// The answer, encoded.
+    pub answer: Vec<u8>,
+    /// Whether the answer should end a long poll. If not, the query runs again after the next
+    /// entry.
+    pub is_news: bool,
+}
+
+/// Where and when a command is applied. The same on every member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Meta {
+    /// The group's number.
+    pub group: u64,
+    /// The entry's log index. Increases with every entry.
+    pub index: u64,
+    /// The entry's term. Never decreases.
+    pub term: u64,
+    /// The time on the group's clock. Never decreases. See [`LogTime`].
+    pub time: LogTime,
+    /// The leader's wall clock, which never decreases here. Use it for display and never for
+    /// expiry, because it may jump forward by hours.
+    pub wall: WallTime,
+    /// The behaviour version in force, at most [`Machine::VERSION`]. Code that changes a command's
+    /// behaviour must check it, and keep the old behaviour for older versions.
+    pub version: u32,
+}
+
+/// A node's status in the leader's view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub enum Seen {
+    /// The node is a reachable member of the cluster.
+    #[n(0)]
+    Up,
+    /// The node is down, has left or is unknown.
+    #[n(1)]
+    Down,
+}
+
+/// A serializable [`Pid`], for use in commands and in a machine's state.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct Process {
+    #[cbor(n(0), with = "crate::hosted::names")]
+    node: NodeName,
+    #[n(1)]
+    incarnation: u64,
+    #[n(2)]
+    number: u64,
+}
+
+impl Process {
+    /// Converts back to a process ID.
+    #[must_use]
+    pub fn pid(&self) -> Pid {
+        let node = NodeId::new(self.node.clone(), Incarnation(self.incarnation));
+        Pid { node, process: ProcessId(self.number) }
+    }
+}
+
+impl From<&Pid> for Process {
+    fn from(pid: &Pid) -> Self {
+        let (node, incarnation) = (pid.node.name.clone(), pid.node.incarnation.0);
+        Self { node, incarnation, number: pid.process.0 }
+    }
+}
+
+/// How a monitored process ended, as reported to the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Ended {
+    /// The process exited while it was monitored.
+    #[n(0)]
+    Exited {
+        /// Whether the process finished normally or was asked to stop.
+        #[n(0)]
+        as_planned: bool,
+        /// A human-readable reason, truncated to 1,024 bytes.
+        #[n(1)]
+        why: String,
+    },
+    /// The process had already ended, or was never addressable from other nodes.
+    #[n(1)]
+    NoProcess,
+    /// The process's node is down or unreachable, so the process may still be running. Monitor the
+    /// node, and monitor the process again when the node returns.
+    #[n(2)]
+    NodeDown,
+}
+
+impl From<&ExitReason> for Ended {
+    fn from(reason: &ExitReason) -> Self {
+        match reason {
+            ExitReason::NoProcess => Self::NoProcess,
+            ExitReason::NodeDown(_) => Self::NodeDown,
+            other => {
+                let why = crate::hosted::cut(&other.to_string()).to_owned();
+                Self::Exited { as_planned: other.is_normal(), why }
+            }
+        }
+    }
+}
+
+/// Where a message of a machine goes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Destination {
+    /// To the subscribers of the topic `raft/GROUP` on one node.
+    Node(NodeName),
+    /// To the subscribers of a topic.
+    Topic(String),
+}
+
+/// Identifies an effect. The key is the same in every attempt and on every leader.
+///
+/// A receiver can drop duplicates by tracking the greatest key it has handled per destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct EffectKey {
+    /// The log index of the command that issued the effect.
+    #[n(0)]
+    pub index: u64,
+    /// The effect's position among that command's effects, from 0.
+    #[n(1)]
+    pub n: u32,
+}
+
+impl fmt::Display for EffectKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.index, self.n)
+    }
+}
+
+/// An action that leaders retry until its completion is recorded in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// Deliver a message. It may arrive more than once, with the same key.
+    Send {
+        /// The destination.
+        to: Destination,
+        /// The message body.
+        body: Bytes,
+    },
+    /// Append the follow-up command stored under this effect's key. It is applied only once, even
+    /// if it is appended several times.
+    Append,
+}
+
+/// Why an effect was rejected. The command continues, and its other changes are not undone.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EffectError {
+    /// The outbox is full of unconfirmed effects.
+    #[error("outbox of {bytes} bytes and {count} effects has no room for {more} bytes more")]
+    OutboxFull {
+        /// The number of effects in the outbox.
+        count: usize,
+        /// Their total size in bytes.
+        bytes: usize,
+        /// The size of the rejected effect in bytes.
+        more: usize,
+    },
+    /// The message is too long.
+    #[error("message of {len} bytes exceeds limit {MESSAGE_BYTES_MAX}")]
+    Message {
+        /// The size of the message in bytes.
+        len: usize,
+    },
+    /// There are too many timers or monitors.
+    #[error("{what} would be more than {limit}")]
+    TooMany {
+        /// Either `timers` or `monitors`.
+        what: &'static str,
+        /// The maximum allowed.
+        limit: usize,
+    },
+    /// The name of a timer is too long.
+    #[error("timer name of {len} bytes exceeds limit {TIMER_NAME_BYTES_MAX}")]
+    TimerName {
+        /// The size of the name in bytes.
+        len: usize,
+    },
+}
+
+/// Collects the side effects that a machine requests.
+///
+/// Timers and monitors are replicated state, so they survive leader changes, restarts and
+/// snapshots. Messages and appended commands stay in a replicated outbox until the leader confirms
+/// them in the log, so they run at least once. Under one leader, the messages to each destination
+/// arrive in [`EffectKey`] order, and so do commands. No destination blocks another.
+#[derive(Debug)]
+pub struct Effects {
+    pub(crate) asked: Vec<Asked>,
+    pub(crate) room: Room,
+}
+
+/// The capacity left for a command's effects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) outbox_count: usize,
+    pub(crate) outbox_bytes: usize,
+    pub(crate) outbox_count_max: usize,
+    pub(crate) outbox_bytes_max: usize,
+    /// How many more timers may be set. During the command, resetting a timer also counts.
+    pub(crate) timers: usize,
+    pub(crate) timers_max: usize,
+    pub(crate) monitors: usize,
+    pub(crate) monitors_max: usize,
+}
+
+/// One side effect that a command requested.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Asked {
+    Send(Destination, Bytes),
+    Append(Bytes),
+    Timer(String, Duration),
+    Cancel(String),
+    Monitor(NodeName),
+    Demonitor(NodeName),
+    MonitorProcess(Process),
+    DemonitorProcess(Process),
+}
+
+impl Effects {
+    /// Sends `body` to `to`, at least once.
+    ///
+    /// # Errors
+    /// [`EffectError::Message`], [`EffectError::OutboxFull`].
+    ///
+    /// # Guarantees
+    /// A message counts as delivered only when its subscribers have it, even across leader changes.
+    /// For a topic, those are the subscribers known to the leader on reachable members, so a
+    /// partitioned subscriber misses it. For a node, delivery waits while the node is unreachable.
+    /// Its subscribers get the message when it returns, even as a new incarnation.
+    ///
+    /// A message is dropped if its destination has acknowledged nothing for 30 s, or immediately if
+    /// it is undeliverable, for example to an invalid topic. This is logged as an error and counted
+    /// in `purlin_raft_messages_lost_total`. Later messages are still sent.
+    pub fn send(&mut self, to: Destination, body: Bytes) -> Result<(), EffectError> {
+        if body.len() > MESSAGE_BYTES_MAX {
+            return Err(EffectError::Message { len: body.len() });
+        }
+        self.take_outbox(body.len())?;
+        self.asked.push(Asked::Send(to, body));
+        Ok(())
+    }
+
+    /// Appends a follow-up command to the log, to be applied exactly once.
+    ///
+    /// # Errors
+    /// [`EffectError::OutboxFull`].
+    ///
+    /// # Panics
+    /// If `command`'s `Encode` fails, which derived ones do not.
+    pub fn append<C: Stored>(&mut self, command: &C) -> Result<(), EffectError> {
+        let command = Bytes::from(crate::hosted::encoded(command));
+        self.take_outbox(command.len())?;
+        self.asked.push(Asked::Append(command));
+        Ok(())
+    }
+
+    /// Calls [`Machine::timeout`] with `name` once, `after` from now on the group's clock. A timer
+    /// of that name which is set already is replaced.
+    ///
+    /// A timer never fires early. It is late by one commit, plus any time without a leader.
+    ///
+    /// # Errors
+    /// [`EffectError::TimerName`], [`EffectError::TooMany`].
+    pub fn timer(&mut self, name: &str, after: Duration) -> Result<(), EffectError> {
+        if name.len() > TIMER_NAME_BYTES_MAX {
+            return Err(EffectError::TimerName { len: name.len() });
+        }
+        if self.room.timers == 0 {
+            return Err(EffectError::TooMany { what: "timers", limit: self.room.timers_max });
+        }
+        self.room.timers -= 1;
+        self.asked.push(Asked::Timer(name.to_owned(), after));
+        Ok(())
+    }
+
+    /// Cancels the timer `name`, if it is set. It does not fire afterwards.
+    pub fn cancel(&mut self, name: &str) {
+        self.asked.push(Asked::Cancel(name.to_owned()));
+    }
+
+    /// Monitors `node`. [`Machine::node_changed`] is called once with its current status, and then
+    /// whenever the leader sees that change.
+    ///
+    /// # Errors
+    /// [`EffectError::TooMany`].
+    pub fn monitor(&mut self, node: NodeName) -> Result<(), EffectError> {
+        self.take_monitor()?;
+        self.asked.push(Asked::Monitor(node));
+        Ok(())
+    }
+
+    /// Stops monitoring `node`.
+    pub fn demonitor(&mut self, node: NodeName) {
+        self.asked.push(Asked::Demonitor(node));
+    }
+
+    /// Monitors `process`. [`Machine::process_ended`] is called once when it ends, or promptly if
+    /// it has already ended.
+    ///
+    /// The process must be addressable from other nodes. A leader change never loses an exit, but
+    /// the new leader may only be able to report that the process does not exist.
+    ///
+    /// # Errors
+    /// [`EffectError::TooMany`]: nodes and processes count together.
+    pub fn monitor_process(&mut self, process: Process) -> Result<(), EffectError> {
+        self.take_monitor()?;
+        self.asked.push(Asked::MonitorProcess(process));
+        Ok(())
+    }
+
+    /// Stops monitoring `process`.
+    pub fn demonitor_process(&mut self, process: Process) {
+        self.asked.push(Asked::DemonitorProcess(process));
+    }
+
+    fn take_monitor(&mut self) -> Result<(), EffectError> {
+        if self.room.monitors == 0 {
+            return Err(EffectError::TooMany { what: "monitors", limit: self.room.monitors_max });
+        }
+        self.room.monitors -= 1;
+        Ok(())
+    }
+
+    fn take_outbox(&mut self, more: usize) -> Result<(), EffectError> {
+        let Room { outbox_count: count, outbox_bytes: bytes, .. } = self.room;
+        if count >= self.room.outbox_count_max
+            || bytes.saturating_add(more) > self.room.outbox_bytes_max
+        {
+            return Err(EffectError::OutboxFull { count, bytes, more });
+        }
+        self.room.outbox_count += 1;
+        self.room.outbox_bytes += more;
+        Ok(())
+    }
+}

@@ -1,0 +1,297 @@
+//! Commands, reads and leader changes.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
+    // Three voters and one client.
+    let world = World::of(4, 3).await;
+    let mut sum = 0;
+    for by in 1..=20 {
+        let n = usize::try_from(by).unwrap() % 4;
+        sum += by;
+        assert_eq!(world.add(n, by).await, sum, "by n{}", n + 1);
+        for reader in 0..3 {
+            assert_eq!(world.sum(reader).await, sum, "on n{}", reader + 1);
+        }
+    }
+    assert!(matches!(
+        world.groups[3].linearizable(PATIENCE, sum_of).await,
+        Err(ReadError::NotMember { .. })
+    ));
+    // The leader holds a lease and knows its members, and the followers redirect readers. Under
+    // load the leader may change, so each check finds the leader anew.
+    until("one of them reads under its lease and sends the others there", || {
+        let reads: Vec<_> = world.groups[..3].iter().map(|it| it.leased(sum_of)).collect();
+        let leased = reads.iter().filter(|read| matches!(read, Ok(seen) if **seen == sum)).count();
+        let sent = |read: &&Result<_, ReadError>| matches!(read, Err(ReadError::NotLeader { .. }));
+        leased == 1 && reads.iter().filter(sent).count() == 2
+    })
+    .await;
+    until("its leader knows its members", || {
+        let leaders = (0..3).map(|n| world.status(n)).filter(|it| it.role == Role::Leader);
+        leaders.into_iter().any(|it| it.voters == world.voters && it.followers.len() == 2)
+    })
+    .await;
+    let follower = (world.leader().await + 1) % 3;
+    assert_eq!(world.status(follower).machine, "till");
+    let bounded = world.groups[follower].bounded(PATIENCE, PATIENCE, sum_of).await.unwrap();
+    assert_eq!(*bounded, sum);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_was_answered_survives_the_death_of_its_leader_and_of_all_of_them() {
+    let mut world = World::of(3, 3).await;
+    let mut sum = 0;
+    for by in 1..=50 {
+        sum = world.add(0, by).await;
+    }
+    let leader = world.leader().await;
+    let (_, _, dir) = world.nodes.remove(leader).kill().await;
+    world.groups.remove(leader);
+    assert_eq!(world.add(0, 1).await, sum + 1);
+    assert_eq!(world.sum(1).await, sum + 1);
+    // Kill all nodes and restart them from their disks.
+    let mut dirs = vec![dir];
+    for node in world.nodes.drain(..) {
+        dirs.push(node.kill().await.2);
+    }
+    world.groups.clear();
+    dirs.sort();
+    for (n, dir) in dirs.iter().enumerate() {
+        let seeds: Vec<_> =
+            world.nodes.first().map(|node| node.transport.local_addr()).into_iter().collect();
+        world.nodes.push(Node::start(&format!("n{}", n + 1), 2, &seeds, dir).await);
+    }
+    for node in &world.nodes {
+        world.groups.push(node.till(&world.voters).await);
+    }
+    for n in 0..3 {
+        assert_eq!(world.sum(n).await, sum + 1, "on n{}", n + 1);
+    }
+    assert_eq!(world.add(2, 1).await, sum + 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_majority_refuses_shows_it_and_the_others_go_on() {
+    let world = World::of(3, 3).await;
+    let leader = world.leader().await;
+    let sum = world.add(leader, 5).await;
+    let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
+    let cut: Vec<&Node> = others.iter().map(|n| &world.nodes[*n]).collect();
+    world.nodes[leader].cut_from(&cut);
+    until("it shows that it hears nobody", || {
+        world.status(leader).role != Role::Leader && world.groups[leader].leased(sum_of).is_err()
+    })
+    .await;
+    let add = Add { to: "sum".into(), by: 1_000 };
+    let within = Duration::from_millis(300);
+    let refused = world.groups[leader].command_unnumbered(&add, within).await.unwrap_err();
+    assert_eq!(refused.outcome(), Outcome::NotDone, "{refused}");
+    let read = world.groups[leader].linearizable(within, sum_of).await.unwrap_err();
+    assert_eq!(read.outcome(), Outcome::NotDone);
+    assert_eq!(world.groups[leader].stale(sum_of).unwrap().into_inner(), sum);
+    // The majority side elects a new leader.
+    assert_eq!(world.add(others[0], 1).await, sum + 1);
+    for node in &world.nodes {
+        node.transport.faults().clear();
+    }
+    assert_eq!(world.sum(leader).await, sum + 1);
+    assert_eq!(world.add(leader, 1).await, sum + 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_is_applied_once_however_often_leaders_change_under_it() {
+    let world = World::of(3, 3).await;
+    let adds = 300;
+    let clients: Vec<_> = (0..4_u64)
+        .map(|client| {
+            let groups = world.groups.clone();
+            tokio::spawn(async move {
+                for n in 0..adds {
+                    let by = 1 + client * adds + n;
+                    let at = usize::try_from(by).unwrap() % 3;
+                    let add = Add { to: "sum".into(), by };
+                    match groups[at].command(&add, PATIENCE).await {
+                        Ok(_) => {}
+                        Err(error) => panic!("{error}"),
+                    }
+                }
+            })
+        })
+        .collect();
+    for round in 0..6 {
+        let leader = world.leader().await;
+        let next = world.nodes[(leader + 1 + round % 2) % 3].name.clone();
+        // The transfer fails if the leader has changed meanwhile, which is harmless here.
+        let within = Duration::from_secs(3);
+        let moved = world.nodes[leader].raft.transfer("main", &next, within).await;
+        drop(moved);
+    }
+    for client in clients {
+        client.await.unwrap();
+    }
+    let mut seen = world.groups[0]
+        .linearizable(PATIENCE, |till| till.seen.clone())
+        .await
+        .unwrap()
+        .into_inner();
+    seen.sort_unstable();
+    assert_eq!(seen, (1..=4 * adds).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_yield_are_done_from_any_node_beside_others() {
+    let world = World::of(3, 2).await;
+    let add = Add { to: "sum".into(), by: 1 };
+    for n in 0..3 {
+        let (low, _) =
+            tokio::join!(world.groups[n].command_low(&add, PATIENCE), world.add((n + 1) % 3, 1));
+        low.unwrap();
+    }
+    assert_eq!(world.sum(0).await, 6);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_yields_waits_for_none_that_was_given_up_elsewhere() {
+    let world = World::of(2, 2).await;
+    let leader = world.leader().await;
+    let (here, elsewhere) = (&world.groups[leader], &world.groups[1 - leader]);
+    // Keep the leader constantly busy.
+    let writers = (0..8).map(|_| {
+        let group = here.clone();
+        tokio::spawn(async move {
+            let slow = Add { to: "slow".into(), by: 1 };
+            while group.command(&slow, PATIENCE).await.is_ok() {}
+        })
+    });
+    let writers: Vec<_> = writers.collect();
+    until("it is there", || *here.stale(|till| till.sums.contains_key("slow")).unwrap()).await;
+    let add = Add { to: "sum".into(), by: 1 };
+    let impatient = (0..100).map(|_| elsewhere.command_low(&add, Duration::from_millis(300)));
+    let given_up = join_all(impatient).await.iter().filter(|done| done.is_err()).count();
+    assert!(given_up > 50, "only {given_up}");
+    elsewhere.command_low(&add, Duration::from_secs(3)).await.unwrap();
+    writers.iter().for_each(tokio::task::JoinHandle::abort);
+}
+
+/// A leader whose machine hangs still sends heartbeats and takes entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_leader_that_accepts_but_does_not_apply_fails_its_health_and_steps_aside() {
+    let world = World::of(3, 3).await;
+    let sum = world.add(0, 1).await;
+    let leader = world.leader().await;
+    let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
+    assert_eq!(world.sum(leader).await, sum);
+    HANGS.store(*world.groups[leader].stale(|till| till.instance).unwrap(), Ordering::SeqCst);
+    assert_eq!(world.add(others[0], 1).await, sum + 1);
+    until("another leads", || others.iter().any(|n| world.status(*n).role == Role::Leader)).await;
+    assert_eq!(world.add(others[1], 1).await, sum + 2);
+    // A read of the hung machine does not block a thread, and times out.
+    let hangs = world.groups[leader].clone();
+    let within = Duration::from_millis(20);
+    let read = tokio::spawn(async move { hangs.bounded(PATIENCE, within, sum_of).await });
+    let read = tokio::time::timeout(PATIENCE, read).await.expect("it gives up").unwrap();
+    assert!(matches!(read, Err(ReadError::Behind { .. })), "{read:?}");
+    let ailments = || world.nodes[leader].raft.ailments();
+    until("it says so", || ailments().iter().any(|why| why.contains("is behind here"))).await;
+    assert_eq!(world.nodes[others[0]].raft.ailments(), Vec::<String>::new());
+    // Once unblocked, the member catches up and is healthy again.
+    HANGS.store(0, Ordering::SeqCst);
+    until("it is well again", || ailments().is_empty()).await;
+    assert_eq!(world.sum(leader).await, sum + 2);
+}
+
+/// If a follower were ahead, a client that reads it and then the leader would go back in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn no_member_is_ahead_of_its_leader() {
+    let world = World::of(3, 3).await;
+    world.add(0, 1).await;
+    let leader = world.leader().await;
+    LAGS.store(*world.groups[leader].stale(|till| till.instance).unwrap(), Ordering::SeqCst);
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let writers: Vec<_> = (0..8)
+        .map(|n| {
+            let group = world.groups[others[n % 2]].clone();
+            tokio::spawn(async move {
+                let add = Add { to: "sum".into(), by: 1 };
+                while group.command(&add, PATIENCE).await.is_ok() {}
+            })
+        })
+        .collect();
+    let term = world.status(leader).term;
+    for _ in 0..200 {
+        let of = |n: usize| *world.groups[n].stale(sum_of).unwrap();
+        let (ahead, own) = (others.map(of), of(leader));
+        let status = world.status(leader);
+        if (status.role, status.term) != (Role::Leader, term) {
+            break;
+        }
+        assert!(ahead.iter().all(|sum| *sum <= own), "{ahead:?} with {own} on the leader");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    writers.iter().for_each(tokio::task::JoinHandle::abort);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_poison_command_stops_no_node_and_can_be_skipped_as_its_error_says() {
+    let world = World::of(3, 3).await;
+    let sum = world.add(0, 1).await;
+    let poison = Add { to: "poison".into(), by: 1 };
+    let refused = world.groups[0].command(&poison, PATIENCE).await.unwrap_err();
+    assert!(matches!(refused, CommandError::Poisoned { .. }), "{refused}");
+    let add = Add { to: "sum".into(), by: 1 };
+    let halted = world.groups[1].command(&add, PATIENCE).await.unwrap_err();
+    assert!(matches!(halted, CommandError::Halted { .. }), "{halted}");
+    for error in [refused, halted] {
+        assert!(error.to_string().contains("`purlin raft resume GROUP`"), "{error}");
+    }
+    // Reads still work on all members.
+    for n in 0..3 {
+        assert_eq!(world.sum(n).await, sum);
+    }
+    world.nodes[2].raft.resume("main", PATIENCE).await.unwrap();
+    assert_eq!(world.add(1, 1).await, sum + 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_hands_on_to_the_zone_that_comes_first() {
+    let leader_zones = vec!["elsewhere".to_owned(), "n3".to_owned(), "n2".to_owned()];
+    let config = |dir| RaftConfig {
+        timing: patient(),
+        leader_zones: leader_zones.clone(),
+        ..RaftConfig::new(dir)
+    };
+    let world = World::with(3, 3, config).await;
+    let raft = &world.nodes[0].raft;
+    let first = &world.nodes[0].name;
+    until_done("n1 leads", || raft.transfer("main", first, PATIENCE)).await;
+    until("n3 leads", || world.status(2).role == Role::Leader).await;
+    assert_eq!(world.add(0, 1).await, 1);
+}
+
+#[tokio::test]
+async fn a_node_that_has_stopped_leaves_nothing_in_memory() {
+    let disk = FaultyDisk::new(1).mount();
+    let held = Arc::downgrade(&disk);
+    let node = Node::on(disk, "n1", 1, &[], RaftConfig::new("/raft".into())).await;
+    let group = node.till(&names(["n1"])).await;
+    let add = Add { to: "a".into(), by: 1 };
+    group.command(&add, PATIENCE).await.unwrap();
+    drop(group);
+    node.kill().await;
+    until("everything is dropped", || held.strong_count() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_nobody_waits_for_keeps_no_stopped_group_in_memory() {
+    let mut world = World::of(2, 2).await;
+    world.add(0, 1).await;
+    let leader = world.leader().await;
+    let name = world.nodes[leader].name.clone();
+    let machine = world.groups[leader].stale(|till| Arc::downgrade(&till.alive)).unwrap();
+    // Drop the read while it waits for the other member's confirmation.
+    assert!(world.groups[leader].linearizable(PATIENCE, sum_of).now_or_never().is_none());
+    world.kill(&name).await;
+    until("the machine is dropped", || machine.strong_count() == 0).await;
+}

@@ -1,0 +1,362 @@
+//! Client API for keys, locks, elections, semaphores, sequences and barriers.
+//!
+//! The [`Coordination`] machine makes the decisions. This module sends requests, waits for grants
+//! and renews leases. A holder that cannot renew its lease must *stop* before the group grants the
+//! lock to another client. It decides that by its own clock, because a partitioned node cannot be
+//! notified.
+//!
+//! - `kv`, `watch`: [`Kv`] and [`Watch`]
+//! - `lessor`: sends the renewals of a [`Keeper`] to the group
+//! - `backend`: implements the traits of [`purlin_services`]
+//! - `locks`: [`Locks`], [`Semaphore`] and [`Guard`]; [`Fence`] for external resources
+//! - `elections`: [`Elections`], [`Leadership`] and [`Observer`]
+//! - `sequence`, `barrier`: [`Sequence`] and [`Barrier`]
+//! - `founding`: [`Coordinator::founders`], which chooses the initial members of other groups
+//!
+//! # Two uses of a lock
+//! *For efficiency*, a lock keeps two nodes from doing the same work. A lease that expires while
+//! its holder is paused is then harmless, and [`Guard::run`] is enough. *For correctness*, a lock
+//! keeps two writers from interleaving. A lease alone cannot do that, because a process can be
+//! paused between checking its clock and writing. The resource must reject any token older than the
+//! newest it has seen. Use [`Guard::fenced_write`] for keys in this store and [`Fence`] for
+//! everything else.
+
+use std::time::Duration;
+
+use purlin_consensus::{
+    CommandError, Group, LogTime, ReadError,
+    hosted::{decode_whole, encoded},
+};
+
+use crate::machine::{
+    Answer, Claimants, Command, Coordination, Kind, Question, Reply, Resource,
+    advance::{Advance, UPGRADE_SEQUENCE},
+    refusals,
+};
+
+mod backend;
+mod barrier;
+mod elections;
+mod founding;
+mod kv;
+mod lessor;
+mod locks;
+mod sequence;
+mod watch;
+
+pub use barrier::Barrier;
+pub use elections::{Elections, Leadership, Observer};
+pub use founding::FoundersError;
+pub use kv::{Kv, KvLease};
+pub use locks::{Guard, Locks, Semaphore};
+pub use purlin_services::{
+    WITHIN,
+    election::Leader,
+    error::{AskError, ServiceError},
+    fence::{Fence, StaleToken},
+    keeper::{Keeper, Lessor, Renewal},
+    kv::{Got, KvError, Listing, Written, as_key},
+    lock::{LockError, LockOptions, Lost},
+};
+pub use sequence::Sequence;
+pub use watch::Watch;
+
+/// How often [`Coordinator::advance`] retries while it waits for the group's upgrade.
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A node's handle to the coordination group. Clones refer to the same group.
+#[derive(Debug, Clone)]
+pub struct Coordinator {
+    group: Group<Coordination>,
+    within: Duration,
+}
+
+impl Coordinator {
+    /// Wraps the group that runs the coordination machine.
+    #[must_use]
+    pub fn new(group: Group<Coordination>) -> Self {
+        Self { group, within: WITHIN }
+    }
+
+    /// Returns a handle whose calls time out after `within`. The default is [`WITHIN`].
+    #[must_use]
+    pub fn within(&self, within: Duration) -> Self {
+        Self { within, ..self.clone() }
+    }
+
+    /// Returns the underlying Raft group.
+    #[must_use]
+    pub fn group(&self) -> &Group<Coordination> {
+        &self.group
+    }
+
+    /// The local clock, which holders use to detect lease expiry.
+    fn clock(&self) -> &std::sync::Arc<dyn purlin_core::Clock> {
+        self.group.clock()
+    }
+
+    /// Returns the key-value client.
+    #[must_use]
+    pub fn kv(&self) -> Kv {
+        Kv::new(self.clone())
+    }
+
+    /// Returns the lock client.
+    #[must_use]
+    pub fn locks(&self) -> Locks {
+        Locks::new(self.clone())
+    }
+
+    /// The semaphore `name` with `permits` permits.
+    #[must_use]
+    pub fn semaphore(&self, name: &str, permits: u32) -> Semaphore {
+        Semaphore::new(self.clone(), name, permits)
+    }
+
+    /// Returns the election client.
+    #[must_use]
+    pub fn elections(&self) -> Elections {
+        Elections::new(self.clone())
+    }
+
+    /// The sequence `name`.
+    #[must_use]
+    pub fn sequence(&self, name: &str) -> Sequence {
+        Sequence::new(self.clone(), name)
+    }
+
+    /// The barrier `name` for `parties` parties.
+    #[must_use]
+    pub fn barrier(&self, name: &str, parties: u32) -> Barrier {
+        Barrier::new(self.clone(), name, parties)
+    }
+
+    /// Runs a command and returns the machine's reply. A refusal is returned as an error.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown.
+    pub async fn ask(&self, command: &Command) -> Result<Reply, AskError> {
+        if Advance::decode(command).is_some() {
+            // Refuses the reserved sequence names, which may come from user input.
+            command.check().map_err(CommandError::from)?;
+        }
+        self.submit(command).await
+    }
+
+    /// Makes all later fencing tokens greater than `token`, and all later revisions greater than
+    /// `revision`. Call it when restoring a backup into a new group. Safe to repeat.
+    ///
+    /// The first call upgrades the group to machine version 2, which older releases cannot run. If the
+    /// revision jumps, open watches fail with [`KvError::Compacted`].
+    ///
+    /// # Errors
+    /// [`AskError`]. [`CommandError::TooNew`] while a member is down or runs an older release.
+    /// Values above 2^62 are refused.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown. Call again.
+    pub async fn advance(&self, token: u64, revision: u64) -> Result<(), AskError> {
+        let steps = [Advance::Token(token), Advance::Revision(revision)];
+        steps.into_iter().try_for_each(Advance::check).map_err(CommandError::from)?;
+        let deadline = self.clock().now() + self.within;
+        self.sequence(UPGRADE_SEQUENCE).next().await?;
+        for step in steps {
+            while let Err(error) = self.submit(&step.encode()).await {
+                let is_too_new = matches!(error, AskError::Command(CommandError::TooNew { .. }));
+                if !is_too_new || self.clock().now() >= deadline {
+                    return Err(error);
+                }
+                tokio::time::sleep(UPGRADE_POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn submit(&self, command: &Command) -> Result<Reply, AskError> {
+        match self.group.command(command, self.within).await?.reply {
+            Reply::Refused(refused) => {
+                Err(AskError::Command(refusals::for_display(refused).into()))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Grants a lease and returns its ID. The holder must renew it, and must count its time to live
+    /// from before this call. Use [`Kv::lease`] for a lease that is renewed automatically.
+    ///
+    /// # Units and limits
+    /// `ttl` is 100 ms to 30 days. `owner` is a human-readable name of at most 256 bytes.
+    ///
+    /// # Errors
+    /// [`AskError`]. If the outcome is unknown, the lease expires on its own.
+    pub async fn grant_lease(&self, ttl: Duration, owner: &str) -> Result<u64, AskError> {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        match self.ask(&Command::Grant { ttl_ms, owner: owner.to_owned() }).await? {
+            Reply::Leased { lease, .. } => Ok(lease),
+            other => Err(odd(&other)),
+        }
+    }
+
+    /// Renews a caller-managed lease. Returns its remaining time, or `None` if it has ended.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub async fn renew_lease(&self, lease: u64) -> Result<Option<Duration>, AskError> {
+        match self.ask(&Command::Renew { lease, ttl_ms: None, of: None }).await? {
+            Reply::Leased { ttl_ms, .. } => Ok(Some(Duration::from_millis(ttl_ms))),
+            Reply::NoLease { .. } => Ok(None),
+            other => Err(odd(&other)),
+        }
+    }
+
+    /// Revokes a lease and removes everything attached to it. Returns whether the lease existed.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub async fn revoke_lease(&self, lease: u64) -> Result<bool, AskError> {
+        match self.ask(&Command::Revoke { lease }).await? {
+            Reply::Noted => Ok(true),
+            Reply::NoLease { .. } => Ok(false),
+            other => Err(odd(&other)),
+        }
+    }
+
+    /// Renews the caller-managed lease on `resource`. Returns the fencing token and the remaining
+    /// time, or `None` if the lease does not hold the resource.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub async fn renew_claim(
+        &self,
+        resource: &Resource,
+        lease: u64,
+    ) -> Result<Option<(u64, Duration)>, AskError> {
+        let of = Some(resource.clone());
+        match self.ask(&Command::Renew { lease, ttl_ms: None, of }).await? {
+            Reply::Granted { token, ttl_ms, .. } => {
+                Ok(Some((token, Duration::from_millis(ttl_ms))))
+            }
+            Reply::Waits { .. } | Reply::NotHeld | Reply::NoLease { .. } => Ok(None),
+            other => Err(odd(&other)),
+        }
+    }
+
+    /// Releases the claim of a caller-managed lease on `resource`. Returns whether it existed.
+    ///
+    /// # Errors
+    /// [`AskError`].
+    pub async fn release_claim(&self, resource: &Resource, lease: u64) -> Result<bool, AskError> {
+        match self.ask(&Command::Release { resource: resource.clone(), lease }).await? {
+            Reply::Noted => Ok(true),
+            Reply::NotHeld | Reply::NoLease { .. } => Ok(false),
+            other => Err(odd(&other)),
+        }
+    }
+
+    /// Runs a linearizable query. A node outside the group forwards it to the leader.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn look(&self, question: &Question) -> Result<Answer, ReadError> {
+        let here = |machine: &Coordination| machine.answer(question).0;
+        match self.group.linearizable(self.within, here).await {
+            Ok(seen) => Ok(seen.into_inner()),
+            Err(ReadError::NotMember { .. }) => {
+                let question = encoded(question);
+                self.decoded(&self.group.ask(&question, self.within).await?)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until the query has something new to report, on a member that has applied entry
+    /// `seen`. Advances `seen` to the index of the answer.
+    async fn news(&self, question: &Question, seen: &mut u64) -> Result<Answer, ReadError> {
+        let answer = self.group.news(&encoded(question), *seen).await?;
+        *seen = answer.index;
+        self.decoded(&answer)
+    }
+
+    fn decoded(&self, answer: &[u8]) -> Result<Answer, ReadError> {
+        // An undecodable answer comes from a newer release, so this node cannot use it.
+        decode_whole(answer).map_err(|_unknown| ReadError::NotMember {
+            group: self.group.name().to_owned(),
+            node: self.group.node().clone(),
+        })
+    }
+
+    /// Returns the holders and waiters of a lock, semaphore or election, or `None` if it has none.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn claimants(&self, resource: &Resource) -> Result<Option<Claimants>, ReadError> {
+        match self.look(&Question::Held { resource: resource.clone() }).await? {
+            Answer::Claimants { mut all, .. } => Ok(all.pop()),
+            other => Err(self.odd_answer(&other)),
+        }
+    }
+
+    /// Lists the locks, semaphores or elections that have holders or waiters, by name, starting
+    /// after `after`. Returns up to `most` of them and whether more follow.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn all_claimants(
+        &self,
+        kind: Kind,
+        after: Option<&str>,
+        most: usize,
+    ) -> Result<(Vec<Claimants>, bool), ReadError> {
+        let after = after.map(str::to_owned);
+        match self.look(&Question::AllHeld { kind, after, most: most as u64 }).await? {
+            Answer::Claimants { all, has_more } => Ok((all, has_more)),
+            other => Err(self.odd_answer(&other)),
+        }
+    }
+
+    /// Builds the error for an answer that does not match the query.
+    fn odd_answer(&self, answer: &Answer) -> ReadError {
+        tracing::warn!(?answer, "a member has answered another question than was asked");
+        ReadError::NotMember {
+            group: self.group.name().to_owned(),
+            node: self.group.node().clone(),
+        }
+    }
+
+    /// Returns the group's log time as applied on this member, or `None` on a non-member.
+    #[must_use]
+    pub fn time(&self) -> Option<LogTime> {
+        Some(self.group.stale(Coordination::now).ok()?.into_inner())
+    }
+
+    /// Runs `find` on the local state after every applied entry until it returns `Some`.
+    async fn seen<T>(
+        &self,
+        mut find: impl FnMut(&Coordination) -> Option<T>,
+    ) -> Result<T, ReadError> {
+        loop {
+            let seen = self.group.stale(&mut find)?;
+            match seen.value {
+                Some(found) => return Ok(found),
+                None => self.group.applied_after(seen.index).await?,
+            };
+        }
+    }
+}
+
+/// Builds the error for a reply that does not match the command.
+fn odd(reply: &Reply) -> AskError {
+    AskError::Command(CommandError::ReplyLost(format!("{reply:?} is no answer to this command")))
+}

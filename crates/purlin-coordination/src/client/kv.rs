@@ -1,0 +1,277 @@
+//! Keys and values.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Coordinator, Got, Keeper, KvError, Listing, Watch, Written, lessor::Ends, odd};
+use crate::machine::{Answer, Command, Coordination, Outcome, Question, Reply, Txn};
+
+/// A key-value store with versions, transactions and watches. Clones refer to the same store.
+///
+/// Not suited to large or frequently written data. Every write needs a round trip to a majority and
+/// a disk flush on each of those members. Every member holds all data in memory. See
+/// [`limits`](purlin_services::limits).
+///
+/// # Guarantees
+/// Linearizable: each call takes effect at one point between its start and its end. Without a
+/// majority, writes fail and only [`Kv::get_stale`] and [`Kv::scan_stale`] can read. An
+/// acknowledged write survives any failure that leaves a majority of the disks intact.
+#[derive(Debug, Clone)]
+pub struct Kv {
+    on: Coordinator,
+}
+
+impl Kv {
+    pub(super) fn new(on: Coordinator) -> Self {
+        Self { on }
+    }
+
+    /// Reads `key` linearizably.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    ///
+    /// # Guarantees
+    /// Sees every write that was acknowledged before the call began. A node outside the group
+    /// forwards the read to the leader.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn get(&self, key: &str) -> Result<Got, KvError> {
+        match self.on.look(&Question::Key { key: key.to_owned() }).await? {
+            Answer::Key { entry, revision } => Ok(Got { entry, revision }),
+            other => Err(self.on.odd_answer(&other).into()),
+        }
+    }
+
+    /// Like [`Kv::get`], but reads locally if this node holds the leader lease. Otherwise falls
+    /// back to [`Kv::get`].
+    ///
+    /// # Errors
+    /// As [`Kv::get`].
+    ///
+    /// # Guarantees
+    /// As [`Kv::get`], as long as no two members' monotonic clocks differ in rate by more than a
+    /// tenth.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn get_leased(&self, key: &str) -> Result<Got, KvError> {
+        match self.on.group.leased(|machine| got(machine, key)) {
+            Ok(seen) => Ok(seen.into_inner()),
+            Err(_) => self.get(key).await,
+        }
+    }
+
+    /// Reads `key` from this member's local state, which may be stale.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`] if this node is not a member of the group.
+    pub fn get_stale(&self, key: &str) -> Result<Got, KvError> {
+        Ok(self.on.group.stale(|machine| got(machine, key))?.into_inner())
+    }
+
+    /// Writes `key` unconditionally.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown.
+    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Written, KvError> {
+        self.put_with(key, value.into(), None, None, None).await
+    }
+
+    /// Writes `key` if its version is `version`. Version 0 means that the key must be absent.
+    ///
+    /// # Errors
+    /// [`KvError::Conflict`], [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// As [`Kv::put`].
+    pub async fn put_if(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+        version: u64,
+    ) -> Result<Written, KvError> {
+        self.put_with(key, value.into(), Some(version), None, None).await
+    }
+
+    /// Writes `key` with options. `if_version` is the version that the key must have. `ttl` expires
+    /// the key that long after the write. `lease` is the ID of a lease whose end deletes the key.
+    ///
+    /// # Errors
+    /// [`KvError::Conflict`], [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// As [`Kv::put`].
+    pub async fn put_with(
+        &self,
+        key: &str,
+        value: Bytes,
+        if_version: Option<u64>,
+        ttl: Option<Duration>,
+        lease: Option<u64>,
+    ) -> Result<Written, KvError> {
+        let key = key.to_owned();
+        let ttl_ms = ttl.map(millis);
+        match self.on.ask(&Command::Put { key, value, if_version, ttl_ms, lease }).await? {
+            Reply::Written { version, revision } => Ok(Written { version, revision }),
+            Reply::Conflict { version, revision } => Err(KvError::Conflict { version, revision }),
+            other => Err(odd(&other).into()),
+        }
+    }
+
+    /// Deletes `key`. Returns whether it existed, and the store's revision afterwards.
+    ///
+    /// # Errors
+    /// [`KvError::Conflict`] if the key's version is not `if_version`, [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// As [`Kv::put`].
+    pub async fn delete(&self, key: &str, if_version: Option<u64>) -> Result<(bool, u64), KvError> {
+        match self.on.ask(&Command::Delete { key: key.to_owned(), if_version }).await? {
+            Reply::Deleted { was_there, revision } => Ok((was_there, revision)),
+            Reply::Conflict { version, revision } => Err(KvError::Conflict { version, revision }),
+            other => Err(odd(&other).into()),
+        }
+    }
+
+    /// Runs a transaction. Returns whether its conditions held, the results of the branch that ran,
+    /// and the store's revision afterwards.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// As [`Kv::put`].
+    pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<Outcome>, u64), KvError> {
+        match self.on.ask(&Command::Txn { txn }).await? {
+            Reply::Txn { succeeded, outcomes, revision } => Ok((succeeded, outcomes, revision)),
+            other => Err(odd(&other).into()),
+        }
+    }
+
+    /// Returns one page of the keys that begin with `prefix`, in order, starting after `after`.
+    ///
+    /// # Units and limits
+    /// A page is limited to `most` keys, to 1,000 keys and to about a megabyte. Each
+    /// page is read at one revision. The next page may be read at a later revision.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub async fn scan(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        most: usize,
+    ) -> Result<Listing, KvError> {
+        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
+        match self.on.look(&Question::Keys { prefix, after, most: most as u64 }).await? {
+            Answer::Keys(page) => Ok(page),
+            other => Err(self.on.odd_answer(&other).into()),
+        }
+    }
+
+    /// As [`Kv::scan`], but reads this member's local state, which may be stale.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`] if this node is not a member of the group.
+    pub fn scan_stale(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        most: usize,
+    ) -> Result<Listing, KvError> {
+        Ok(self.on.group.stale(|machine| machine.scan(prefix, after, most))?.into_inner())
+    }
+
+    /// Watches the keys that begin with `prefix` for changes after revision `after`. With `None`,
+    /// the watch starts at the current revision.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    pub async fn watch(&self, prefix: &str, after: Option<u64>) -> Result<Watch, KvError> {
+        let after = match after {
+            Some(after) => after,
+            None => match self.on.look(&Question::Revision).await? {
+                Answer::Revision(now) => now,
+                other => return Err(self.on.odd_answer(&other).into()),
+            },
+        };
+        Ok(Watch::new(self.on.clone(), prefix, after))
+    }
+
+    /// Grants a lease that is renewed until the returned handle is dropped. Use it for keys that
+    /// should be deleted when this program ends.
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future may leave a lease behind, which ends after `ttl`.
+    pub async fn lease(&self, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
+        let asked = self.on.clock().continuous();
+        let command = Command::Grant { ttl_ms: millis(ttl), owner: owner.to_owned() };
+        match self.on.ask(&command).await? {
+            Reply::Leased { lease, .. } => {
+                let keeper = self.on.keep_lease(lease, asked, ttl, Ends::Lease);
+                Ok(KvLease { keeper })
+            }
+            other => Err(odd(&other).into()),
+        }
+    }
+
+    /// Discards the change history up to `revision`. Watches that have not reached it fail with
+    /// [`KvError::Compacted`].
+    ///
+    /// # Errors
+    /// [`KvError::Ask`].
+    pub async fn compact(&self, revision: u64) -> Result<(), KvError> {
+        self.on.ask(&Command::Compact { revision }).await?;
+        Ok(())
+    }
+}
+
+fn got(machine: &Coordination, key: &str) -> Got {
+    Got { entry: machine.get(key).cloned(), revision: machine.revision() }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// An automatically renewed lease for keys. Dropping it revokes the lease and deletes the keys.
+#[derive(Debug)]
+pub struct KvLease {
+    keeper: Keeper,
+}
+
+impl KvLease {
+    /// Returns the lease ID, for [`Kv::put_with`].
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.keeper.lease()
+    }
+
+    /// Returns whether the lease is still held, according to the local clock.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.keeper.is_held()
+    }
+
+    /// Completes when the lease is considered lost.
+    pub async fn lost(&self) {
+        self.keeper.lost().await;
+    }
+
+    /// Revokes the lease and deletes its keys. Waits up to `within` for the reply.
+    pub async fn end(self, within: Duration) {
+        self.keeper.end(within).await;
+    }
+}

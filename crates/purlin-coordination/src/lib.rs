@@ -1,0 +1,14 @@
+//! Keys, locks, elections, semaphores, sequences and barriers on one Raft group.
+//!
+//! Every write costs a round trip to a majority and a disk flush, and the minority side of a
+//! partition refuses requests. Use replicated data for state that must stay writable there.
+//!
+//! In reading order:
+//! - [`machine`]: the deterministic state machine, with its commands and queries
+//! - [`client`]: [`Coordinator`], which sends requests, waits for grants and renews leases
+
+pub mod client;
+pub mod machine;
+
+pub use client::Coordinator;
+pub use machine::Coordination;
