@@ -5,7 +5,7 @@
 //!   snapshots triggered by bytes as well as entry count ([`compaction`]);
 //! - seeded randomness and deterministic wake-ups ([`runtime`]);
 //! - members identified by their log instead of their node, which detects a lost disk
-//!   ([`identity`]) or a disk restored from a stale copy ([`witness`]);
+//!   ([`identity`]) or a disk restored from a stale copy ([`watermarks`]);
 //! - a restarted member does not vote until any leader lease it may have acknowledged has expired,
 //!   because openraft forgets that lease on restart;
 //! - faster reads: the leader confirms its term directly with the voters ([`confirm`]), in one
@@ -25,12 +25,12 @@
 //! of the list above. After the upgrade, delete each part below if its tests pass without it:
 //! - 0.10.2 preserves a vote's lease across a restart. Delete `abstain_until`, `Engine::abstains`
 //!   and the task in `Engine::open` that re-enables elections.
-//! - It serves reads under a local lease. Delete `Gate::leased` and the acknowledgements that
+//! - It serves reads under a local lease. Delete `LeaderGate::leased` and the acknowledgements that
 //!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
 //! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
 //! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
 //!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
-//!   its backlog limit), `installing` and `Engine::settles`.
+//!   its backlog limit), `installing` and `Engine::own_term_applied`.
 //!
 //! Voters without a log, often called witnesses, are not supported here or in openraft. Three
 //! voters need three disks.
@@ -42,8 +42,9 @@ pub(crate) mod confirm;
 mod gate;
 pub(crate) mod identity;
 mod inbox;
-mod leading;
+mod leadership;
 mod log;
+mod low_priority;
 mod machine;
 mod members;
 mod network;
@@ -52,16 +53,16 @@ mod quiet;
 mod recovery;
 mod runtime;
 mod snapshots;
+mod status;
 mod types;
+mod watermarks;
 pub(crate) mod wire;
-mod witness;
-mod yielding;
 
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt, io,
     sync::{
         Arc,
@@ -73,7 +74,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use openraft::{
-    Config, Raft, ServerState, SnapshotPolicy, StepDownPolicy,
+    Config, Raft, SnapshotPolicy, StepDownPolicy,
     async_runtime::watch::WatchReceiver as _,
     errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError},
     raft::ClientWriteResult,
@@ -88,35 +89,36 @@ use tokio::{
 };
 
 use crate::{
-    erased::Erased,
+    erased::ErasedMachine,
     hosted::{LogClock, Stamp},
     machine::Refused,
-    quiet::Watch,
+    quiet::LeaderLiveness,
 };
 
 use self::{
     appends::Appends,
-    confirm::{Promised, Rounds},
-    gate::Gate,
+    confirm::{Rounds, VoteAndLogBounds},
+    gate::LeaderGate,
     log::Log,
-    machine::{Applied, Machine},
+    low_priority::{PendingProposals, WAITERS_MAX},
+    machine::{AppliedState, Machine},
     network::Network,
     progress::Progress,
     quiet::Quiet,
-    recovery::History,
+    recovery::RecoveryState,
     runtime::seeded,
-    types::{Answer, Place, Proposal, Types, Vote},
-    witness::Witness,
-    yielding::{Proposed, YIELDING_MAX},
+    types::{CallbackResponder, MemberNode, Proposal, Types, Vote},
+    watermarks::Watermarks,
 };
 pub(crate) use self::{
     identity::Identity,
-    snapshots::{Checked, Snapshots},
+    snapshots::{SnapshotCheck, Snapshots},
 };
-use inbox::Incoming;
-pub(crate) use leading::Leadership;
-pub use leading::Role;
+use inbox::IncomingSnapshot;
+pub(crate) use leadership::Leadership;
+pub use leadership::Role;
 pub(crate) use members::ChangeError;
+pub(crate) use status::Follower;
 
 /// A group's timeouts and limits. See [`crate::node::Timing`] for the trade-offs.
 #[derive(Debug, Clone)]
@@ -154,19 +156,19 @@ impl EngineConfig {
 }
 
 /// The dependencies of an engine.
-pub(crate) struct Ground {
+pub(crate) struct EngineDependencies {
     pub(crate) group: u64,
     pub(crate) me: NodeName,
     pub(crate) rpc: MembersRpc,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) log: GroupLog,
     pub(crate) snapshots: Snapshots,
-    pub(crate) machine: Box<dyn Erased>,
+    pub(crate) machine: Box<dyn ErasedMachine>,
     pub(crate) seed: u64,
     /// The log number to assign if the log has none yet.
     pub(crate) id: u64,
     /// Tracks the liveness of the nodes that lead this node's quiet groups.
-    pub(crate) watch: Arc<Mutex<Watch>>,
+    pub(crate) watch: Arc<Mutex<LeaderLiveness>>,
 }
 
 /// Why a proposal was not done or has an unknown outcome.
@@ -196,38 +198,6 @@ pub(crate) enum ReadError {
     Stopped,
 }
 
-/// The status of one group, as this node sees it.
-#[derive(Debug, Clone)]
-pub(crate) struct Standing {
-    /// The number of this member's log.
-    pub(crate) log: u64,
-    pub(crate) role: Role,
-    pub(crate) term: u64,
-    pub(crate) leader: Option<NodeName>,
-    pub(crate) last: Option<u64>,
-    pub(crate) committed: Option<u64>,
-    pub(crate) applied: Option<u64>,
-    pub(crate) snapshot: Option<u64>,
-    pub(crate) purged: Option<u64>,
-    pub(crate) voters: BTreeSet<NodeName>,
-    pub(crate) learners: BTreeSet<NodeName>,
-    /// Whether a membership change is in progress.
-    pub(crate) is_joint: bool,
-    /// On the leader: each member's match index and the time since its last reply.
-    pub(crate) followers: BTreeMap<NodeName, Follower>,
-    /// The highest committed index that each member's log is known to contain.
-    pub(crate) witnessed: BTreeMap<NodeName, u64>,
-    /// Why the group has stopped on this node, or why this member cannot make progress.
-    pub(crate) stopped: Option<String>,
-}
-
-/// A member as its leader sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Follower {
-    pub(crate) matched: Option<u64>,
-    pub(crate) heard: Option<Duration>,
-}
-
 /// One group's engine on this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Engine(Arc<Inner>);
@@ -238,45 +208,45 @@ struct Inner {
     /// The number that identifies this member's log.
     id: u64,
     /// Whether this member once had a log that was discarded.
-    has_forgotten: bool,
+    was_discarded: bool,
     config: EngineConfig,
     raft: Raft<Types, Machine>,
     rpc: MembersRpc,
     clock: Arc<dyn Clock>,
-    applied: Arc<Applied>,
-    gate: Arc<Gate>,
-    promised: Arc<Promised>,
-    witness: Arc<Witness>,
+    applied: Arc<AppliedState>,
+    gate: Arc<LeaderGate>,
+    bounds: Arc<VoteAndLogBounds>,
+    watermarks: Arc<Watermarks>,
     progress: Progress,
-    history: Arc<Mutex<History>>,
+    recovery_state: Arc<Mutex<RecoveryState>>,
     /// Keeps the shared log open. `None` after the group is stopped on this node.
     log: Mutex<Option<GroupLog>>,
     rounds: Rounds,
     quiet: Quiet,
     /// Notified whenever this member requests votes.
-    stands: Arc<Notify>,
+    pre_vote_sent: Arc<Notify>,
     /// Notified when this member rejects a candidate whose log is behind its own.
-    needed: Notify,
+    stale_candidate: Notify,
     /// Notified when another member is waiting for the commit index.
-    hurry: Arc<Notify>,
+    commit_wanted: Arc<Notify>,
     log_clock: Mutex<(u64, LogClock)>,
     /// This member does not vote before this time. See the module documentation.
     abstain_until: Option<Instant>,
-    proposed: Proposed,
+    proposed: PendingProposals,
     /// Whether the log's disk has free space.
-    log_room: purlin_store::shared::Room,
+    disk_space: purlin_store::shared::Room,
     /// Notified when a command is refused because the disk is full.
-    lacked_room: Notify,
+    refused_for_disk_full: Notify,
     appends: Appends,
-    incoming: Mutex<Option<Incoming>>,
+    incoming: Mutex<Option<IncomingSnapshot>>,
     /// Held while a snapshot of the leader is installed.
     installing: tokio::sync::Mutex<()>,
     snapshots: Snapshots,
     /// When and why a received snapshot last could not be written to disk.
-    lacked_room_for: Mutex<Option<(Instant, String)>>,
+    snapshot_write_failure: Mutex<Option<(Instant, String)>>,
     snapshot_bytes_sent: Arc<AtomicU64>,
     /// Set when a leader reports that this node is not a member. Cleared by the next append.
-    is_outside: AtomicBool,
+    is_removed: AtomicBool,
 }
 
 impl fmt::Debug for Engine {
@@ -291,22 +261,26 @@ fn millis(duration: Duration) -> u64 {
 
 impl Engine {
     /// Starts the group on this node from what its log and snapshots hold.
-    pub(crate) async fn open(config: EngineConfig, ground: Ground) -> io::Result<Self> {
-        let Ground { group, me, rpc, clock, log, snapshots, machine, seed, id, watch } = ground;
+    pub(crate) async fn open(
+        config: EngineConfig,
+        dependencies: EngineDependencies,
+    ) -> io::Result<Self> {
+        let EngineDependencies { group, me, rpc, clock, log, snapshots, machine, seed, id, watch } =
+            dependencies;
         let id = identity::id_of(&log, id).await?;
-        let has_forgotten = identity::is_forgotten(&log);
-        let promised = Arc::new(Promised::default());
-        let log_room = log.room();
-        let history = History::of(&log)?;
-        let (shared, is_given_up) = (log.clone(), history.is_given_up);
-        let history = Arc::new(Mutex::new(history));
-        let witness = Arc::new(Witness::default());
-        let applied = Applied::new(group, machine);
+        let was_discarded = identity::is_discarded(&log);
+        let bounds = Arc::new(VoteAndLogBounds::default());
+        let disk_space = log.room();
+        let recovery_state = RecoveryState::of(&log)?;
+        let (shared, is_excluded) = (log.clone(), recovery_state.is_excluded);
+        let recovery_state = Arc::new(Mutex::new(recovery_state));
+        let watermarks = Arc::new(Watermarks::default());
+        let applied = AppliedState::new(group, machine);
         let log =
-            Log::open(log, Arc::clone(&promised), Arc::clone(&witness), Arc::clone(&applied))?;
+            Log::open(log, Arc::clone(&bounds), Arc::clone(&watermarks), Arc::clone(&applied))?;
         // A member with a vote or entries may have acknowledged a leader lease just before it
         // stopped. It must also ask the others whether its log is complete before it votes.
-        let abstains = is_given_up || !promised.is_nothing();
+        let abstains = is_excluded || !bounds.is_empty();
         let abstain_until = abstains.then(|| Instant::now() + config.election_max);
         let phase = config.election_max * 3;
         let engine = Config {
@@ -337,66 +311,66 @@ impl Engine {
             ..Config::default()
         };
         let engine = Arc::new(engine.validate().map_err(io::Error::other)?);
-        let gate = Arc::new(Gate::new(Arc::clone(&clock), config.election_max, phase));
-        if is_given_up {
+        let gate = Arc::new(LeaderGate::new(Arc::clone(&clock), config.election_max, phase));
+        if is_excluded {
             gate.close();
         }
         let snapshot_bytes_sent = Arc::new(AtomicU64::new(0));
-        let (stands, hurry) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (pre_vote_sent, commit_wanted) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         let network = Network {
             group,
             rpc: rpc.clone(),
             gate: Arc::clone(&gate),
             applied: Arc::clone(&applied),
-            history: Arc::clone(&history),
+            recovery_state: Arc::clone(&recovery_state),
             snapshot_bytes: Arc::clone(&snapshot_bytes_sent),
-            stands: Arc::clone(&stands),
-            hurry: Arc::clone(&hurry),
+            pre_vote_sent: Arc::clone(&pre_vote_sent),
+            commit_wanted: Arc::clone(&commit_wanted),
         };
         let state = Machine::new(Arc::clone(&applied), snapshots.clone());
         let start = Raft::new(id, engine, network, log, state);
         let raft = seeded(seed, start).await.map_err(io::Error::other)?;
         gate.watch(raft.metrics());
         if let Some(until) = abstain_until {
-            let (raft, history) = (raft.clone(), Arc::clone(&history));
+            let (raft, recovery_state) = (raft.clone(), Arc::clone(&recovery_state));
             tokio::spawn(async move {
                 tokio::time::sleep_until(until).await;
-                raft.runtime_config().elect(!history.lock().is_given_up);
+                raft.runtime_config().elect(!recovery_state.lock().is_excluded);
             });
         }
         Ok(Self(Arc::new(Inner {
             group,
             me,
             id,
-            has_forgotten,
+            was_discarded,
             config,
             raft,
             rpc,
             clock,
             applied,
             gate,
-            promised,
-            witness,
+            bounds,
+            watermarks,
             progress: Progress::default(),
-            history,
+            recovery_state,
             log: Mutex::new(Some(shared)),
             rounds: Rounds::default(),
             quiet: Quiet::new(watch),
-            stands,
-            needed: Notify::new(),
-            hurry,
+            pre_vote_sent,
+            stale_candidate: Notify::new(),
+            commit_wanted,
             log_clock: Mutex::default(),
             abstain_until,
-            proposed: Proposed::default(),
-            log_room,
-            lacked_room: Notify::new(),
+            proposed: PendingProposals::default(),
+            disk_space,
+            refused_for_disk_full: Notify::new(),
             appends: Appends::default(),
             incoming: Mutex::new(None),
             installing: tokio::sync::Mutex::default(),
             snapshots,
-            lacked_room_for: Mutex::new(None),
+            snapshot_write_failure: Mutex::new(None),
             snapshot_bytes_sent,
-            is_outside: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
         })))
     }
 
@@ -410,15 +384,15 @@ impl Engine {
     }
 
     /// Returns the applied state of the group's machine.
-    pub(crate) fn applied(&self) -> &Arc<Applied> {
+    pub(crate) fn applied(&self) -> &Arc<AppliedState> {
         &self.0.applied
     }
 
     /// Initializes the group with these voters and log numbers, which include this member's. Does
     /// nothing if the log is not empty.
     pub(crate) async fn begin(&self, voters: &BTreeMap<NodeName, u64>) -> Result<(), ProposeError> {
-        let members: BTreeMap<u64, Place> =
-            voters.iter().map(|(name, id)| (*id, Place(name.clone()))).collect();
+        let members: BTreeMap<u64, MemberNode> =
+            voters.iter().map(|(name, id)| (*id, MemberNode(name.clone()))).collect();
         match self.0.raft.initialize(members).await {
             // An API error means that this member has entries or a vote, which take precedence.
             Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
@@ -428,34 +402,34 @@ impl Engine {
 
     /// Wakes a quiet group and returns the term in which this node leads it. Waking is needed
     /// because openraft refuses proposals unless a majority has replied recently.
-    async fn leads(&self) -> Result<u64, ProposeError> {
+    async fn leader_term(&self) -> Result<u64, ProposeError> {
         let gate = &self.0.gate;
-        self.used().await;
-        let Some(standing) = gate.standing() else {
+        self.mark_used().await;
+        let Some(status) = gate.leader_status() else {
             return Err(match self.not_leader() {
                 ReadError::Stopped => ProposeError::Stopped,
                 ReadError::NotLeader(leader) => ProposeError::NotLeader(leader),
                 ReadError::NoQuorum => ProposeError::NoQuorum,
             });
         };
-        if !gate.has_quorum(standing) && standing.confirmed.is_some() && !self.is_answered().await {
+        if !gate.has_quorum(status) && status.confirmed.is_some() && !self.regains_quorum().await {
             return Err(ProposeError::NoQuorum);
         }
-        Ok(standing.term)
+        Ok(status.term)
     }
 
     /// Whether the local disk has space for more entries.
-    pub(crate) fn has_room(&self) -> bool {
-        self.0.log_room.is_there()
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.0.disk_space.is_there()
     }
 
     /// Waits until a command is refused here because the disk is full.
     ///
     /// # Cancel safety
     /// Safe.
-    pub(crate) async fn lacks_room(&self) {
-        while self.has_room() {
-            self.0.lacked_room.notified().await;
+    pub(crate) async fn disk_full(&self) {
+        while self.has_disk_space() {
+            self.0.refused_for_disk_full.notified().await;
         }
     }
 
@@ -465,23 +439,23 @@ impl Engine {
     /// Dropping the future abandons the answer, not the proposal.
     pub(crate) async fn propose(&self, request: &[u8]) -> Result<(u64, Bytes), ProposeError> {
         let inner = &self.0;
-        let term = self.leads().await?;
+        let term = self.leader_term().await?;
         // The remaining space is reserved for votes and purges. If the log refused an entry that
         // openraft had accepted, the group would stop on this node.
-        if !self.has_room() {
-            inner.lacked_room.notify_one();
+        if !self.has_disk_space() {
+            inner.refused_for_disk_full.notify_one();
             return Err(ProposeError::NoSpace);
         }
         // The machine is not applying entries, so the proposal would never get a reply.
         if self.overdue().is_some() {
             return Err(ProposeError::Stopped);
         }
-        self.0.applied.look().await.machine.check(request).map_err(ProposeError::Refused)?;
+        self.0.applied.read_async().await.machine.check(request).map_err(ProposeError::Refused)?;
         let stamp = self.stamp(term);
         let entry = stamp.entry(request);
-        let waiting = self.take_room(entry.len())?;
+        let waiting = self.reserve(entry.len())?;
         let (done, answer) = oneshot::channel();
-        let responder = Answer::new(move |result: ClientWriteResult<Types>| {
+        let responder = CallbackResponder::new(move |result: ClientWriteResult<Types>| {
             drop(waiting);
             // The caller may have stopped waiting.
             drop(done.send(result));
@@ -502,20 +476,20 @@ impl Engine {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub(crate) async fn turn(&self) -> Result<(), ProposeError> {
-        self.leads().await?;
-        let max = YIELDING_MAX;
-        self.0.proposed.turn().await.map_err(|waiting| ProposeError::Full { waiting, max })
+    pub(crate) async fn wait_for_turn(&self) -> Result<(), ProposeError> {
+        self.leader_term().await?;
+        let max = WAITERS_MAX;
+        self.0.proposed.wait_for_turn().await.map_err(|waiting| ProposeError::Full { waiting, max })
     }
 
-    fn take_room(&self, bytes: usize) -> Result<Room, ProposeError> {
+    fn reserve(&self, bytes: usize) -> Result<Reservation, ProposeError> {
         let max = self.0.config.proposed_bytes_max;
         let waiting = self.0.proposed.add(bytes);
-        let room = Room { of: Arc::clone(&self.0), bytes };
+        let reservation = Reservation { of: Arc::clone(&self.0), bytes };
         // If nothing is pending, a proposal of any size is accepted.
         match waiting > 0 && waiting.saturating_add(bytes) > max {
             true => Err(ProposeError::Full { waiting, max }),
-            false => Ok(room),
+            false => Ok(reservation),
         }
     }
 
@@ -524,7 +498,7 @@ impl Engine {
             ClientWriteError::ForwardToLeader(to) => match to.reason {
                 ForwardReason::LeaseExpired => ProposeError::NoQuorum,
                 ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
-                    ProposeError::NotLeader(self.other(&to))
+                    ProposeError::NotLeader(self.other_leader(&to))
                 }
             },
             // Membership and precondition errors are handled in `Engine::changed`.
@@ -534,14 +508,17 @@ impl Engine {
         }
     }
 
-    fn other(&self, to: &ForwardToLeader<Types>) -> Option<NodeName> {
-        to.leader_node.as_ref().map(|place| place.0.clone()).filter(|name| *name != self.0.me)
+    fn other_leader(&self, to: &ForwardToLeader<Types>) -> Option<NodeName> {
+        to.leader_node
+            .as_ref()
+            .map(|member_node| member_node.0.clone())
+            .filter(|name| *name != self.0.me)
     }
 
     /// Reads under this node's lease.
     pub(crate) fn read_leased<R>(
         &self,
-        read: impl FnOnce(&dyn Erased) -> R,
+        read: impl FnOnce(&dyn ErasedMachine) -> R,
     ) -> Result<(u64, R), ReadError> {
         let state = self.0.applied.read();
         // Check the lease while holding the state lock, so that it covers the state being read.
@@ -559,8 +536,8 @@ impl Engine {
     }
 
     fn no_lease(&self) -> ReadError {
-        self.used_soon();
-        match self.0.gate.standing() {
+        self.wake_in_background();
+        match self.0.gate.leader_status() {
             Some(_) => ReadError::NoQuorum,
             None => self.not_leader(),
         }
@@ -568,7 +545,7 @@ impl Engine {
 
     fn not_leader(&self) -> ReadError {
         match self.0.raft.metrics().borrow_watched().running_state {
-            Ok(()) if !self.is_given_up() => {}
+            Ok(()) if !self.is_excluded() => {}
             _ => return ReadError::Stopped,
         }
         ReadError::NotLeader(self.leader())
@@ -580,39 +557,42 @@ impl Engine {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
-        let Some(standing) = self.0.gate.standing() else { return Err(self.not_leader()) };
-        let position = self.0.applied.look().await.position();
+        let Some(status) = self.0.gate.leader_status() else { return Err(self.not_leader()) };
+        let position = self.0.applied.read_async().await.position();
         let index = match position {
-            Some((term, index)) if term == standing.term => index,
+            Some((term, index)) if term == status.term => index,
             // A new leader must first apply the blank entry of its term.
             _ => return Err(ReadError::NoQuorum),
         };
-        if !standing.is_alone {
-            self.confirm(standing.term).await?;
+        if !status.is_sole_voter {
+            self.confirm(status.term).await?;
         }
         Ok(index)
     }
 
     /// As [`Engine::read_index`], for another member that will wait to apply that index.
     pub(crate) async fn read_index_for_other(&self) -> Result<u64, ReadError> {
-        self.0.hurry.notify_waiters();
+        self.0.commit_wanted.notify_waiters();
         self.read_index().await
     }
 
     /// Reads the local state, which may be stale.
-    pub(crate) fn read_here<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
-        self.0.applied.read().show(read)
+    pub(crate) fn read_local<R>(&self, read: impl FnOnce(&dyn ErasedMachine) -> R) -> (u64, R) {
+        self.0.applied.read().read_with(read)
     }
 
-    /// As [`Engine::read_here`], for tasks: see [`Applied::look`].
-    pub(crate) async fn look_here<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
-        self.0.applied.look().await.show(read)
+    /// As [`Engine::read_local`], for tasks: see [`AppliedState::read_async`].
+    pub(crate) async fn read_local_async<R>(
+        &self,
+        read: impl FnOnce(&dyn ErasedMachine) -> R,
+    ) -> (u64, R) {
+        self.0.applied.read_async().await.read_with(read)
     }
 
     /// Returns the current time on the group's clock, if this node is the leader.
     pub(crate) fn log_time(&self) -> Option<crate::LogTime> {
-        let standing = self.0.gate.standing()?;
-        Some(self.stamp(standing.term).time)
+        let status = self.0.gate.leader_status()?;
+        Some(self.stamp(status.term).time)
     }
 
     fn stamp(&self, term: u64) -> Stamp {
@@ -629,84 +609,11 @@ impl Engine {
 
     /// Whether this member must neither vote nor start an election. See the module documentation.
     fn abstains(&self) -> bool {
-        self.is_given_up() || self.0.abstain_until.is_some_and(|until| Instant::now() < until)
+        self.is_excluded() || self.0.abstain_until.is_some_and(|until| Instant::now() < until)
     }
 
     fn vote(&self) -> Vote {
         self.0.raft.metrics().borrow_watched().vote
-    }
-
-    /// Returns the group's status.
-    pub(crate) fn standing(&self) -> Standing {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let now = Instant::now();
-        let members = metrics.membership_config.membership();
-        let name = |number: &u64| members.get_node(number).map(|place| place.0.clone());
-        let mut followers = BTreeMap::new();
-        for (number, matched) in metrics.replication.iter().flatten() {
-            let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(number).copied());
-            let heard = heard.flatten().map(|at| now.saturating_duration_since(at.into_inner().0));
-            if let Some(name) = name(number).filter(|name| *name != self.0.me) {
-                let matched = matched.as_ref().map(|id| id.index);
-                let follower = Follower { matched, heard };
-                // A node has two logs during readmission. Report the log that replied last.
-                let known = followers.entry(name).or_insert(follower);
-                if heard.is_some_and(|heard| known.heard.is_none_or(|other| heard < other)) {
-                    *known = follower;
-                }
-            }
-        }
-        let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
-        let role = match (&stopped, metrics.state) {
-            (Some(_), _) | (None, ServerState::Shutdown) => Role::Stopped,
-            (None, ServerState::Leader) => Role::Leader,
-            (None, ServerState::Follower) => Role::Follower,
-            (None, ServerState::Candidate) => Role::Candidate,
-            (None, ServerState::Learner) => Role::Learner,
-        };
-        let (term, committed) = (metrics.current_term, metrics.local_committed);
-        let leader = self.name_of_leader(metrics.current_leader, members);
-        let mut standing = Standing {
-            log: self.0.id,
-            role,
-            term,
-            leader,
-            last: metrics.last_log_index,
-            committed: committed.map(|id| id.index),
-            applied: metrics.last_applied.map(|id| id.index),
-            snapshot: metrics.snapshot.map(|id| id.index),
-            purged: metrics.purged.map(|id| id.index),
-            voters: members.voter_ids().filter_map(|number| name(&number)).collect(),
-            learners: members.learner_ids().filter_map(|number| name(&number)).collect(),
-            is_joint: members.get_joint_config().len() > 1
-                || metrics.committed_membership_config != metrics.membership_config,
-            followers,
-            witnessed: BTreeMap::new(),
-            stopped,
-        };
-        for (log, place) in members.nodes() {
-            standing.witnessed.insert(place.0.clone(), self.0.witness.of(*log));
-        }
-        drop(metrics);
-        standing.stopped = standing.stopped.or_else(|| self.lacks_room_for());
-        if let Some(leading) = self.0.gate.standing()
-            && standing.role == Role::Leader
-            && !self.0.gate.has_quorum(leading)
-            && !self.is_quiet()
-            && self.0.gate.awaits_for().is_none()
-        {
-            standing.role = Role::LeaderWithoutQuorum;
-        }
-        if self.is_given_up() {
-            standing.role = Role::Stopped;
-            standing.stopped = Some(
-                "the group was recovered without this node's log; `purlin raft recover GROUP` here says \
-                 how to go on"
-                    .to_owned(),
-            );
-        }
-        standing
     }
 
     /// Returns the log number of the voter `name`.
@@ -719,7 +626,7 @@ impl Engine {
 
     /// Takes a snapshot now.
     pub(crate) async fn snapshot(&self) -> Result<(), ProposeError> {
-        still_runs(&self.0.raft.trigger().snapshot().await)
+        check_running(&self.0.raft.trigger().snapshot().await)
     }
 
     /// Resets the replication backoff for `members`, which are reachable again.
@@ -734,7 +641,7 @@ impl Engine {
     }
 
     /// Bytes of snapshots sent, and snapshots installed here.
-    pub(crate) fn snapshots_moved(&self) -> (u64, u64) {
+    pub(crate) fn snapshot_counters(&self) -> (u64, u64) {
         let sent = self.0.snapshot_bytes_sent.load(Ordering::Relaxed);
         (sent, self.0.applied.installed.load(Ordering::Relaxed))
     }
@@ -765,17 +672,17 @@ impl Engine {
 }
 
 /// Counts a proposal against the limit on pending bytes until it is dropped.
-struct Room {
+struct Reservation {
     of: Arc<Inner>,
     bytes: usize,
 }
 
-impl Drop for Room {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.of.proposed.remove(self.bytes);
     }
 }
 
-fn still_runs<E>(sent: &Result<(), E>) -> Result<(), ProposeError> {
+fn check_running<E>(sent: &Result<(), E>) -> Result<(), ProposeError> {
     if sent.is_ok() { Ok(()) } else { Err(ProposeError::Stopped) }
 }

@@ -10,9 +10,13 @@ use bytes::Bytes;
 use purlin_core::{NodeName, WallTime};
 
 use crate::{
-    machine::{Effect, EffectKey, LogTime, Process, Refused, Seen, Told},
-    snapshot::Cut,
+    machine::{Effect, EffectKey, LogTime, NodeStatus, Process, QueryReply, Refused},
+    snapshot::SnapshotError,
 };
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::erased::{Erased, Issued};
 
 /// The position of an entry in a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,18 +32,18 @@ pub struct Position {
 /// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// An encoded [`Answer`](crate::hosted::Answer) for the proposer.
+    /// An encoded [`Response`](crate::hosted::Response) for the proposer.
     pub answer: Bytes,
     /// The effects for the leader to run. Other members can ignore them, as they stay in the
     /// outbox.
-    pub effects: Vec<Issued>,
+    pub effects: Vec<IssuedEffect>,
     /// Whether this entry ended the group.
     pub is_last: bool,
 }
 
 /// An effect in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedEffect {
     /// The effect's identity, which is the same in every attempt.
     pub key: EffectKey,
     /// The effect to run.
@@ -53,8 +57,8 @@ pub struct Issued {
 pub enum CannotApply {
     /// The group was upgraded to a version that this release does not support.
     #[error(
-        "the group runs version {version} of machine {kind:?}, and this release knows up to {known}: \
-         start a newer release here"
+        "the group runs version {version} of machine {kind:?}, and this release supports up to \
+         {known}: start a newer release here"
     )]
     TooOld {
         /// The name of the machine.
@@ -90,8 +94,8 @@ pub struct Status {
     /// When the leader must append a [`Request::Tick`](crate::hosted::Request::Tick), at the
     /// latest.
     pub due: Option<LogTime>,
-    /// When the next timer of the machine fires. [`say_after`](crate::hosted::say_after) says when
-    /// the leader appends a tick before that.
+    /// When the next timer of the machine fires. [`tick_delay`](crate::hosted::tick_delay) says
+    /// when the leader appends a tick before that.
     pub timer: Option<LogTime>,
     /// Open sessions.
     pub sessions: usize,
@@ -102,7 +106,7 @@ pub struct Status {
 }
 
 /// A type-erased hosted machine.
-pub trait Erased: Send + Sync + 'static {
+pub trait ErasedMachine: Send + Sync + 'static {
     /// Returns the machine's [`Machine::NAME`](crate::Machine::NAME).
     fn kind(&self) -> &'static str;
 
@@ -128,8 +132,8 @@ pub trait Erased: Send + Sync + 'static {
     /// Replaces the state with that of a snapshot.
     ///
     /// # Errors
-    /// [`Cut`]; nothing was changed.
-    fn restore(&mut self, from: &mut dyn Read) -> Result<(), Cut>;
+    /// [`SnapshotError`]; nothing was changed.
+    fn restore(&mut self, from: &mut dyn Read) -> Result<(), SnapshotError>;
 
     /// See [`Machine::wants_upgrade`](crate::Machine::wants_upgrade).
     fn wants_upgrade(&self) -> bool {
@@ -141,11 +145,11 @@ pub trait Erased: Send + Sync + 'static {
 
     /// Returns up to `most` unconfirmed effects after `after`, in order. A new leader runs all
     /// unconfirmed effects from the start.
-    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued>;
+    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<IssuedEffect>;
 
     /// Returns the monitored nodes with the last status reported for each. Empty while the machine
     /// is halted, because it cannot receive reports.
-    fn monitors(&self) -> Vec<(NodeName, Option<Seen>)>;
+    fn monitors(&self) -> Vec<(NodeName, Option<NodeStatus>)>;
 
     /// Returns the monitored processes. Empty while the machine is halted.
     fn processes(&self) -> BTreeSet<Process>;
@@ -154,8 +158,8 @@ pub trait Erased: Send + Sync + 'static {
     /// in 2^64. Costs as much as a snapshot.
     fn digest(&self) -> u64;
 
-    /// Answers a query from a non-member. See [`Machine::tell`](crate::Machine::tell).
-    fn tell(&self, question: &[u8]) -> Option<Told>;
+    /// Answers a query from a non-member. See [`Machine::query`](crate::Machine::query).
+    fn tell(&self, query: &[u8]) -> Option<QueryReply>;
 
     /// Returns the user's machine for reading. Use `downcast_ref` to recover its type.
     fn machine(&self) -> &dyn Any;

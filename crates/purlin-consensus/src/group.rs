@@ -37,20 +37,20 @@ use tracing::{Instrument as _, Span, field::Empty};
 use crate::{
     engine::Engine,
     error::{CommandError, ReadError},
-    hosted::{Answer, ClientSession, Hosted},
+    hosted::{ClientSession, Hosted, Response},
     machine::Machine,
 };
 
 pub use crate::engine::Role;
 use commands::ATTEMPT_MAX;
-pub(crate) use commands::{Forwarded, PAUSE, PROPOSE, TURN};
-pub(crate) use peers::{ASK_WITHIN, ROOM, SUPPORTED};
-use reads::HELD_MAX;
-pub(crate) use reads::{Indexed, QUESTION, READ_INDEX, When};
+pub(crate) use commands::{BACKOFF, PROPOSE, ProposeReply, TURN};
+pub(crate) use peers::{DISK_SPACE, PROBE_TIMEOUT, SUPPORTED};
+use reads::LONG_POLL_MAX;
+pub(crate) use reads::{QUERY, QueryMode, READ_INDEX, ReadIndexReply};
 pub use status::{FollowerStatus, GroupStatus};
 
-/// Marker types for read guarantees. A function that takes a `Seen<_, Linearizable>` cannot be
-/// passed the result of a weaker read.
+/// Marker types for read guarantees. A function that takes a `ReadResult<_, Linearizable>` cannot
+/// be passed the result of a weaker read.
 pub mod guarantee {
     /// The read sees every command acknowledged before it began. A majority confirms this, without
     /// relying on clocks.
@@ -73,19 +73,23 @@ pub mod guarantee {
 
 use guarantee::{Bounded, Leased, Linearizable, Stale};
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::group::{Done, Seen};
+
 /// The result of a read, with its guarantee in the type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen<T, G> {
+pub struct ReadResult<T, G> {
     /// The value that was read.
     pub value: T,
     /// The index of the last entry applied to the state that was read.
     pub index: u64,
-    promise: PhantomData<G>,
+    guarantee: PhantomData<G>,
 }
 
-impl<T, G> Seen<T, G> {
+impl<T, G> ReadResult<T, G> {
     fn new((index, value): (u64, T)) -> Self {
-        Self { value, index, promise: PhantomData }
+        Self { value, index, guarantee: PhantomData }
     }
 
     /// Returns the value without its guarantee.
@@ -94,7 +98,7 @@ impl<T, G> Seen<T, G> {
     }
 }
 
-impl<T, G> Deref for Seen<T, G> {
+impl<T, G> Deref for ReadResult<T, G> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -104,7 +108,7 @@ impl<T, G> Deref for Seen<T, G> {
 
 /// The result of an applied command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Done<R> {
+pub struct Committed<R> {
     /// The machine's reply.
     pub reply: R,
     /// The log index of the attempt that got the reply.
@@ -112,7 +116,7 @@ pub struct Done<R> {
 }
 
 /// The type-erased implementation of a group handle.
-pub(crate) struct Shell {
+pub(crate) struct GroupState {
     pub(crate) name: String,
     pub(crate) id: u64,
     pub(crate) me: NodeName,
@@ -120,16 +124,16 @@ pub(crate) struct Shell {
     pub(crate) voters: BTreeSet<NodeName>,
     pub(crate) rpc: MembersRpc,
     /// Whether this node's disk has free space.
-    pub(crate) room: Room,
+    pub(crate) disk_space: Room,
     /// The engine, if this node is a member. It is replaced when the group is reopened.
     engine: RwLock<Option<Engine>>,
     /// Whether this node knows that the group has permanently ended.
-    over: watch::Sender<bool>,
+    ended: watch::Sender<bool>,
     /// Whether this node has stopped all its groups.
     pub(crate) shut_down: watch::Sender<bool>,
     leader_changes: AtomicU64,
     /// The times of the most recent leader changes.
-    lately: Mutex<VecDeque<Instant>>,
+    recent: Mutex<VecDeque<Instant>>,
     /// The last reported leader. Mainly used on nodes without an engine.
     hint: Mutex<Option<NodeName>>,
     /// Round-robin counter that selects the next node to ask for the leader.
@@ -141,17 +145,17 @@ pub(crate) struct Shell {
     /// The last read index and when it was requested, on the continuous clock.
     bounded: Mutex<Option<(purlin_core::Instant, u64)>>,
     /// When this node last checked that it is still a member.
-    looked: Mutex<Option<Instant>>,
+    membership_checked_at: Mutex<Option<Instant>>,
 }
 
-impl Shell {
+impl GroupState {
     pub(crate) fn new(
         name: String,
         id: u64,
         me: NodeName,
         voters: BTreeSet<NodeName>,
         rpc: MembersRpc,
-        room: Room,
+        disk_space: Room,
         engine: Option<Engine>,
     ) -> Self {
         Self {
@@ -160,19 +164,19 @@ impl Shell {
             me,
             voters,
             rpc,
-            room,
+            disk_space,
             engine: RwLock::new(engine),
-            over: watch::Sender::new(false),
+            ended: watch::Sender::new(false),
             shut_down: watch::Sender::new(false),
             leader_changes: AtomicU64::new(0),
-            lately: Mutex::default(),
+            recent: Mutex::default(),
             hint: Mutex::new(None),
             turn: AtomicUsize::new(0),
             session: tokio::sync::Mutex::new(()),
             slots: Mutex::new(None),
             freed: Notify::new(),
             bounded: Mutex::new(None),
-            looked: Mutex::new(None),
+            membership_checked_at: Mutex::new(None),
         }
     }
 
@@ -182,7 +186,7 @@ impl Shell {
     }
 
     /// Sets the engine that runs the group on this node.
-    pub(crate) fn run_by(&self, engine: Engine) {
+    pub(crate) fn set_engine(&self, engine: Engine) {
         *self.engine.write() = Some(engine);
     }
 
@@ -194,11 +198,11 @@ impl Shell {
     /// Marks the group as permanently ended.
     pub(crate) fn end(&self) {
         self.engine.write().take();
-        self.over.send_replace(true);
+        self.ended.send_replace(true);
     }
 
-    fn is_over(&self) -> bool {
-        *self.over.borrow()
+    fn has_ended(&self) -> bool {
+        *self.ended.borrow()
     }
 
     /// Whether this node has left the cluster, so that no other member replies to it. Always false
@@ -209,7 +213,7 @@ impl Shell {
 
     fn is_only_voter(&self) -> bool {
         let Some(engine) = self.engine() else { return false };
-        let voters = engine.standing().voters;
+        let voters = engine.status().voters;
         // A group that is not initialised yet has only its configured voters.
         let voters = if voters.is_empty() { &self.voters } else { &voters };
         voters.iter().eq([&self.me])
@@ -219,10 +223,10 @@ impl Shell {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub(crate) async fn over(&self) {
-        let mut changes = self.over.subscribe();
+    pub(crate) async fn ended(&self) {
+        let mut changes = self.ended.subscribe();
         // Cannot fail, because `self` owns the sender.
-        drop(changes.wait_for(|over| *over).await);
+        drop(changes.wait_for(|ended| *ended).await);
     }
 
     /// Waits until this member has applied entry `index`, even if the group is reopened meanwhile.
@@ -232,17 +236,17 @@ impl Shell {
             tokio::select! {
                 biased;
                 () = engine.applied().reached(index) => return Ok(()),
-                () = engine.ended() => tokio::time::sleep(PAUSE.1).await,
+                () = engine.ended() => tokio::time::sleep(BACKOFF.1).await,
             }
         }
     }
 
-    /// As [`Shell::reached`], for as long as this node is a member.
-    async fn awaited(&self, index: u64) -> Result<(), ReadError> {
+    /// As [`GroupState::reached`], for as long as this node is a member.
+    async fn reached_as_member(&self, index: u64) -> Result<(), ReadError> {
         tokio::select! {
             biased;
             reached = self.reached(index) => reached,
-            not_member = self.left_out() => Err(not_member),
+            not_member = self.membership_ended() => Err(not_member),
         }
     }
 
@@ -286,63 +290,63 @@ impl Shell {
 /// whose messages are lost in a one-way partition is treated as fully partitioned. Clock jumps have
 /// no effect.
 pub struct Group<M> {
-    shell: Arc<Shell>,
+    group_state: Arc<GroupState>,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M> Clone for Group<M> {
     fn clone(&self) -> Self {
-        Self { shell: Arc::clone(&self.shell), machine: PhantomData }
+        Self { group_state: Arc::clone(&self.group_state), machine: PhantomData }
     }
 }
 
 impl<M> fmt::Debug for Group<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "group {} on {}", self.shell.name, self.shell.me)
+        write!(f, "group {} on {}", self.group_state.name, self.group_state.me)
     }
 }
 
 impl<M: Machine> Group<M> {
-    pub(crate) fn new(shell: Arc<Shell>) -> Self {
-        Self { shell, machine: PhantomData }
+    pub(crate) fn new(group_state: Arc<GroupState>) -> Self {
+        Self { group_state, machine: PhantomData }
     }
 
     /// Returns the group's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.shell.name
+        &self.group_state.name
     }
 
     /// Returns the group's number, which is derived from its name.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.shell.id
+        self.group_state.id
     }
 
     /// Returns the name of this node.
     #[must_use]
     pub fn node(&self) -> &NodeName {
-        &self.shell.me
+        &self.group_state.me
     }
 
     /// The clock of this node.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        self.shell.rpc.clock()
+        self.group_state.rpc.clock()
     }
 
     /// Whether this node is a member: it has the state, and can read it.
     #[must_use]
     pub fn is_member(&self) -> bool {
-        self.shell.member().is_ok()
+        self.group_state.member().is_ok()
     }
 
     /// Returns the last known leader.
     #[must_use]
     pub fn leader(&self) -> Option<NodeName> {
-        match self.shell.engine() {
+        match self.group_state.engine() {
             Some(engine) => engine.leader(),
-            None => self.shell.hint.lock().clone(),
+            None => self.group_state.hint.lock().clone(),
         }
     }
 
@@ -370,12 +374,13 @@ impl<M: Machine> Group<M> {
         &self,
         command: &M::Command,
         within: Duration,
-    ) -> Result<Done<M::Reply>, CommandError> {
+    ) -> Result<Committed<M::Reply>, CommandError> {
         let deadline = Instant::now() + within;
         let build = |slot| Hosted::<M>::request(command, slot).encode();
-        let span = self.shell.command_span(M::NAME);
-        let submitted = self.shell.submit_once(build, deadline).instrument(span.clone()).await;
-        record_outcome(&span, submitted.and_then(done))
+        let span = self.group_state.command_span(M::NAME);
+        let submitted =
+            self.group_state.submit_once(build, deadline).instrument(span.clone()).await;
+        record_outcome(&span, submitted.and_then(decode_reply))
     }
 
     /// As [`Group::command`], at low priority. The leader admits it when no other command is
@@ -397,9 +402,9 @@ impl<M: Machine> Group<M> {
         &self,
         command: &M::Command,
         within: Duration,
-    ) -> Result<Done<M::Reply>, CommandError> {
+    ) -> Result<Committed<M::Reply>, CommandError> {
         let deadline = Instant::now() + within;
-        self.shell.turn(deadline).await?;
+        self.group_state.wait_for_turn(deadline).await?;
         self.command(command, deadline.saturating_duration_since(Instant::now())).await
     }
 
@@ -415,12 +420,13 @@ impl<M: Machine> Group<M> {
         &self,
         command: &M::Command,
         within: Duration,
-    ) -> Result<Done<M::Reply>, CommandError> {
+    ) -> Result<Committed<M::Reply>, CommandError> {
         let deadline = Instant::now() + within;
         let request = Hosted::<M>::request(command, None).encode();
-        let span = self.shell.command_span(M::NAME);
-        let submitted = self.shell.submit(&request, deadline, false).instrument(span.clone()).await;
-        record_outcome(&span, submitted.and_then(done))
+        let span = self.group_state.command_span(M::NAME);
+        let submitted =
+            self.group_state.submit(&request, deadline, false).instrument(span.clone()).await;
+        record_outcome(&span, submitted.and_then(decode_reply))
     }
 
     /// Resumes the machine after a command halted it.
@@ -428,7 +434,7 @@ impl<M: Machine> Group<M> {
     /// # Errors
     /// As [`Group::command`].
     pub async fn resume(&self, within: Duration) -> Result<(), CommandError> {
-        self.shell.resume(Instant::now() + within).await
+        self.group_state.resume(Instant::now() + within).await
     }
 
     /// Reads a state that includes every command acknowledged before this call.
@@ -446,10 +452,13 @@ impl<M: Machine> Group<M> {
         &self,
         within: Duration,
         read: impl FnOnce(&M) -> R,
-    ) -> Result<Seen<R, Linearizable>, ReadError> {
+    ) -> Result<ReadResult<R, Linearizable>, ReadError> {
         let deadline = Instant::now() + within;
-        self.shell.caught_up(deadline).await?;
-        self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
+        self.group_state.caught_up(deadline).await?;
+        self.group_state
+            .read_local_by(deadline, |machine| read(downcast(machine)))
+            .await
+            .map(ReadResult::new)
     }
 
     /// Reads on the leader under its lease, without contacting other members.
@@ -463,12 +472,15 @@ impl<M: Machine> Group<M> {
     /// As [`guarantee::Leased`]. A lease lasts nine tenths of the shortest time in which the others
     /// could elect a new leader. It counts from the send time of the last request that a majority
     /// acknowledged.
-    pub fn leased<R>(&self, read: impl FnOnce(&M) -> R) -> Result<Seen<R, Leased>, ReadError> {
-        let engine = self.shell.member()?;
+    pub fn leased<R>(
+        &self,
+        read: impl FnOnce(&M) -> R,
+    ) -> Result<ReadResult<R, Leased>, ReadError> {
+        let engine = self.group_state.member()?;
         engine
-            .read_leased(|machine| read(of(machine)))
-            .map(Seen::new)
-            .map_err(|error| self.shell.engine_error(error))
+            .read_leased(|machine| read(downcast(machine)))
+            .map(ReadResult::new)
+            .map_err(|error| self.group_state.engine_error(error))
     }
 
     /// Reads the local state. Catches up with the leader first if it may be older than `age_max`.
@@ -483,30 +495,34 @@ impl<M: Machine> Group<M> {
         age_max: Duration,
         within: Duration,
         read: impl FnOnce(&M) -> R,
-    ) -> Result<Seen<R, Bounded>, ReadError> {
-        let applied = self.shell.member()?.applied().index();
+    ) -> Result<ReadResult<R, Bounded>, ReadError> {
+        let applied = self.group_state.member()?.applied().index();
         let now = self.clock().continuous();
-        let is_fresh = |(asked, _): &(purlin_core::Instant, u64)| now - *asked <= age_max;
-        let known = self.shell.bounded.lock().filter(is_fresh);
-        let has_it = known.is_some_and(|(_, index)| applied >= index);
+        let is_fresh =
+            |(requested_at, _): &(purlin_core::Instant, u64)| now - *requested_at <= age_max;
+        let known = self.group_state.bounded.lock().filter(is_fresh);
+        let is_applied = known.is_some_and(|(_, index)| applied >= index);
         let deadline = Instant::now() + within;
-        if !has_it {
-            self.shell.caught_up(deadline).await?;
+        if !is_applied {
+            self.group_state.caught_up(deadline).await?;
         }
-        self.shell.look(deadline, |machine| read(of(machine))).await.map(Seen::new)
+        self.group_state
+            .read_local_by(deadline, |machine| read(downcast(machine)))
+            .await
+            .map(ReadResult::new)
     }
 
     /// Reads the local state, which may be arbitrarily stale.
     ///
     /// # Errors
     /// [`ReadError::NotMember`].
-    pub fn stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<Seen<R, Stale>, ReadError> {
-        let engine = self.shell.member()?;
-        Ok(Seen::new(engine.read_here(|machine| read(of(machine)))))
+    pub fn stale<R>(&self, read: impl FnOnce(&M) -> R) -> Result<ReadResult<R, Stale>, ReadError> {
+        let engine = self.group_state.member()?;
+        Ok(ReadResult::new(engine.read_local(|machine| read(downcast(machine)))))
     }
 
     /// Waits, with no timeout, until this member has applied entry `index`. Pass a command's
-    /// [`Done::index`] to make sure that [`Group::stale`] sees the command.
+    /// [`Committed::index`] to make sure that [`Group::stale`] sees the command.
     ///
     /// # Errors
     /// [`ReadError::NotMember`].
@@ -514,7 +530,7 @@ impl<M: Machine> Group<M> {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn applied(&self, index: u64) -> Result<(), ReadError> {
-        self.shell.awaited(index).await
+        self.group_state.reached_as_member(index).await
     }
 
     /// Waits until this member has applied an entry after `seen`, and returns its applied index.
@@ -525,11 +541,11 @@ impl<M: Machine> Group<M> {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn applied_after(&self, seen: u64) -> Result<u64, ReadError> {
-        self.shell.awaited(seen.saturating_add(1)).await?;
-        Ok(self.shell.member()?.applied().index())
+        self.group_state.reached_as_member(seen.saturating_add(1)).await?;
+        Ok(self.group_state.member()?.applied().index())
     }
 
-    /// Runs an encoded query ([`Machine::tell`]) on the leader. Use it on non-members, which have
+    /// Runs an encoded query ([`Machine::query`]) on the leader. Use it on non-members, which have
     /// no local state for [`Group::linearizable`].
     ///
     /// # Errors
@@ -538,16 +554,16 @@ impl<M: Machine> Group<M> {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub async fn ask(
+    pub async fn query(
         &self,
-        question: &[u8],
+        query: &[u8],
         within: Duration,
-    ) -> Result<Seen<Vec<u8>, Linearizable>, ReadError> {
+    ) -> Result<ReadResult<Vec<u8>, Linearizable>, ReadError> {
         let deadline = Instant::now() + within;
-        self.shell.question(When::Now, question, deadline).await.map(Seen::new)
+        self.group_state.query(QueryMode::Linearizable, query, deadline).await.map(ReadResult::new)
     }
 
-    /// Long-polls an encoded query on a member that has applied entry `behind`, locally if this
+    /// Long-polls an encoded query on a member that has applied entry `min_index`, locally if this
     /// node is a member. Returns as soon as the machine reports something new. Also returns
     /// periodically without a change, so that the caller can advance its position. Retries until a
     /// member replies.
@@ -557,19 +573,20 @@ impl<M: Machine> Group<M> {
     /// if this node has left the cluster.
     ///
     /// # Guarantees
-    /// If `behind` is the [`Seen::index`] of the previous answer, answers never go back in time.
+    /// If `min_index` is the [`ReadResult::index`] of the previous answer, answers never go back in
+    /// time.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub async fn news(
+    pub async fn long_poll(
         &self,
-        question: &[u8],
-        behind: u64,
-    ) -> Result<Seen<Vec<u8>, Stale>, ReadError> {
+        query: &[u8],
+        min_index: u64,
+    ) -> Result<ReadResult<Vec<u8>, Stale>, ReadError> {
         loop {
-            let deadline = Instant::now() + HELD_MAX + ATTEMPT_MAX;
-            match self.shell.question(When::News(behind), question, deadline).await {
-                Ok(answer) => return Ok(Seen::new(answer)),
+            let deadline = Instant::now() + LONG_POLL_MAX + ATTEMPT_MAX;
+            match self.group_state.query(QueryMode::LongPoll(min_index), query, deadline).await {
+                Ok(answer) => return Ok(ReadResult::new(answer)),
                 Err(error @ (ReadError::NotMember { .. } | ReadError::Left { .. })) => {
                     return Err(error);
                 }
@@ -580,38 +597,41 @@ impl<M: Machine> Group<M> {
     }
 
     /// Returns the reachable nodes that match `among`, use this group and have free disk space.
-    pub async fn able(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
-        self.shell.able(among).await
+    pub async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
+        self.group_state.eligible_nodes(among).await
     }
 
-    /// Waits until [`Raft::stop`](crate::Raft::stop) has stopped the group on this node, and returns
-    /// the error for reads that are still waiting.
+    /// Waits until [`Raft::stop`](crate::Raft::stop) has stopped the group on this node, and
+    /// returns the error for reads that are still waiting.
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn stopped(&self) -> ReadError {
-        let mut changes = self.shell.shut_down.subscribe();
+        let mut changes = self.group_state.shut_down.subscribe();
         // Cannot fail, because `self` owns the sender.
         drop(changes.wait_for(|is_shut_down| *is_shut_down).await);
-        ReadError::Stopped { group: self.shell.name.clone(), node: self.shell.me.clone() }
+        ReadError::Stopped {
+            group: self.group_state.name.clone(),
+            node: self.group_state.me.clone(),
+        }
     }
 
     /// Returns the group's status on this member, or `None` if this node is not a member.
     #[must_use]
     pub fn status(&self) -> Option<GroupStatus> {
-        self.shell.status()
+        self.group_state.status()
     }
 }
 
-fn of<M: Machine>(machine: &dyn crate::Erased) -> &M {
+fn downcast<M: Machine>(machine: &dyn crate::ErasedMachine) -> &M {
     // The group was made with this type: `Raft::group` compares the kinds.
     machine.machine().downcast_ref().expect("a group has one type of machine")
 }
 
 fn record_outcome<R>(
     span: &Span,
-    result: Result<Done<R>, CommandError>,
-) -> Result<Done<R>, CommandError> {
+    result: Result<Committed<R>, CommandError>,
+) -> Result<Committed<R>, CommandError> {
     if !span.is_disabled() {
         match result.as_ref().map_err(CommandError::outcome) {
             Ok(committed) => span.record("index", committed.index).record("outcome", "done"),
@@ -622,25 +642,25 @@ fn record_outcome<R>(
     result
 }
 
-fn done<R: crate::machine::Stored>(
-    (index, answer): (u64, Answer),
-) -> Result<Done<R>, CommandError> {
+fn decode_reply<R: crate::machine::Stored>(
+    (index, answer): (u64, Response),
+) -> Result<Committed<R>, CommandError> {
     match answer {
-        Answer::Done { reply } => match crate::hosted::decode_whole(&reply) {
-            Ok(reply) => Ok(Done { reply, index }),
+        Response::Done { reply } => match crate::hosted::decode_whole(&reply) {
+            Ok(reply) => Ok(Committed { reply, index }),
             Err(why) => Err(CommandError::ReplyLost(why)),
         },
-        Answer::Forgotten | Answer::Acknowledged => {
-            Err(CommandError::ReplyLost("it is no longer kept".to_owned()))
+        Response::Forgotten | Response::Acknowledged => {
+            Err(CommandError::ReplyLost("the session no longer stores it".to_owned()))
         }
-        Answer::Halted { index, why } => Err(CommandError::Halted { index, why }),
-        Answer::Poisoned { index, why } => Err(CommandError::Poisoned { index, why }),
-        Answer::Undecodable { why } => Err(CommandError::Undecodable(why)),
-        Answer::TooNew { since, version } => Err(CommandError::TooNew { since, version }),
-        Answer::SessionsFull { limit } => Err(CommandError::SessionsFull(limit)),
-        Answer::NoSession => Err(CommandError::Unknown),
-        other @ (Answer::Noted | Answer::Opened { .. } | Answer::OutsideWindow { .. }) => {
-            Err(CommandError::ReplyLost(format!("{other:?} to a command")))
+        Response::Halted { index, why } => Err(CommandError::Halted { index, why }),
+        Response::Poisoned { index, why } => Err(CommandError::Poisoned { index, why }),
+        Response::Undecodable { why } => Err(CommandError::Undecodable(why)),
+        Response::TooNew { since, version } => Err(CommandError::TooNew { since, version }),
+        Response::SessionsFull { limit } => Err(CommandError::SessionsFull(limit)),
+        Response::NoSession => Err(CommandError::Unknown),
+        other @ (Response::Noted | Response::Opened { .. } | Response::OutsideWindow { .. }) => {
+            Err(CommandError::ReplyLost(format!("unexpected response to a command: {other:?}")))
         }
     }
 }

@@ -5,7 +5,7 @@
 //! member at every start. [`Hosted`] solves them in the replicated state, which survives snapshots
 //! and leader changes. It is pure: it takes entries and returns replies and effects.
 //!
-//! - `envelope`: [`Stamp`], [`Request`] and [`Answer`], the formats of entries and replies
+//! - `envelope`: [`Stamp`], [`Request`] and [`Response`], the formats of entries and replies
 //! - `clock`: [`LogClock`], the group's clock, which never runs ahead of real time
 //! - `sessions`: a retry is applied once; [`ClientSession`] is the caller's side
 //! - `timers`, `outbox`: the machine's pending timers and effects
@@ -24,34 +24,38 @@ use minicbor::{Decode, Encode};
 use purlin_core::{Fnv1a, NodeName, WallTime};
 
 use crate::{
-    erased::{Applied, CannotApply, Erased, Issued, Position, Status},
+    erased::{Applied, CannotApply, ErasedMachine, IssuedEffect, Position, Status},
     machine::{
-        Asked, EffectKey, Effects, Ended, LogTime, Machine, Meta, Process, Refused, Room, Seen,
-        Told,
+        EffectCapacity, EffectKey, EffectRequest, Effects, LogTime, Machine, Meta, NodeStatus,
+        Process, ProcessExit, QueryReply, Refused,
     },
-    snapshot::{Cut, SnapshotReader, SnapshotWriter},
+    snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 
+pub(crate) mod cbor_node_name;
 mod clock;
 mod envelope;
-pub(crate) mod names;
 mod outbox;
 mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timers;
 
-pub use clock::{LogClock, say_after};
-pub use envelope::{Answer, REQUEST_BYTES_MAX, Request, Slot, Stamp};
+pub use clock::{LogClock, tick_delay};
+pub use envelope::{REQUEST_BYTES_MAX, Request, Response, Slot, Stamp};
 #[doc(hidden)]
 pub use envelope::{decode_whole, encoded};
 pub use outbox::{OUTBOX_BYTES_MAX, OUTBOX_COUNT_MAX};
 pub use sessions::{ANSWER_BYTES_MAX, ClientSession, SESSIONS_MAX, TTL, WINDOW};
 pub use timers::TIMERS_MAX;
 
-use outbox::{Outbox, Waiting};
+use outbox::{Outbox, StoredEffect};
 use sessions::{Session, Sessions};
 use timers::Timers;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::hosted::{Answer, say_after};
 
 /// Maximum number of nodes and processes that a machine may monitor.
 pub const MONITORS_MAX: usize = 1_000;
@@ -59,7 +63,7 @@ pub const MONITORS_MAX: usize = 1_000;
 pub const TIMERS_FIRED_MAX: usize = 1_000;
 
 /// Maximum stored size of a panic message or exit reason, in bytes.
-const WHY_BYTES_MAX: usize = 1_024;
+const REASON_BYTES_MAX: usize = 1_024;
 /// The version of the snapshot format.
 const SNAPSHOT_FORMAT: u32 = 1;
 
@@ -67,26 +71,26 @@ const SNAPSHOT_FORMAT: u32 = 1;
 #[derive(Debug)]
 pub struct Hosted<M> {
     machine: M,
-    own: Own,
+    state: HostState,
 }
 
 /// The wrapper's own replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Own {
+struct HostState {
     time: LogTime,
     wall: WallTime,
     version: u32,
     halted: Option<(u64, String)>,
     sessions: Sessions,
     timers: Timers,
-    monitors: BTreeMap<NodeName, Option<Seen>>,
+    monitors: BTreeMap<NodeName, Option<NodeStatus>>,
     processes: BTreeSet<Process>,
     outbox: Outbox,
 }
 
 /// The first record of a snapshot.
 #[derive(Debug, Encode, Decode)]
-struct Head {
+struct Header {
     #[n(0)]
     format: u32,
     #[n(1)]
@@ -106,10 +110,10 @@ struct Head {
 
 #[derive(Debug, Encode, Decode)]
 struct Monitored {
-    #[cbor(n(0), with = "crate::hosted::names")]
+    #[cbor(n(0), with = "crate::hosted::cbor_node_name")]
     node: NodeName,
     #[n(1)]
-    told: Option<Seen>,
+    reported: Option<NodeStatus>,
 }
 
 impl<M: Machine> Default for Hosted<M> {
@@ -121,7 +125,7 @@ impl<M: Machine> Default for Hosted<M> {
 /// The entry being applied: its position and the effects it has issued so far.
 struct Step {
     at: Position,
-    effects: Vec<Issued>,
+    effects: Vec<IssuedEffect>,
     next: u32,
 }
 
@@ -138,7 +142,7 @@ impl<M: Machine> Hosted<M> {
     /// a higher one.
     #[must_use]
     pub fn new() -> Self {
-        let own = Own {
+        let state = HostState {
             time: LogTime::ZERO,
             wall: WallTime::default(),
             version: 1,
@@ -149,7 +153,7 @@ impl<M: Machine> Hosted<M> {
             processes: BTreeSet::new(),
             outbox: Outbox::default(),
         };
-        Self { machine: M::default(), own }
+        Self { machine: M::default(), state }
     }
 
     /// Returns the user's machine for reading.
@@ -178,9 +182,9 @@ impl<M: Machine> Hosted<M> {
             group: at.group,
             index: at.index,
             term: at.term,
-            time: self.own.time,
-            wall: self.own.wall,
-            version: self.own.version,
+            time: self.state.time,
+            wall: self.state.wall,
+            version: self.state.version,
         }
     }
 
@@ -189,30 +193,30 @@ impl<M: Machine> Hosted<M> {
         &mut self,
         step: &mut Step,
         what: impl FnOnce(&mut M, &Meta, &mut Effects) -> T,
-    ) -> Result<T, Answer> {
+    ) -> Result<T, Response> {
         let meta = self.meta(step.at);
-        let mut effects = Effects { asked: Vec::new(), room: self.own.room() };
+        let mut effects = Effects { requests: Vec::new(), capacity: self.state.capacity() };
         let machine = &mut self.machine;
         let ran = catch_unwind(AssertUnwindSafe(|| what(machine, &meta, &mut effects)));
         match ran {
             Ok(result) => {
-                self.own.take(effects.asked, step);
+                self.state.take(effects.requests, step);
                 Ok(result)
             }
             Err(panic) => {
-                let why = said(panic.as_ref());
-                self.own.halted = Some((step.at.index, why.clone()));
-                Err(Answer::Poisoned { index: step.at.index, why })
+                let why = panic_message(panic.as_ref());
+                self.state.halted = Some((step.at.index, why.clone()));
+                Err(Response::Poisoned { index: step.at.index, why })
             }
         }
     }
 
     fn fire_timers(&mut self, step: &mut Step) {
         for _ in 0..TIMERS_FIRED_MAX {
-            if self.own.halted.is_some() {
+            if self.state.halted.is_some() {
                 return;
             }
-            let Some(name) = self.own.timers.take_due(self.own.time) else {
+            let Some(name) = self.state.timers.take_due(self.state.time) else {
                 return;
             };
             // A panic is recorded in `halted`. A timer has no caller to reply to.
@@ -221,10 +225,10 @@ impl<M: Machine> Hosted<M> {
         }
     }
 
-    fn answer(&mut self, step: &mut Step, request: Result<Request, Refused>) -> Answer {
+    fn execute(&mut self, step: &mut Step, request: Result<Request, Refused>) -> Response {
         let request = match request {
             Ok(request) => request,
-            Err(refused) => return Answer::Undecodable { why: refused.to_string() },
+            Err(refused) => return Response::Undecodable { why: refused.to_string() },
         };
         match request {
             Request::Command { slot: None, since, body } => self.command(step, since, &body),
@@ -232,22 +236,22 @@ impl<M: Machine> Hosted<M> {
                 self.command_once(step, &slot, since, &body)
             }
             Request::Open { ttl_ms } => {
-                self.own.sessions.open(step.at.index, self.own.time, ttl_ms)
+                self.state.sessions.open(step.at.index, self.state.time, ttl_ms)
             }
             Request::Keep { session } => {
-                let kept = self.own.sessions.keep(session, self.own.time);
-                if kept { Answer::Noted } else { Answer::NoSession }
+                let kept = self.state.sessions.keep(session, self.state.time);
+                if kept { Response::Noted } else { Response::NoSession }
             }
             Request::Close { session } => {
-                self.own.sessions.close(session);
-                Answer::Noted
+                self.state.sessions.close(session);
+                Response::Noted
             }
-            Request::Tick | Request::End => Answer::Noted,
+            Request::Tick | Request::End => Response::Noted,
             Request::NodeSeen { node, seen } => self.node_seen(step, &node, seen),
             Request::Upgrade { to } => self.upgrade(step, to),
             Request::Ran { through } => {
-                self.own.outbox.ran(through);
-                Answer::Noted
+                self.state.outbox.ran(through);
+                Response::Noted
             }
             Request::Appended { key } => self.appended(step, key),
             Request::Resume => self.resume(step),
@@ -255,129 +259,131 @@ impl<M: Machine> Hosted<M> {
         }
     }
 
-    fn command(&mut self, step: &mut Step, since: u32, body: &[u8]) -> Answer {
-        if let Some(halted) = self.own.halted_answer() {
+    fn command(&mut self, step: &mut Step, since: u32, body: &[u8]) -> Response {
+        if let Some(halted) = self.state.halted_response() {
             return halted;
         }
         // Check before decoding, because only some members might be able to decode the command.
-        if since > self.own.version {
-            return Answer::TooNew { since, version: self.own.version };
+        if since > self.state.version {
+            return Response::TooNew { since, version: self.state.version };
         }
         let command: M::Command = match decode_whole(body) {
             Ok(command) => command,
-            Err(why) => return Answer::Undecodable { why },
+            Err(why) => return Response::Undecodable { why },
         };
         let applied = self.run(step, |machine, meta, effects| {
             let reply = machine.apply(meta, command, effects);
             encoded(&reply)
         });
-        applied.map_or_else(|poisoned| poisoned, |reply| Answer::Done { reply })
+        applied.map_or_else(|poisoned| poisoned, |reply| Response::Done { reply })
     }
 
-    fn command_once(&mut self, step: &mut Step, slot: &Slot, since: u32, body: &[u8]) -> Answer {
-        if let Some(known) = self.own.sessions.known(slot, self.own.time) {
+    fn command_once(&mut self, step: &mut Step, slot: &Slot, since: u32, body: &[u8]) -> Response {
+        if let Some(known) = self.state.sessions.known(slot, self.state.time) {
             return known;
         }
         let answer = self.command(step, since, body);
         // A command that was not applied is not recorded, so that a retry can still apply it.
-        if matches!(answer, Answer::Done { .. } | Answer::Poisoned { .. }) {
-            self.own.sessions.remember(slot, &answer);
+        if matches!(answer, Response::Done { .. } | Response::Poisoned { .. }) {
+            self.state.sessions.remember(slot, &answer);
         }
         answer
     }
 
-    fn appended(&mut self, step: &mut Step, key: EffectKey) -> Answer {
-        if let Some(halted) = self.own.halted_answer() {
+    fn appended(&mut self, step: &mut Step, key: EffectKey) -> Response {
+        if let Some(halted) = self.state.halted_response() {
             return halted;
         }
-        match self.own.outbox.take_command(&key) {
+        match self.state.outbox.take_command(&key) {
             Some(command) => self.command(step, 0, &command),
-            None => Answer::Noted,
+            None => Response::Noted,
         }
     }
 
-    fn node_seen(&mut self, step: &mut Step, node: &NodeName, seen: Seen) -> Answer {
-        if let Some(halted) = self.own.halted_answer() {
+    fn node_seen(&mut self, step: &mut Step, node: &NodeName, seen: NodeStatus) -> Response {
+        if let Some(halted) = self.state.halted_response() {
             return halted;
         }
-        match self.own.monitors.get_mut(node) {
-            Some(told) if *told != Some(seen) => *told = Some(seen),
-            _ => return Answer::Noted,
+        match self.state.monitors.get_mut(node) {
+            Some(reported) if *reported != Some(seen) => *reported = Some(seen),
+            _ => return Response::Noted,
         }
-        let told = |machine: &mut M, meta: &Meta, effects: &mut Effects| {
+        let reported = |machine: &mut M, meta: &Meta, effects: &mut Effects| {
             machine.node_changed(meta, node, seen, effects);
         };
-        self.run(step, told).map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+        self.run(step, reported).map_or_else(|poisoned| poisoned, |()| Response::Noted)
     }
 
-    fn process_ended(&mut self, step: &mut Step, process: &Process, how: &Ended) -> Answer {
-        if let Some(halted) = self.own.halted_answer() {
+    fn process_ended(&mut self, step: &mut Step, process: &Process, how: &ProcessExit) -> Response {
+        if let Some(halted) = self.state.halted_response() {
             return halted;
         }
-        if !self.own.processes.remove(process) {
-            return Answer::Noted;
+        if !self.state.processes.remove(process) {
+            return Response::Noted;
         }
         self.run(step, |machine, meta, effects| machine.process_ended(meta, process, how, effects))
-            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+            .map_or_else(|poisoned| poisoned, |()| Response::Noted)
     }
 
-    fn upgrade(&mut self, step: &mut Step, to: u32) -> Answer {
-        if let Some(halted) = self.own.halted_answer() {
+    fn upgrade(&mut self, step: &mut Step, to: u32) -> Response {
+        if let Some(halted) = self.state.halted_response() {
             return halted;
         }
-        let from = self.own.version;
+        let from = self.state.version;
         if to <= from {
-            return Answer::Noted;
+            return Response::Noted;
         }
-        self.own.version = to;
+        self.state.version = to;
         self.run(step, |machine, meta, effects| machine.upgraded(meta, from, to, effects))
-            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+            .map_or_else(|poisoned| poisoned, |()| Response::Noted)
     }
 
-    fn resume(&mut self, step: &mut Step) -> Answer {
-        if self.own.halted.take().is_none() {
-            return Answer::Noted;
+    fn resume(&mut self, step: &mut Step) -> Response {
+        if self.state.halted.take().is_none() {
+            return Response::Noted;
         }
         // Node changes were not reported while the machine was halted, so report them all again.
-        self.own.monitors.values_mut().for_each(|told| *told = None);
+        self.state.monitors.values_mut().for_each(|reported| *reported = None);
         self.run(step, |machine, meta, effects| machine.resumed(meta, effects))
-            .map_or_else(|poisoned| poisoned, |()| Answer::Noted)
+            .map_or_else(|poisoned| poisoned, |()| Response::Noted)
     }
 
     fn write(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
-        let own = &self.own;
-        into.record(&Head {
+        let state = &self.state;
+        into.record(&Header {
             format: SNAPSHOT_FORMAT,
             kind: M::NAME.to_owned(),
-            version: own.version,
-            time: own.time,
-            wall_ms: own.wall.as_millis(),
-            halted: own.halted.clone(),
-            processes: Some(own.processes.clone()),
+            version: state.version,
+            time: state.time,
+            wall_ms: state.wall.as_millis(),
+            halted: state.halted.clone(),
+            processes: Some(state.processes.clone()),
         })?;
-        into.many(own.sessions.iter())?;
-        into.many(own.timers.iter())?;
-        let monitors = own.monitors.iter();
-        into.many(monitors.map(|(node, told)| Monitored { node: node.clone(), told: *told }))?;
-        into.many(own.outbox.iter())?;
+        into.many(state.sessions.iter())?;
+        into.many(state.timers.iter())?;
+        let monitors = state.monitors.iter();
+        into.many(
+            monitors.map(|(node, reported)| Monitored { node: node.clone(), reported: *reported }),
+        )?;
+        into.many(state.outbox.iter())?;
         self.machine.snapshot(into)
     }
 
-    fn read(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
-        let head = head(from, M::NAME, M::VERSION)?;
+    fn read(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+        let head = read_header(from, M::NAME, M::VERSION)?;
         let mut sessions = Sessions::default();
         from.many(|(id, session): (u64, Session)| sessions.insert(id, session))?;
         let mut timers = Timers::default();
         from.many(|(name, at): (String, LogTime)| timers.set(name, at))?;
         let mut monitors = BTreeMap::new();
-        from.many(|Monitored { node, told }| {
-            monitors.insert(node, told);
+        from.many(|Monitored { node, reported }| {
+            monitors.insert(node, reported);
         })?;
         let mut outbox = Outbox::default();
-        from.many(|(key, waiting): (EffectKey, Waiting)| {
+        from.many(|(key, waiting): (EffectKey, StoredEffect)| {
             outbox.put(key, waiting);
         })?;
-        let own = Own {
+        let state = HostState {
             time: head.time,
             wall: WallTime::from_millis(head.wall_ms),
             version: head.version,
@@ -388,34 +394,38 @@ impl<M: Machine> Hosted<M> {
             processes: head.processes.unwrap_or_default(),
             outbox,
         };
-        Ok(Self { machine: M::restore(from)?, own })
+        Ok(Self { machine: M::restore(from)?, state })
     }
 }
 
 /// Reads a snapshot's header and checks its format, machine name and version.
-fn head(from: &mut SnapshotReader<'_>, name: &str, supported: u32) -> Result<Head, Cut> {
-    let head: Head = from.record()?;
+fn read_header(
+    from: &mut SnapshotReader<'_>,
+    name: &str,
+    supported: u32,
+) -> Result<Header, SnapshotError> {
+    let head: Header = from.record()?;
     if head.format != SNAPSHOT_FORMAT || head.kind != name || head.version > supported {
-        let Head { format, kind, version, .. } = head;
+        let Header { format, kind, version, .. } = head;
         let found = format!("machine {kind:?}, version {version}, in format {format}");
         let expected =
             format!("machine {name:?} up to version {supported} in format {SNAPSHOT_FORMAT}");
-        return Err(Cut::Kind { found, expected });
+        return Err(SnapshotError::Kind { found, expected });
     }
     Ok(head)
 }
 
 /// Returns an error if the first bytes of a snapshot show that this machine cannot restore it.
-pub(crate) fn unknown_snapshot(begin: &[u8], name: &str, supported: u32) -> Option<Cut> {
-    match head(&mut SnapshotReader::new(&mut &*begin), name, supported) {
-        Err(unknown @ Cut::Kind { .. }) => Some(unknown),
-        Ok(_) | Err(Cut::Short { .. } | Cut::Unexpected { .. }) => None,
+pub(crate) fn unknown_snapshot(begin: &[u8], name: &str, supported: u32) -> Option<SnapshotError> {
+    match read_header(&mut SnapshotReader::new(&mut &*begin), name, supported) {
+        Err(unknown @ SnapshotError::Kind { .. }) => Some(unknown),
+        Ok(_) | Err(SnapshotError::Short { .. } | SnapshotError::Unexpected { .. }) => None,
     }
 }
 
-impl Own {
-    fn room(&self) -> Room {
-        Room {
+impl HostState {
+    fn capacity(&self) -> EffectCapacity {
+        EffectCapacity {
             outbox_count: self.outbox.len(),
             outbox_bytes: self.outbox.bytes(),
             outbox_count_max: OUTBOX_COUNT_MAX,
@@ -427,38 +437,38 @@ impl Own {
         }
     }
 
-    fn take(&mut self, asked: Vec<Asked>, step: &mut Step) {
-        for one in asked {
+    fn take(&mut self, requests: Vec<EffectRequest>, step: &mut Step) {
+        for one in requests {
             match one {
-                Asked::Send(to, body) => {
+                EffectRequest::Send(to, body) => {
                     let key = step.key();
-                    step.effects.push(self.outbox.put(key, Waiting::send(to, body)));
+                    step.effects.push(self.outbox.put(key, StoredEffect::send(to, body)));
                 }
-                Asked::Append(command) => {
+                EffectRequest::Append(command) => {
                     let key = step.key();
-                    step.effects.push(self.outbox.put(key, Waiting::Append { command }));
+                    step.effects.push(self.outbox.put(key, StoredEffect::Append { command }));
                 }
-                Asked::Timer(name, after) => self.timers.set(name, self.time.after(after)),
-                Asked::Cancel(name) => self.timers.cancel(&name),
-                Asked::Monitor(node) => {
+                EffectRequest::Timer(name, after) => self.timers.set(name, self.time.after(after)),
+                EffectRequest::Cancel(name) => self.timers.cancel(&name),
+                EffectRequest::Monitor(node) => {
                     self.monitors.entry(node).or_default();
                 }
-                Asked::Demonitor(node) => {
+                EffectRequest::Demonitor(node) => {
                     self.monitors.remove(&node);
                 }
-                Asked::MonitorProcess(process) => {
+                EffectRequest::MonitorProcess(process) => {
                     self.processes.insert(process);
                 }
-                Asked::DemonitorProcess(process) => {
+                EffectRequest::DemonitorProcess(process) => {
                     self.processes.remove(&process);
                 }
             }
         }
     }
 
-    fn halted_answer(&self) -> Option<Answer> {
+    fn halted_response(&self) -> Option<Response> {
         let (index, why) = self.halted.clone()?;
-        Some(Answer::Halted { index, why })
+        Some(Response::Halted { index, why })
     }
 
     fn timer(&self) -> Option<LogTime> {
@@ -467,11 +477,11 @@ impl Own {
 
     /// Returns when the next timer fires or session expires.
     fn due(&self) -> Option<LogTime> {
-        [self.timer(), self.sessions.next_end()].into_iter().flatten().min()
+        [self.timer(), self.sessions.next_expiry()].into_iter().flatten().min()
     }
 }
 
-impl<M: Machine> Erased for Hosted<M> {
+impl<M: Machine> ErasedMachine for Hosted<M> {
     fn kind(&self) -> &'static str {
         M::NAME
     }
@@ -486,14 +496,14 @@ impl<M: Machine> Erased for Hosted<M> {
             return Err(CannotApply::TooOld { kind: M::NAME, version: to, known: M::VERSION });
         }
         if stamp.term == at.term {
-            self.own.time = self.own.time.max(stamp.time);
-            self.own.wall = self.own.wall.max(stamp.wall);
+            self.state.time = self.state.time.max(stamp.time);
+            self.state.wall = self.state.wall.max(stamp.wall);
         }
-        self.own.sessions.expire(self.own.time);
+        self.state.sessions.expire(self.state.time);
         let mut step = Step { at, effects: Vec::new(), next: 0 };
         self.fire_timers(&mut step);
         let is_last = matches!(request, Ok(Request::End));
-        let answer = self.answer(&mut step, request).encode();
+        let answer = self.execute(&mut step, request).encode();
         Ok(Applied { answer, effects: step.effects, is_last })
     }
 
@@ -508,10 +518,10 @@ impl<M: Machine> Erased for Hosted<M> {
         let Request::Command { since, body, .. } = Request::decode(request)? else {
             return Ok(());
         };
-        if since > self.own.version {
+        if since > self.state.version {
             return Ok(());
         }
-        let looked = catch_unwind(AssertUnwindSafe(|| {
+        let checked = catch_unwind(AssertUnwindSafe(|| {
             let malformed = |value: String, why: String| Refused::Malformed {
                 field: "command".to_owned(),
                 value,
@@ -521,11 +531,11 @@ impl<M: Machine> Erased for Hosted<M> {
                 .map_err(|why| malformed(format!("of {} bytes", body.len()), why))?;
             self.machine.check(&command)
         }));
-        looked.unwrap_or_else(|panic| {
+        checked.unwrap_or_else(|panic| {
             Err(Refused::Malformed {
                 field: "command".to_owned(),
                 value: format!("of {} bytes", body.len()),
-                why: format!("makes the machine's check panic: {}", said(panic.as_ref())),
+                why: format!("makes the machine's check panic: {}", panic_message(panic.as_ref())),
             })
         })
     }
@@ -536,7 +546,7 @@ impl<M: Machine> Erased for Hosted<M> {
         into.finish()
     }
 
-    fn restore(&mut self, from: &mut dyn Read) -> Result<(), Cut> {
+    fn restore(&mut self, from: &mut dyn Read) -> Result<(), SnapshotError> {
         let mut from = SnapshotReader::new(from);
         let restored = Self::read(&mut from)?;
         from.finish()?;
@@ -550,39 +560,40 @@ impl<M: Machine> Erased for Hosted<M> {
 
     fn status(&self) -> Status {
         Status {
-            time: self.own.time,
-            wall: self.own.wall,
-            version: self.own.version,
+            time: self.state.time,
+            wall: self.state.wall,
+            version: self.state.version,
             supported: M::VERSION,
-            due: self.own.due(),
-            timer: self.own.timer(),
-            sessions: self.own.sessions.len(),
-            outbox: self.own.outbox.len(),
-            halted: self.own.halted.clone(),
+            due: self.state.due(),
+            timer: self.state.timer(),
+            sessions: self.state.sessions.len(),
+            outbox: self.state.outbox.len(),
+            halted: self.state.halted.clone(),
         }
     }
 
-    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued> {
-        self.own.outbox.after(after, most)
+    fn outbox(&self, after: Option<EffectKey>, most: usize) -> Vec<IssuedEffect> {
+        self.state.outbox.after(after, most)
     }
 
-    fn monitors(&self) -> Vec<(NodeName, Option<Seen>)> {
-        let monitors = self.own.monitors.iter().filter(|_| self.own.halted.is_none());
-        monitors.map(|(node, told)| (node.clone(), *told)).collect()
+    fn monitors(&self) -> Vec<(NodeName, Option<NodeStatus>)> {
+        let monitors = self.state.monitors.iter().filter(|_| self.state.halted.is_none());
+        monitors.map(|(node, reported)| (node.clone(), *reported)).collect()
     }
 
     fn processes(&self) -> BTreeSet<Process> {
-        if self.own.halted.is_some() { BTreeSet::new() } else { self.own.processes.clone() }
+        if self.state.halted.is_some() { BTreeSet::new() } else { self.state.processes.clone() }
     }
 
     fn digest(&self) -> u64 {
         let mut digest = DigestWriter(Fnv1a::new());
-        self.snapshot(&mut digest).expect("a digest takes every byte, and records have a bound");
+        self.snapshot(&mut digest)
+            .expect("hashing cannot fail, and records are within their limit");
         digest.0.finish()
     }
 
-    fn tell(&self, question: &[u8]) -> Option<Told> {
-        self.machine.tell(question)
+    fn tell(&self, query: &[u8]) -> Option<QueryReply> {
+        self.machine.query(query)
     }
 
     fn machine(&self) -> &dyn Any {
@@ -590,19 +601,19 @@ impl<M: Machine> Erased for Hosted<M> {
     }
 }
 
-/// Returns a panic's message, truncated to `WHY_BYTES_MAX`.
-fn said(panic: &(dyn Any + Send)) -> String {
+/// Returns a panic's message, truncated to `REASON_BYTES_MAX`.
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("a panic without words");
-    cut(text).to_owned()
+    truncate_reason(text).to_owned()
 }
 
-/// Truncates `text` to `WHY_BYTES_MAX` at a character boundary.
-pub(crate) fn cut(text: &str) -> &str {
-    let end = (0..=text.len().min(WHY_BYTES_MAX)).rev().find(|end| text.is_char_boundary(*end));
+/// Truncates `text` to `REASON_BYTES_MAX` at a character boundary.
+pub(crate) fn truncate_reason(text: &str) -> &str {
+    let end = (0..=text.len().min(REASON_BYTES_MAX)).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
 

@@ -17,23 +17,24 @@
 //! - `quiet`: stops the heartbeats of idle groups
 //! - [`group`]: [`Group`], the handle for commands and reads
 //! - [`placement`]: chooses voters so that a majority survives the loss of one zone
-//! - `attempts`: backoff after a failed election
+//! - `election_backoff`: backoff after a failed election
 //! - `preference`: the preferred zone for a leader
-//! - `lanes`: the order in which a machine's effects may run
-//! - `duties`: the leader's background work
+//! - `effect_queues`: the order in which a machine's effects may run
+//! - `leader_tasks`: the leader's background work
 //!
 //! # Source
 //! Ongaro and Ousterhout 2014 (Raft), Ongaro 2014 §6.3 (sessions); Schneider 1990 (the state
 //! machine approach).
 
-mod attempts;
-mod duties;
+mod deprecated;
+mod effect_queues;
+mod election_backoff;
 mod engine;
 pub mod erased;
 pub mod error;
 pub mod group;
 pub mod hosted;
-mod lanes;
+mod leader_tasks;
 pub mod machine;
 pub mod node;
 pub mod placement;
@@ -42,11 +43,19 @@ mod quiet;
 pub mod replay;
 pub mod snapshot;
 
-pub use erased::Erased;
+pub use erased::ErasedMachine;
 pub use error::{CommandError, ReadError};
-pub use group::{Done, Group, GroupStatus, Role, Seen};
+pub use group::{Committed, Group, GroupStatus, ReadResult, Role};
 pub use hosted::Hosted;
 pub use machine::{Effects, LogTime, Machine, Meta};
 /// The encoding of commands, replies and snapshots. Import it by this name to use its derives.
 pub use minicbor;
-pub use node::{Ground, ManageError, Raft, RaftConfig, Recovery, Timing};
+pub use node::{Dependencies, ManageError, Raft, RaftConfig, Recovery, Timing};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{
+    erased::Erased,
+    group::{Done, Seen},
+    node::Ground,
+};

@@ -10,15 +10,20 @@
 //! Schneider 1990. Effects, timers and monitors are modelled on RabbitMQ's Ra, where they are lost
 //! on a leader change. Here they are replicated state.
 
-use std::{fmt, time::Duration};
+mod effects;
 
-use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use purlin_core::{Incarnation, NodeId, NodeName, WallTime};
 use purlin_process::{ExitReason, Pid, ProcessId};
 pub use purlin_services::{LogTime, error::Refused};
 
-use crate::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+pub use self::effects::{Destination, Effect, EffectError, EffectKey, Effects};
+pub(crate) use self::effects::{EffectCapacity, EffectRequest};
+use crate::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::machine::{Ended, Seen, Told};
 
 /// Maximum size of a timer's name, in bytes.
 pub const TIMER_NAME_BYTES_MAX: usize = 256;
@@ -58,7 +63,7 @@ impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 /// use purlin::agreement::machine::{Effects, Machine, Meta};
 /// // The derives need the name `minicbor` in scope, but no dependency on that crate.
 /// use purlin::agreement::minicbor::{self, Decode, Encode};
-/// use purlin::agreement::snapshot::{Cut, SnapshotReader, SnapshotWriter};
+/// use purlin::agreement::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 ///
 /// #[derive(Encode, Decode)]
 /// struct Add {
@@ -84,7 +89,7 @@ impl<T: Encode<()> + for<'b> Decode<'b, ()> + Send + 'static> Stored for T {}
 ///         into.record(&self.0)
 ///     }
 ///
-///     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+///     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
 ///         Ok(Self(from.record()?))
 ///     }
 /// }
@@ -147,7 +152,13 @@ pub trait Machine: Default + Send + Sync + 'static {
     ///
     /// The status is only the leader's view, so `up` may follow `down`. All members receive the
     /// same report at the same log index.
-    fn node_changed(&mut self, meta: &Meta, node: &NodeName, seen: Seen, effects: &mut Effects) {
+    fn node_changed(
+        &mut self,
+        meta: &Meta,
+        node: &NodeName,
+        seen: NodeStatus,
+        effects: &mut Effects,
+    ) {
         let _ = (meta, node, seen, effects);
     }
 
@@ -157,7 +168,7 @@ pub trait Machine: Default + Send + Sync + 'static {
         &mut self,
         meta: &Meta,
         process: &Process,
-        how: &Ended,
+        how: &ProcessExit,
         effects: &mut Effects,
     ) {
         let _ = (meta, process, how, effects);
@@ -177,10 +188,17 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// Answers a query from a node that has no replica. The machine defines the encoding of both.
     /// Returns `None` for an unsupported query, which the default implementation always does.
     ///
-    /// Queries are sent with [`Group::ask`](crate::Group::ask) and
-    /// [`Group::news`](crate::Group::news).
-    fn tell(&self, question: &[u8]) -> Option<Told> {
-        let _ = question;
+    /// Queries are sent with [`Group::query`](crate::Group::query) and
+    /// [`Group::long_poll`](crate::Group::long_poll).
+    fn query(&self, query: &[u8]) -> Option<QueryReply> {
+        #[expect(deprecated, reason = "released machines implement the former name")]
+        self.tell(query)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `query`")]
+    fn tell(&self, query: &[u8]) -> Option<QueryReply> {
+        let _ = query;
         None
     }
 
@@ -196,14 +214,14 @@ pub trait Machine: Default + Send + Sync + 'static {
     /// Reads back what [`Machine::snapshot`] wrote, possibly in an older release.
     ///
     /// # Errors
-    /// [`Cut`] when the records end early or are not what was expected. The member then takes an
-    /// older snapshot, or one from the leader.
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut>;
+    /// [`SnapshotError`] when the records end early or are not what was expected. The member then
+    /// takes an older snapshot, or one from the leader.
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError>;
 }
 
 /// A machine's answer to a query from a node that has no replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct QueryReply {
     /// The answer, encoded.
     pub answer: Vec<u8>,
     /// Whether the answer should end a long poll. If not, the query runs again after the next
@@ -232,7 +250,7 @@ pub struct Meta {
 
 /// A node's status in the leader's view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub enum Seen {
+pub enum NodeStatus {
     /// The node is a reachable member of the cluster.
     #[n(0)]
     Up,
@@ -244,7 +262,7 @@ pub enum Seen {
 /// A serializable [`Pid`], for use in commands and in a machine's state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Process {
-    #[cbor(n(0), with = "crate::hosted::names")]
+    #[cbor(n(0), with = "crate::hosted::cbor_node_name")]
     node: NodeName,
     #[n(1)]
     incarnation: u64,
@@ -270,7 +288,7 @@ impl From<&Pid> for Process {
 
 /// How a monitored process ended, as reported to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Ended {
+pub enum ProcessExit {
     /// The process exited while it was monitored.
     #[n(0)]
     Exited {
@@ -290,251 +308,15 @@ pub enum Ended {
     NodeDown,
 }
 
-impl From<&ExitReason> for Ended {
+impl From<&ExitReason> for ProcessExit {
     fn from(reason: &ExitReason) -> Self {
         match reason {
             ExitReason::NoProcess => Self::NoProcess,
             ExitReason::NodeDown(_) => Self::NodeDown,
             other => {
-                let why = crate::hosted::cut(&other.to_string()).to_owned();
+                let why = crate::hosted::truncate_reason(&other.to_string()).to_owned();
                 Self::Exited { as_planned: other.is_normal(), why }
             }
         }
-    }
-}
-
-/// Where a message of a machine goes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Destination {
-    /// To the subscribers of the topic `raft/GROUP` on one node.
-    Node(NodeName),
-    /// To the subscribers of a topic.
-    Topic(String),
-}
-
-/// Identifies an effect. The key is the same in every attempt and on every leader.
-///
-/// A receiver can drop duplicates by tracking the greatest key it has handled per destination.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
-pub struct EffectKey {
-    /// The log index of the command that issued the effect.
-    #[n(0)]
-    pub index: u64,
-    /// The effect's position among that command's effects, from 0.
-    #[n(1)]
-    pub n: u32,
-}
-
-impl fmt::Display for EffectKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.index, self.n)
-    }
-}
-
-/// An action that leaders retry until its completion is recorded in the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
-    /// Deliver a message. It may arrive more than once, with the same key.
-    Send {
-        /// The destination.
-        to: Destination,
-        /// The message body.
-        body: Bytes,
-    },
-    /// Append the follow-up command stored under this effect's key. It is applied only once, even
-    /// if it is appended several times.
-    Append,
-}
-
-/// Why an effect was rejected. The command continues, and its other changes are not undone.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum EffectError {
-    /// The outbox is full of unconfirmed effects.
-    #[error("outbox of {bytes} bytes and {count} effects has no room for {more} bytes more")]
-    OutboxFull {
-        /// The number of effects in the outbox.
-        count: usize,
-        /// Their total size in bytes.
-        bytes: usize,
-        /// The size of the rejected effect in bytes.
-        more: usize,
-    },
-    /// The message is too long.
-    #[error("message of {len} bytes exceeds limit {MESSAGE_BYTES_MAX}")]
-    Message {
-        /// The size of the message in bytes.
-        len: usize,
-    },
-    /// There are too many timers or monitors.
-    #[error("{what} would be more than {limit}")]
-    TooMany {
-        /// Either `timers` or `monitors`.
-        what: &'static str,
-        /// The maximum allowed.
-        limit: usize,
-    },
-    /// The name of a timer is too long.
-    #[error("timer name of {len} bytes exceeds limit {TIMER_NAME_BYTES_MAX}")]
-    TimerName {
-        /// The size of the name in bytes.
-        len: usize,
-    },
-}
-
-/// Collects the side effects that a machine requests.
-///
-/// Timers and monitors are replicated state, so they survive leader changes, restarts and
-/// snapshots. Messages and appended commands stay in a replicated outbox until the leader confirms
-/// them in the log, so they run at least once. Under one leader, the messages to each destination
-/// arrive in [`EffectKey`] order, and so do commands. No destination blocks another.
-#[derive(Debug)]
-pub struct Effects {
-    pub(crate) asked: Vec<Asked>,
-    pub(crate) room: Room,
-}
-
-/// The capacity left for a command's effects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
-    pub(crate) outbox_count: usize,
-    pub(crate) outbox_bytes: usize,
-    pub(crate) outbox_count_max: usize,
-    pub(crate) outbox_bytes_max: usize,
-    /// How many more timers may be set. During the command, resetting a timer also counts.
-    pub(crate) timers: usize,
-    pub(crate) timers_max: usize,
-    pub(crate) monitors: usize,
-    pub(crate) monitors_max: usize,
-}
-
-/// One side effect that a command requested.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Asked {
-    Send(Destination, Bytes),
-    Append(Bytes),
-    Timer(String, Duration),
-    Cancel(String),
-    Monitor(NodeName),
-    Demonitor(NodeName),
-    MonitorProcess(Process),
-    DemonitorProcess(Process),
-}
-
-impl Effects {
-    /// Sends `body` to `to`, at least once.
-    ///
-    /// # Errors
-    /// [`EffectError::Message`], [`EffectError::OutboxFull`].
-    ///
-    /// # Guarantees
-    /// A message counts as delivered only when its subscribers have it, even across leader changes.
-    /// For a topic, those are the subscribers known to the leader on reachable members, so a
-    /// partitioned subscriber misses it. For a node, delivery waits while the node is unreachable.
-    /// Its subscribers get the message when it returns, even as a new incarnation.
-    ///
-    /// A message is dropped if its destination has acknowledged nothing for 30 s, or immediately if
-    /// it is undeliverable, for example to an invalid topic. This is logged as an error and counted
-    /// in `purlin_raft_messages_lost_total`. Later messages are still sent.
-    pub fn send(&mut self, to: Destination, body: Bytes) -> Result<(), EffectError> {
-        if body.len() > MESSAGE_BYTES_MAX {
-            return Err(EffectError::Message { len: body.len() });
-        }
-        self.take_outbox(body.len())?;
-        self.asked.push(Asked::Send(to, body));
-        Ok(())
-    }
-
-    /// Appends a follow-up command to the log, to be applied exactly once.
-    ///
-    /// # Errors
-    /// [`EffectError::OutboxFull`].
-    ///
-    /// # Panics
-    /// If `command`'s `Encode` fails, which derived ones do not.
-    pub fn append<C: Stored>(&mut self, command: &C) -> Result<(), EffectError> {
-        let command = Bytes::from(crate::hosted::encoded(command));
-        self.take_outbox(command.len())?;
-        self.asked.push(Asked::Append(command));
-        Ok(())
-    }
-
-    /// Calls [`Machine::timeout`] with `name` once, `after` from now on the group's clock. A timer
-    /// of that name which is set already is replaced.
-    ///
-    /// A timer never fires early. It is late by one commit, plus any time without a leader.
-    ///
-    /// # Errors
-    /// [`EffectError::TimerName`], [`EffectError::TooMany`].
-    pub fn timer(&mut self, name: &str, after: Duration) -> Result<(), EffectError> {
-        if name.len() > TIMER_NAME_BYTES_MAX {
-            return Err(EffectError::TimerName { len: name.len() });
-        }
-        if self.room.timers == 0 {
-            return Err(EffectError::TooMany { what: "timers", limit: self.room.timers_max });
-        }
-        self.room.timers -= 1;
-        self.asked.push(Asked::Timer(name.to_owned(), after));
-        Ok(())
-    }
-
-    /// Cancels the timer `name`, if it is set. It does not fire afterwards.
-    pub fn cancel(&mut self, name: &str) {
-        self.asked.push(Asked::Cancel(name.to_owned()));
-    }
-
-    /// Monitors `node`. [`Machine::node_changed`] is called once with its current status, and then
-    /// whenever the leader sees that change.
-    ///
-    /// # Errors
-    /// [`EffectError::TooMany`].
-    pub fn monitor(&mut self, node: NodeName) -> Result<(), EffectError> {
-        self.take_monitor()?;
-        self.asked.push(Asked::Monitor(node));
-        Ok(())
-    }
-
-    /// Stops monitoring `node`.
-    pub fn demonitor(&mut self, node: NodeName) {
-        self.asked.push(Asked::Demonitor(node));
-    }
-
-    /// Monitors `process`. [`Machine::process_ended`] is called once when it ends, or promptly if
-    /// it has already ended.
-    ///
-    /// The process must be addressable from other nodes. A leader change never loses an exit, but
-    /// the new leader may only be able to report that the process does not exist.
-    ///
-    /// # Errors
-    /// [`EffectError::TooMany`]: nodes and processes count together.
-    pub fn monitor_process(&mut self, process: Process) -> Result<(), EffectError> {
-        self.take_monitor()?;
-        self.asked.push(Asked::MonitorProcess(process));
-        Ok(())
-    }
-
-    /// Stops monitoring `process`.
-    pub fn demonitor_process(&mut self, process: Process) {
-        self.asked.push(Asked::DemonitorProcess(process));
-    }
-
-    fn take_monitor(&mut self) -> Result<(), EffectError> {
-        if self.room.monitors == 0 {
-            return Err(EffectError::TooMany { what: "monitors", limit: self.room.monitors_max });
-        }
-        self.room.monitors -= 1;
-        Ok(())
-    }
-
-    fn take_outbox(&mut self, more: usize) -> Result<(), EffectError> {
-        let Room { outbox_count: count, outbox_bytes: bytes, .. } = self.room;
-        if count >= self.room.outbox_count_max
-            || bytes.saturating_add(more) > self.room.outbox_bytes_max
-        {
-            return Err(EffectError::OutboxFull { count, bytes, more });
-        }
-        self.room.outbox_count += 1;
-        self.room.outbox_bytes += more;
-        Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Runs all groups of a node, with one shared log and one set of RPC handlers.
 //!
 //! This file opens groups and reports their status. `config` and `error` define settings and
-//! errors. `inbox` dispatches incoming messages, and `orders` sends management requests to leaders.
-//! `admission`, `placing` and `leaving` add, choose and remove members. `revival` and `recovery`
-//! restore a group, and `ending` deletes it. `silence` stops the heartbeats of idle groups.
+//! errors. `inbox` dispatches incoming messages, and `management` sends management requests to
+//! leaders. `admission`, `voter_choice` and `leaving` add, choose and remove members. `reopen` and
+//! `recovery` restore a group, and `ending` deletes it. `quiet` stops the heartbeats of idle
+//! groups.
 
 mod admission;
 mod config;
@@ -11,11 +12,11 @@ mod ending;
 mod error;
 mod inbox;
 mod leaving;
-mod orders;
-mod placing;
+mod management;
+mod quiet;
 mod recovery;
-mod revival;
-mod silence;
+mod reopen;
+mod voter_choice;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,33 +37,38 @@ use purlin_store::{
 };
 
 use crate::{
-    Erased,
-    attempts::Attempts,
-    duties,
-    engine::{Checked, Engine, Ground as EngineGround, Snapshots, wire},
+    ErasedMachine,
+    election_backoff::ElectionBackoff,
+    engine::{Engine, EngineDependencies, SnapshotCheck, Snapshots, wire},
     group::{
-        Group, GroupStatus, PROPOSE, QUESTION, READ_INDEX, ROOM, Role, SUPPORTED, Shell, TURN,
+        DISK_SPACE, Group, GroupState, GroupStatus, PROPOSE, QUERY, READ_INDEX, Role, SUPPORTED,
+        TURN,
     },
     hosted::Hosted,
+    leader_tasks,
     machine::{Destination, EffectKey, Machine},
-    quiet::Watch,
+    quiet::LeaderLiveness,
 };
 
 use admission::Admission;
 pub use config::{RaftConfig, Timing};
 pub use ending::ENDED_MAX;
-use ending::Epitaph;
+use ending::Tombstone;
 pub use error::{GroupError, ManageError, StartError};
-use inbox::{Asked, Inbox};
-use orders::{HandOver, MANAGE, managed_as};
+use inbox::{Inbox, RequestKind};
+use management::{MANAGE, TransferOnDrain, into_result};
 pub use recovery::Recovery;
-use revival::{Before, Revival};
+use reopen::{ReopenMode, ReopenTask};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::node::{Courier, Ground};
 
 /// Maximum size of a group's name, in bytes.
 pub const GROUP_NAME_BYTES_MAX: usize = 63;
 
 /// Delivers the messages that machines send with [`Effects::send`](crate::Effects::send).
-pub trait Courier: Send + Sync + fmt::Debug + 'static {
+pub trait MessageSink: Send + Sync + fmt::Debug + 'static {
     /// Delivers one message, retrying until all current receivers have it.
     ///
     /// The future is dropped on timeout ([`Effects::send`](crate::Effects::send)) or when the
@@ -81,7 +87,7 @@ pub trait Courier: Send + Sync + fmt::Debug + 'static {
 
 /// The dependencies of a node's groups.
 #[derive(Debug)]
-pub struct Ground {
+pub struct Dependencies {
     /// The cluster membership.
     pub cluster: Cluster,
     /// RPC to other members.
@@ -91,7 +97,7 @@ pub struct Ground {
     /// The disk for the log and the snapshots.
     pub disk: Arc<dyn Disk>,
     /// Delivers the messages that machines send.
-    pub courier: Arc<dyn Courier>,
+    pub courier: Arc<dyn MessageSink>,
     /// Access to remote processes, which machines may monitor.
     pub remote: Remote,
     /// Randomness, for election timeouts.
@@ -109,31 +115,31 @@ struct Inner {
     rpc: MembersRpc,
     clock: Arc<dyn Clock>,
     disk: Arc<dyn Disk>,
-    courier: Arc<dyn Courier>,
+    courier: Arc<dyn MessageSink>,
     remote: Remote,
     rng: Mutex<Rng>,
     log: Mutex<Option<SharedLog>>,
-    groups: RwLock<BTreeMap<u64, Running>>,
+    groups: RwLock<BTreeMap<u64, OpenGroup>>,
     /// Tombstones of permanently ended groups.
-    ended: Mutex<BTreeMap<u64, Epitaph>>,
+    ended: Mutex<BTreeMap<u64, Tombstone>>,
     leader_zones: Arc<[String]>,
-    handing_on: Arc<tokio::sync::Mutex<()>>,
+    transfer_lock: Arc<tokio::sync::Mutex<()>>,
     /// A random ID for this incarnation of the node.
     start: u64,
     /// Tracks the liveness of the nodes that lead this node's quiet groups.
-    watch: Arc<Mutex<Watch>>,
+    watch: Arc<Mutex<LeaderLiveness>>,
     /// One group is opened at a time.
     opening: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone)]
-struct Running {
+struct OpenGroup {
     kind: Kind,
-    shell: Arc<Shell>,
+    group_state: Arc<GroupState>,
     /// The group's initial voters, if this node is one of them.
     founders: Option<BTreeSet<NodeName>>,
     /// The background tasks, if this node is a member.
-    attendants: Option<Arc<Attendants>>,
+    tasks: Option<Arc<GroupTasks>>,
 }
 
 /// The type of state machine that a group runs.
@@ -142,7 +148,7 @@ struct Kind {
     name: &'static str,
     /// The highest machine version that this release supports.
     supported: u32,
-    make: fn() -> Box<dyn Erased>,
+    make: fn() -> Box<dyn ErasedMachine>,
 }
 
 impl Kind {
@@ -152,17 +158,17 @@ impl Kind {
 }
 
 /// The background tasks of one engine.
-struct Attendants {
-    duties: duties::Duties,
-    #[expect(dead_code, reason = "it ends when it is dropped")]
+struct GroupTasks {
+    leader_tasks: leader_tasks::LeaderTasks,
+    #[expect(dead_code, reason = "dropping the handle stops the task")]
     admission: Admission,
-    #[expect(dead_code, reason = "it ends when it is dropped")]
-    revival: Revival,
+    #[expect(dead_code, reason = "dropping the handle stops the task")]
+    reopen_task: ReopenTask,
 }
 
-impl Drop for Attendants {
+impl Drop for GroupTasks {
     fn drop(&mut self) {
-        self.duties.stop();
+        self.leader_tasks.stop();
     }
 }
 
@@ -186,13 +192,13 @@ impl Raft {
     ///
     /// # Errors
     /// [`StartError`].
-    pub fn start(config: RaftConfig, ground: Ground) -> Result<Self, StartError> {
+    pub fn start(config: RaftConfig, dependencies: Dependencies) -> Result<Self, StartError> {
         config.timing.check()?;
-        let Ground { cluster, rpc, clock, disk, courier, remote, mut rng } = ground;
+        let Dependencies { cluster, rpc, clock, disk, courier, remote, mut rng } = dependencies;
         let snapshots = config.dir.join("snapshots");
         disk.create_dir(&snapshots).map_err(|error| StartError::Io { path: snapshots, error })?;
         let log = SharedLog::open(Arc::clone(&disk), &config.dir.join("log"), config.log.clone())?;
-        let patience = config.timing.election_max;
+        let leader_timeout = config.timing.election_max;
         let leader_zones = config.leader_zones.clone().into();
         let inner = Arc::new(Inner {
             me: cluster.node().name.clone(),
@@ -204,39 +210,39 @@ impl Raft {
             courier,
             remote,
             leader_zones,
-            handing_on: Arc::default(),
+            transfer_lock: Arc::default(),
             start: rng.next_u64(),
-            watch: Arc::new(Mutex::new(Watch::new(patience))),
+            watch: Arc::new(Mutex::new(LeaderLiveness::new(leader_timeout))),
             rng: Mutex::new(rng),
-            ended: Mutex::new(ending::remembered(&log)),
+            ended: Mutex::new(ending::load_tombstones(&log)),
             log: Mutex::new(Some(log)),
             groups: RwLock::default(),
             opening: tokio::sync::Mutex::default(),
         });
         let rpc = inner.rpc.rpc();
         for (kind, method) in wire::Kind::ALL {
-            let inbox = Inbox { kind: Asked::Member(kind), of: Arc::downgrade(&inner) };
+            let inbox = Inbox { kind: RequestKind::Member(kind), owner: Arc::downgrade(&inner) };
             rpc.serve_raw(method.name(), Arc::new(inbox))?;
         }
         let others = [
-            (Asked::Propose, PROPOSE),
-            (Asked::Turn, TURN),
-            (Asked::Index, READ_INDEX),
-            (Asked::Question, QUESTION),
-            (Asked::Supported, SUPPORTED),
-            (Asked::Room, ROOM),
-            (Asked::Identity, wire::IDENTIFY),
-            (Asked::Invited, wire::INVITE),
-            (Asked::Epoch, wire::EPOCH),
-            (Asked::Ended, wire::ENDED),
-            (Asked::Manage, MANAGE),
+            (RequestKind::Propose, PROPOSE),
+            (RequestKind::Turn, TURN),
+            (RequestKind::Index, READ_INDEX),
+            (RequestKind::Query, QUERY),
+            (RequestKind::Supported, SUPPORTED),
+            (RequestKind::DiskSpace, DISK_SPACE),
+            (RequestKind::Identity, wire::IDENTIFY),
+            (RequestKind::Invite, wire::INVITE),
+            (RequestKind::Epoch, wire::EPOCH),
+            (RequestKind::Ended, wire::ENDED),
+            (RequestKind::Manage, MANAGE),
         ];
         for (kind, method) in others {
-            let inbox = Inbox { kind, of: Arc::downgrade(&inner) };
+            let inbox = Inbox { kind, owner: Arc::downgrade(&inner) };
             rpc.serve_raw(method.name(), Arc::new(inbox))?;
         }
-        silence::start(&inner)?;
-        inner.cluster.on_drain(Arc::new(HandOver(Arc::downgrade(&inner))));
+        quiet::start(&inner)?;
+        inner.cluster.on_drain(Arc::new(TransferOnDrain(Arc::downgrade(&inner))));
         let raft = Self(inner);
         let clears = raft.clone();
         tokio::spawn(async move { clears.clear_ended().await });
@@ -289,14 +295,14 @@ impl Raft {
         kind: Kind,
         voters: &'a BTreeSet<NodeName>,
         joins: bool,
-    ) -> BoxFuture<'a, Result<Arc<Shell>, GroupError>> {
+    ) -> BoxFuture<'a, Result<Arc<GroupState>, GroupError>> {
         Box::pin(async move {
-            let shell = self.register(name, kind, voters, joins).await?;
-            if joins && shell.member().is_err() {
+            let group_state = self.register(name, kind, voters, joins).await?;
+            if joins && group_state.member().is_err() {
                 // This node had only a client handle, so start an engine.
-                self.reopen(shell.id, Before::Nothing).await?;
+                self.reopen(group_state.id, ReopenMode::Join).await?;
             }
-            Ok(shell)
+            Ok(group_state)
         })
     }
 
@@ -306,11 +312,11 @@ impl Raft {
         kind: Kind,
         voters: &BTreeSet<NodeName>,
         joins: bool,
-    ) -> Result<Arc<Shell>, GroupError> {
+    ) -> Result<Arc<GroupState>, GroupError> {
         check_name(name)?;
         check_voters(name, voters)?;
         let id = group_id(name);
-        let _alone = self.0.opening.lock().await;
+        let _guard = self.0.opening.lock().await;
         if let Some(running) = self.0.groups.read().get(&id) {
             return reuse(name, kind, running);
         }
@@ -328,37 +334,52 @@ impl Raft {
             true => Some(self.open(name, id, kind, &log).await?),
             false => None,
         };
-        let (me, rpc, room) = (self.0.me.clone(), self.0.rpc.clone(), log.room());
+        let (me, rpc, disk_space) = (self.0.me.clone(), self.0.rpc.clone(), log.room());
         let founders = (!joins && is_voter).then(|| voters.clone());
-        let shell = Shell::new(name.to_owned(), id, me, voters.clone(), rpc, room, engine.clone());
-        let shell = Arc::new(shell);
-        let running = Running { kind, shell: Arc::clone(&shell), founders, attendants: None };
-        self.attend(running, engine);
-        Ok(shell)
+        let group_state = GroupState::new(
+            name.to_owned(),
+            id,
+            me,
+            voters.clone(),
+            rpc,
+            disk_space,
+            engine.clone(),
+        );
+        let group_state = Arc::new(group_state);
+        let running =
+            OpenGroup { kind, group_state: Arc::clone(&group_state), founders, tasks: None };
+        self.start_tasks(running, engine);
+        Ok(group_state)
     }
 
     /// Registers the group, and starts its background tasks if it has an engine.
-    fn attend(&self, mut running: Running, engine: Option<Engine>) {
-        let (shell, founders) = (Arc::clone(&running.shell), running.founders.clone());
-        running.attendants = engine.map(|engine| {
-            let around = duties::Around {
+    fn start_tasks(&self, mut running: OpenGroup, engine: Option<Engine>) {
+        let (group_state, founders) = (Arc::clone(&running.group_state), running.founders.clone());
+        running.tasks = engine.map(|engine| {
+            let dependencies = leader_tasks::TaskDependencies {
                 cluster: self.0.cluster.clone(),
                 courier: Arc::clone(&self.0.courier),
                 remote: self.0.remote.clone(),
                 supported: running.kind.supported,
                 leader_zones: Arc::clone(&self.0.leader_zones),
-                handing_on: Arc::clone(&self.0.handing_on),
+                transfer_lock: Arc::clone(&self.0.transfer_lock),
             };
             let Timing { election_min, election_max, .. } = self.0.config.timing;
-            let attempts = Attempts::new(election_min..election_max, self.0.rng.lock().fork());
-            let (of, name) = (Arc::downgrade(&self.0), shell.name.clone());
-            Arc::new(Attendants {
-                duties: duties::Duties::start(Arc::clone(&shell), engine.clone(), around, attempts),
+            let backoff =
+                ElectionBackoff::new(election_min..election_max, self.0.rng.lock().fork());
+            let (of, name) = (Arc::downgrade(&self.0), group_state.name.clone());
+            Arc::new(GroupTasks {
+                leader_tasks: leader_tasks::LeaderTasks::start(
+                    Arc::clone(&group_state),
+                    engine.clone(),
+                    dependencies,
+                    backoff,
+                ),
                 admission: Admission::start(of.clone(), name, engine.clone(), founders),
-                revival: Revival::start(of, shell.id, engine),
+                reopen_task: ReopenTask::start(of, group_state.id, engine),
             })
         });
-        self.0.groups.write().insert(shell.id, running);
+        self.0.groups.write().insert(group_state.id, running);
     }
 
     async fn open(
@@ -372,27 +393,27 @@ impl Raft {
         let io = |error| GroupError::Io { group: name.to_owned(), error };
         let first = log.group(GroupId(id)).bounds().start;
         match self.snapshots(id).check(first).await.map_err(io)? {
-            Checked::Fine => {}
-            Checked::Older => {
+            SnapshotCheck::Intact => {}
+            SnapshotCheck::Older => {
                 tracing::warn!(
                     group = name,
-                    "its snapshot is damaged: it goes on from an older state"
+                    "the snapshot is damaged: replaying the log from an older state"
                 );
             }
-            Checked::Lost => {
+            SnapshotCheck::Lost => {
                 tracing::error!(
                     group = name,
-                    "its snapshot is damaged, and its log does not go back far enough: it comes back as a \
-                     new member"
+                    "the snapshot is damaged and the log is incomplete without it: rejoining as \
+                     a new member"
                 );
-                self.throw_log_away(log, id).await.map_err(io)?;
+                self.discard_log(log, id).await.map_err(io)?;
             }
         }
         let (seed, drawn) = {
             let mut rng = inner.rng.lock();
             (rng.next_u64(), rng.next_u64())
         };
-        let ground = EngineGround {
+        let dependencies = EngineDependencies {
             group: id,
             me: inner.me.clone(),
             rpc: inner.rpc.clone(),
@@ -404,7 +425,7 @@ impl Raft {
             id: drawn,
             watch: Arc::clone(&inner.watch),
         };
-        Engine::open(inner.config.engine(), ground).await.map_err(io)
+        Engine::open(inner.config.engine(), dependencies).await.map_err(io)
     }
 
     fn snapshots(&self, id: u64) -> Snapshots {
@@ -416,7 +437,7 @@ impl Raft {
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<_> =
-            self.0.groups.read().values().map(|running| running.shell.name.clone()).collect();
+            self.0.groups.read().values().map(|running| running.group_state.name.clone()).collect();
         names.sort();
         names
     }
@@ -424,9 +445,10 @@ impl Raft {
     /// Returns the status of each group that this node is a member of, sorted by name.
     #[must_use]
     pub fn statuses(&self) -> Vec<GroupStatus> {
-        let shells: Vec<_> =
-            self.0.groups.read().values().map(|running| Arc::clone(&running.shell)).collect();
-        let mut statuses: Vec<_> = shells.iter().filter_map(|shell| shell.status()).collect();
+        let group_states: Vec<_> =
+            self.0.groups.read().values().map(|running| Arc::clone(&running.group_state)).collect();
+        let mut statuses: Vec<_> =
+            group_states.iter().filter_map(|group_state| group_state.status()).collect();
         statuses.sort_by(|a, b| a.name.cmp(&b.name));
         statuses
     }
@@ -434,15 +456,16 @@ impl Raft {
     /// Returns one sentence for each group that is unhealthy on this node, although it may be
     /// healthy on others. A missing leader is not a fault of this node and is not reported.
     #[must_use]
-    pub fn ailments(&self) -> Vec<String> {
-        let mut ailments: Vec<_> =
-            self.statuses().iter().filter_map(GroupStatus::ailment).collect();
+    pub fn health_problems(&self) -> Vec<String> {
+        let mut health_problems: Vec<_> =
+            self.statuses().iter().filter_map(GroupStatus::health_problem).collect();
         let has_failed = self.0.log.lock().as_ref().is_some_and(|log| log.room().has_failed());
-        if ailments.is_empty() && has_failed {
-            ailments
-                .push("a flush failed: the groups stop here until the node is restarted".into());
+        if health_problems.is_empty() && has_failed {
+            health_problems.push(
+                "a flush failed: all groups are stopped on this node until it is restarted".into(),
+            );
         }
-        ailments
+        health_problems
     }
 
     /// Takes a snapshot of group `name` on this node, in the background.
@@ -452,7 +475,7 @@ impl Raft {
     pub async fn snapshot(&self, name: &str) -> Result<(), ManageError> {
         match self.engine(name)?.snapshot().await {
             Ok(()) => Ok(()),
-            Err(error) => managed_as(name, error.into()).map(drop),
+            Err(error) => into_result(name, error.into()).map(drop),
         }
     }
 
@@ -462,20 +485,21 @@ impl Raft {
     /// # Errors
     /// [`ManageError::NoGroup`].
     pub fn digest(&self, name: &str) -> Result<(u64, u64), ManageError> {
-        Ok(self.engine(name)?.read_here(|machine| machine.digest()))
+        Ok(self.engine(name)?.read_local(|machine| machine.digest()))
     }
 
-    fn shell(&self, name: &str) -> Result<Arc<Shell>, ManageError> {
+    fn group_state(&self, name: &str) -> Result<Arc<GroupState>, ManageError> {
         let groups = self.0.groups.read();
-        let running = groups.get(&group_id(name)).filter(|running| running.shell.name == name);
+        let running =
+            groups.get(&group_id(name)).filter(|running| running.group_state.name == name);
         running
-            .map(|running| Arc::clone(&running.shell))
+            .map(|running| Arc::clone(&running.group_state))
             .ok_or_else(|| ManageError::NoGroup(name.to_owned()))
     }
 
     fn engine(&self, name: &str) -> Result<Engine, ManageError> {
-        let shell = self.shell(name)?;
-        shell.engine().ok_or_else(|| ManageError::NoGroup(name.to_owned()))
+        let group_state = self.group_state(name)?;
+        group_state.engine().ok_or_else(|| ManageError::NoGroup(name.to_owned()))
     }
 
     /// Publishes the groups' status as metrics. Call it periodically, for example on every scrape.
@@ -483,7 +507,7 @@ impl Raft {
         for status in self.statuses() {
             let labels = [("group", status.name.clone())];
             let gauge = |name, value: u64| {
-                #[expect(clippy::cast_precision_loss, reason = "a metric")]
+                #[expect(clippy::cast_precision_loss, reason = "gauges need not be exact")]
                 metrics::gauge!(name, &labels).set(value as f64);
             };
             gauge("purlin_raft_term", status.term);
@@ -506,23 +530,24 @@ impl Raft {
     /// Stops all groups on this node and closes the log. All acknowledged commands are on disk.
     pub async fn stop(&self) {
         // Wait for any group that is being opened, and block further opens.
-        let _alone = self.0.opening.lock().await;
+        let _guard = self.0.opening.lock().await;
         let groups = std::mem::take(&mut *self.0.groups.write());
-        let shells: Vec<_> = groups.into_values().map(|running| running.shell).collect();
-        for shell in shells {
-            if let Some(engine) = shell.engine() {
+        let group_states: Vec<_> =
+            groups.into_values().map(|running| running.group_state).collect();
+        for group_state in group_states {
+            if let Some(engine) = group_state.engine() {
                 engine.stop().await;
             }
-            shell.shut_down.send_replace(true);
+            group_state.shut_down.send_replace(true);
         }
         self.0.log.lock().take();
     }
 }
 
 fn check_name(name: &str) -> Result<(), GroupError> {
-    let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
     match name.len() {
-        1..=GROUP_NAME_BYTES_MAX if name.bytes().all(is_fine) => Ok(()),
+        1..=GROUP_NAME_BYTES_MAX if name.bytes().all(is_allowed) => Ok(()),
         _ => Err(GroupError::Name(name.to_owned())),
     }
 }
@@ -534,10 +559,10 @@ fn check_voters(name: &str, voters: &BTreeSet<NodeName>) -> Result<(), GroupErro
     Ok(())
 }
 
-fn reuse(name: &str, kind: Kind, running: &Running) -> Result<Arc<Shell>, GroupError> {
+fn reuse(name: &str, kind: Kind, running: &OpenGroup) -> Result<Arc<GroupState>, GroupError> {
     if running.kind.name != kind.name {
         let (running, asked) = (running.kind.name, kind.name);
         return Err(GroupError::OtherMachine { group: name.to_owned(), running, asked });
     }
-    Ok(Arc::clone(&running.shell))
+    Ok(Arc::clone(&running.group_state))
 }

@@ -27,10 +27,10 @@ pub struct Members {
 #[non_exhaustive]
 pub enum PlacementError {
     /// The number of voters is even. One voter fewer tolerates the same number of failures.
-    #[error("{0} voters are not an odd number")]
+    #[error("voter count must be an odd number, not {0}")]
     Even(usize),
     /// Too few nodes are eligible to vote.
-    #[error("{count} voters exceed limit {able}, the nodes that could vote now")]
+    #[error("{count} voters exceed limit {able}, the number of eligible nodes")]
     TooMany {
         /// The requested number of voters.
         count: usize,
@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// Nodes `n0`, `n1` and so on, with one character per zone. A space means no zone.
-    fn able(zones: &str) -> Vec<Bucket<NodeName>> {
+    fn eligible_nodes(zones: &str) -> Vec<Bucket<NodeName>> {
         let zone = |zone: char| (zone != ' ').then(|| zone.to_string());
         let bucket = |(n, zone)| Bucket { node: name(n), weight: 1, zone };
         zones.chars().map(zone).enumerate().map(bucket).collect()
@@ -129,10 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn five_voters_outlive_any_of_three_zones_and_one_of_two() {
+    fn five_voters_are_spread_so_that_the_fewest_zones_are_critical() {
         for n in 0..20 {
             let voters = |zones: &str| {
-                let able = able(zones);
+                let able = eligible_nodes(zones);
                 let voters = choose(&format!("g{n}"), 5, &able, &BTreeSet::new()).unwrap();
                 critical(&able, &voters)
             };
@@ -141,24 +141,21 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_voters_in_one_zone_are_too_many() {
-        let able = able("aabb");
+    fn a_zone_with_half_of_the_voters_is_critical() {
+        let able = eligible_nodes("aabb");
         assert_eq!(critical(&able, &(0..4).map(name).collect()), 2);
         assert_eq!(critical(&able, &(1..4).map(name).collect()), 1);
     }
 
     #[test]
-    fn an_even_number_and_more_than_there_are_is_refused_with_the_bound() {
-        let mut able = able("abcd");
+    fn an_even_or_excessive_voter_count_is_refused() {
+        let mut able = eligible_nodes("abcd");
         able[3].weight = 0;
         let refused = |count| choose("main", count, &able, &BTreeSet::new()).unwrap_err();
         assert_eq!(refused(0), PlacementError::Even(0));
         assert_eq!(refused(2), PlacementError::Even(2));
         assert_eq!(refused(5), PlacementError::TooMany { count: 5, able: 3 });
-        assert_eq!(
-            refused(5).to_string(),
-            "5 voters exceed limit 3, the nodes that could vote now"
-        );
+        assert_eq!(refused(5).to_string(), "5 voters exceed limit 3, the number of eligible nodes");
     }
 
     /// Returns how uneven a choice is and how many current voters it drops. Lower is better.
@@ -183,7 +180,7 @@ mod tests {
         fn no_other_choice_is_more_even_or_as_even_with_fewer_changes(
             zones in "[ abc]{1,8}", count in 0..4_usize, votes: u8, group in "[a-z]{1,4}",
         ) {
-            let (able, count) = (able(&zones), count * 2 + 1);
+            let (able, count) = (eligible_nodes(&zones), count * 2 + 1);
             prop_assume!(count <= able.len());
             let some = |bits: usize| -> BTreeSet<NodeName> {
                 (0..able.len()).filter(|n| bits >> n & 1 == 1).map(name).collect()
@@ -194,7 +191,7 @@ mod tests {
             let all = (0..1 << able.len()).map(some).filter(|some| some.len() == count);
             let least = all.map(|some| cost(&able, &votes, &some)).min().unwrap();
             prop_assert_eq!(cost(&able, &votes, &chosen), least);
-            prop_assert_eq!(choose(&group, count, &able, &chosen).unwrap(), chosen, "it stays");
+            prop_assert_eq!(choose(&group, count, &able, &chosen).unwrap(), chosen, "the choice is stable");
         }
     }
 }

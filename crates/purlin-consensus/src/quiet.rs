@@ -2,8 +2,8 @@
 //!
 //! A thousand idle groups would send tens of thousands of heartbeats per second, although followers
 //! only need to know that the leader's node is alive. A leader whose followers are fully caught up
-//! therefore offers to go quiet. Its node then sends one heartbeat ([`Beat`]) for all quiet groups,
-//! which identifies those groups and the node's incarnation.
+//! therefore offers to go quiet. Its node then sends one heartbeat ([`NodeHeartbeat`]) for all
+//! quiet groups, which identifies those groups and the node's incarnation.
 //!
 //! Members that are down need not agree or be caught up, because the leader sends them nothing
 //! anyway. A majority must still have replied within one lease period. When a node becomes
@@ -14,7 +14,8 @@
 //! quiescence. A quiet leader lets its lease expire and then serves no lease reads. Votes are
 //! counted as usual. If a node heartbeat does not match the receiver's state, both sides wake.
 //!
-//! [`Watch`] evaluates node heartbeats and has no clock or task. The engine acts on the result.
+//! [`LeaderLiveness`] evaluates node heartbeats and has no clock or task. The engine acts on the
+//! result.
 //!
 //! # Source
 //! CockroachDB's range quiescence (RFC 20160407), which also tracks leader liveness per node and
@@ -31,22 +32,22 @@ use tokio::time::Instant;
 
 /// The heartbeat of a node that leads quiet groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Beat {
+pub(crate) struct NodeHeartbeat {
     /// Identifies the sender's incarnation. A restarted node no longer leads its former groups.
     pub(crate) start: u64,
     /// The quiet groups that the sender leads and the receiver is a member of.
-    pub(crate) groups: Groups,
+    pub(crate) groups: GroupsDigest,
 }
 
 /// A digest of a set of groups, for comparison between two nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Groups {
+pub(crate) struct GroupsDigest {
     count: u64,
     /// The wrapping sum of the group numbers, which are hashes.
     sum: u64,
 }
 
-impl FromIterator<u64> for Groups {
+impl FromIterator<u64> for GroupsDigest {
     fn from_iter<T: IntoIterator<Item = u64>>(groups: T) -> Self {
         let mut all = Self::default();
         groups.into_iter().for_each(|group| all.add(group));
@@ -54,7 +55,7 @@ impl FromIterator<u64> for Groups {
     }
 }
 
-impl Groups {
+impl GroupsDigest {
     pub(crate) fn add(&mut self, group: u64) {
         self.count += 1;
         self.sum = self.sum.wrapping_add(group);
@@ -79,85 +80,85 @@ pub(crate) struct Offer {
 
 /// Tracks the last heartbeat of each node that leads a quiet group on this node.
 #[derive(Debug)]
-pub(crate) struct Watch {
-    patience: Duration,
-    leaders: BTreeMap<NodeName, Heard>,
+pub(crate) struct LeaderLiveness {
+    timeout: Duration,
+    leaders: BTreeMap<NodeName, LastHeartbeat>,
     /// When `missed` was last called.
-    asked: Option<Instant>,
+    checked_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct LastHeartbeat {
     at: Instant,
     start: u64,
     /// Since when the leader's set of quiet groups has differed from the local set.
     differs: Option<Instant>,
 }
 
-impl Watch {
-    /// A leader times out after `patience` without a heartbeat.
-    pub(crate) fn new(patience: Duration) -> Self {
-        Self { patience, leaders: BTreeMap::new(), asked: None }
+impl LeaderLiveness {
+    /// A leader times out after `timeout` without a heartbeat.
+    pub(crate) fn new(timeout: Duration) -> Self {
+        Self { timeout, leaders: BTreeMap::new(), checked_at: None }
     }
 
     /// Starts tracking `leader` when one of its groups goes quiet.
     pub(crate) fn begin(&mut self, now: Instant, leader: &NodeName, start: u64) {
-        let heard = Heard { at: now, start, differs: None };
-        let known = self.leaders.entry(leader.clone()).or_insert(heard);
+        let last = LastHeartbeat { at: now, start, differs: None };
+        let known = self.leaders.entry(leader.clone()).or_insert(last);
         (known.at, known.start) = (now, start);
     }
 
-    /// Records a heartbeat from `leader`. `here` is the local set of its quiet groups. Returns
+    /// Records a heartbeat from `leader`. `local` is the local set of its quiet groups. Returns
     /// whether both nodes must wake the groups that they share.
-    pub(crate) fn hear(
+    pub(crate) fn on_heartbeat(
         &mut self,
         now: Instant,
         leader: &NodeName,
-        beat: &Beat,
-        here: Groups,
+        beat: &NodeHeartbeat,
+        local: GroupsDigest,
     ) -> bool {
-        let heard = Heard { at: now, start: beat.start, differs: None };
-        let known = self.leaders.entry(leader.clone()).or_insert(heard);
+        let last = LastHeartbeat { at: now, start: beat.start, differs: None };
+        let known = self.leaders.entry(leader.clone()).or_insert(last);
         if known.start != beat.start {
             return self.leaders.remove(leader).is_some();
         }
         known.at = now;
-        if beat.groups == here {
+        if beat.groups == local {
             known.differs = None;
             return false;
         }
         // A brief mismatch is normal while a group goes quiet or wakes.
         let since = *known.differs.get_or_insert(now);
-        let lasts = now.saturating_duration_since(since) > self.patience;
-        if lasts {
+        let persists = now.saturating_duration_since(since) > self.timeout;
+        if persists {
             self.leaders.remove(leader);
         }
-        lasts
+        persists
     }
 
     /// Whether a heartbeat from `leader` arrived within the timeout.
-    pub(crate) fn hears(&self, now: Instant, leader: &NodeName) -> bool {
+    pub(crate) fn is_alive(&self, now: Instant, leader: &NodeName) -> bool {
         self.leaders
             .get(leader)
-            .is_some_and(|heard| now.saturating_duration_since(heard.at) <= self.patience)
+            .is_some_and(|last| now.saturating_duration_since(last.at) <= self.timeout)
     }
 
     /// Removes and returns the leaders that timed out, whose groups must wake. Call it often. A
     /// long gap between calls is treated as a local pause and does not count towards the timeout.
     pub(crate) fn missed(&mut self, now: Instant) -> BTreeSet<NodeName> {
-        let patience = self.patience;
-        let asked = self.asked.replace(now).unwrap_or(now);
-        let was_away = now.saturating_duration_since(asked);
-        if was_away > patience / 2 {
-            self.leaders.values_mut().for_each(|heard| heard.at = now.min(heard.at + was_away));
+        let timeout = self.timeout;
+        let checked_at = self.checked_at.replace(now).unwrap_or(now);
+        let gap = now.saturating_duration_since(checked_at);
+        if gap > timeout / 2 {
+            self.leaders.values_mut().for_each(|last| last.at = now.min(last.at + gap));
         }
         let mut missed = BTreeSet::new();
-        self.leaders.retain(|leader, heard| {
-            let is_here = now.saturating_duration_since(heard.at) <= patience;
-            if !is_here {
+        self.leaders.retain(|leader, last| {
+            let is_alive = now.saturating_duration_since(last.at) <= timeout;
+            if !is_alive {
                 missed.insert(leader.clone());
             }
-            is_here
+            is_alive
         });
         missed
     }
@@ -167,76 +168,76 @@ impl Watch {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(400);
-    const BIT: Duration = Duration::from_millis(75);
+    const TIMEOUT: Duration = Duration::from_millis(400);
+    const STEP: Duration = Duration::from_millis(75);
 
     fn n1() -> NodeName {
         NodeName::parse("n1").unwrap()
     }
 
-    fn groups(all: &[u64]) -> Groups {
+    fn groups(all: &[u64]) -> GroupsDigest {
         all.iter().copied().collect()
     }
 
-    fn watching(now: Instant) -> Watch {
-        let mut watch = Watch::new(PATIENCE);
+    fn watching(now: Instant) -> LeaderLiveness {
+        let mut watch = LeaderLiveness::new(TIMEOUT);
         watch.begin(now, &n1(), 7);
         watch
     }
 
     #[test]
-    fn who_is_heard_is_not_missed_and_who_falls_silent_is_missed_once() {
+    fn a_leader_without_heartbeats_times_out_once() {
         let now = Instant::now();
         let mut watch = watching(now);
-        let beat = Beat { start: 7, groups: groups(&[1, 2]) };
-        assert!(!watch.hear(now + PATIENCE, &n1(), &beat, groups(&[2, 1])));
-        assert!(watch.hears(now + PATIENCE * 2, &n1()));
-        assert!(watch.missed(now + PATIENCE * 2).is_empty());
-        let late = now + PATIENCE * 2 + BIT;
-        assert!(!watch.hears(late, &n1()));
+        let beat = NodeHeartbeat { start: 7, groups: groups(&[1, 2]) };
+        assert!(!watch.on_heartbeat(now + TIMEOUT, &n1(), &beat, groups(&[2, 1])));
+        assert!(watch.is_alive(now + TIMEOUT * 2, &n1()));
+        assert!(watch.missed(now + TIMEOUT * 2).is_empty());
+        let late = now + TIMEOUT * 2 + STEP;
+        assert!(!watch.is_alive(late, &n1()));
         assert_eq!(watch.missed(late), BTreeSet::from([n1()]));
         assert!(watch.missed(late).is_empty());
     }
 
     #[test]
-    fn who_was_not_awake_to_hear_misses_nobody_for_that() {
+    fn a_local_pause_does_not_time_out_a_leader() {
         let now = Instant::now();
         let mut watch = watching(now);
         assert!(watch.missed(now).is_empty());
-        let late = now + PATIENCE * 5;
+        let late = now + TIMEOUT * 5;
         assert!(watch.missed(late).is_empty());
-        assert!(watch.missed(late + BIT).is_empty());
-        let missed = (2..=6).flat_map(|bits| watch.missed(late + BIT * bits)).count();
+        assert!(watch.missed(late + STEP).is_empty());
+        let missed = (2..=6).flat_map(|bits| watch.missed(late + STEP * bits)).count();
         assert_eq!(missed, 1);
     }
 
     #[test]
-    fn a_leader_that_was_restarted_leads_nothing() {
+    fn a_heartbeat_from_a_restarted_leader_wakes_its_groups() {
         let now = Instant::now();
         let mut watch = watching(now);
-        let beat = Beat { start: 8, groups: groups(&[1]) };
-        assert!(watch.hear(now + BIT, &n1(), &beat, groups(&[1])));
-        assert!(!watch.hears(now + BIT, &n1()));
+        let beat = NodeHeartbeat { start: 8, groups: groups(&[1]) };
+        assert!(watch.on_heartbeat(now + STEP, &n1(), &beat, groups(&[1])));
+        assert!(!watch.is_alive(now + STEP, &n1()));
     }
 
     #[test]
-    fn a_difference_that_lasts_wakes_and_one_that_passes_does_not() {
+    fn only_a_persistent_digest_mismatch_wakes_the_groups() {
         let now = Instant::now();
         let mut watch = watching(now);
-        let beat = Beat { start: 7, groups: groups(&[1]) };
-        assert!(!watch.hear(now, &n1(), &beat, groups(&[1, 2])));
-        assert!(!watch.hear(now + PATIENCE, &n1(), &beat, groups(&[1, 2])));
-        assert!(!watch.hear(now + PATIENCE + BIT, &n1(), &beat, groups(&[1])));
-        assert!(!watch.hear(now + PATIENCE + BIT, &n1(), &beat, groups(&[1, 2])));
-        assert!(watch.hear(now + PATIENCE * 3, &n1(), &beat, groups(&[1, 2])));
+        let beat = NodeHeartbeat { start: 7, groups: groups(&[1]) };
+        assert!(!watch.on_heartbeat(now, &n1(), &beat, groups(&[1, 2])));
+        assert!(!watch.on_heartbeat(now + TIMEOUT, &n1(), &beat, groups(&[1, 2])));
+        assert!(!watch.on_heartbeat(now + TIMEOUT + STEP, &n1(), &beat, groups(&[1])));
+        assert!(!watch.on_heartbeat(now + TIMEOUT + STEP, &n1(), &beat, groups(&[1, 2])));
+        assert!(watch.on_heartbeat(now + TIMEOUT * 3, &n1(), &beat, groups(&[1, 2])));
     }
 
     #[test]
-    fn beats_for_groups_that_are_not_quiet_here_wake_them_where_they_come_from() {
-        let (now, mut watch) = (Instant::now(), Watch::new(PATIENCE));
-        let beat = Beat { start: 7, groups: groups(&[1]) };
+    fn heartbeats_for_groups_that_are_awake_locally_wake_the_sender() {
+        let (now, mut watch) = (Instant::now(), LeaderLiveness::new(TIMEOUT));
+        let beat = NodeHeartbeat { start: 7, groups: groups(&[1]) };
         // An offer to go quiet may still be in flight.
-        assert!(!watch.hear(now, &n1(), &beat, groups(&[])));
-        assert!(watch.hear(now + PATIENCE + BIT, &n1(), &beat, groups(&[])));
+        assert!(!watch.on_heartbeat(now, &n1(), &beat, groups(&[])));
+        assert!(watch.on_heartbeat(now + TIMEOUT + STEP, &n1(), &beat, groups(&[])));
     }
 }

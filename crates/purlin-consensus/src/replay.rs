@@ -12,8 +12,8 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use purlin_core::WallTime;
 
 use crate::{
-    erased::{Applied, Erased, Position},
-    hosted::{Answer, Hosted, Request, Stamp},
+    erased::{Applied, ErasedMachine, Position},
+    hosted::{Hosted, Request, Response, Stamp},
     machine::{Effect, LogTime, Machine},
 };
 
@@ -54,7 +54,7 @@ pub enum ReplayError {
         why: String,
     },
     /// A snapshot cannot be written or read back.
-    #[error("the snapshot behind command {command} cannot be used: {why}")]
+    #[error("the snapshot after command {command} cannot be used: {why}")]
     Snapshot {
         /// The position of the command after which the snapshot was taken, from 0.
         command: usize,
@@ -99,7 +99,7 @@ impl fmt::Display for Difference {
 /// ```
 /// # mod purlin { pub use {purlin_consensus as agreement}; }
 /// # use std::time::Duration;
-/// # use purlin::agreement::{Effects, Machine, Meta, snapshot::{Cut, SnapshotReader, SnapshotWriter}};
+/// # use purlin::agreement::{Effects, Machine, Meta, snapshot::{SnapshotError, SnapshotReader, SnapshotWriter}};
 /// # #[derive(Debug, Default)]
 /// # struct Counter(u64);
 /// # impl Machine for Counter {
@@ -114,7 +114,7 @@ impl fmt::Display for Difference {
 /// #     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> std::io::Result<()> {
 /// #         into.record(&self.0)
 /// #     }
-/// #     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+/// #     fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
 /// #         Ok(Self(from.record()?))
 /// #     }
 /// # }
@@ -176,13 +176,13 @@ impl<M: Machine> Members<M> {
         let wall = WallTime::from_millis(self.time.as_millis());
         let entry = Stamp { term: TERM, time: self.time, wall }.entry(&request.encode());
         let apply = |member: &mut Hosted<M>| {
-            member.apply(at, &entry).expect("the entry is of this release, and so is its version")
+            member.apply(at, &entry).expect("this release wrote the entry and supports its version")
         };
         let (applied, other) = (apply(&mut self.one), apply(&mut self.other));
         if let Some((_, why)) = self.one.status().halted {
             return Err(ReplayError::Panics { command: number, why });
         }
-        if let Ok(Answer::Undecodable { why }) = Answer::decode(&applied.answer) {
+        if let Ok(Response::Undecodable { why }) = Response::decode(&applied.answer) {
             return Err(ReplayError::Undecodable { command: number, why });
         }
         let differs = |what| Err(ReplayError::Differs { command: number, what });
@@ -213,12 +213,12 @@ mod tests {
     use super::*;
     use crate::{
         machine::{Effects, Meta},
-        snapshot::{Cut, SnapshotReader, SnapshotWriter},
+        snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
     };
 
     /// A machine whose commands break each of the rules.
     #[derive(Debug, Default)]
-    struct Careless {
+    struct Nondeterministic {
         /// Written to snapshots in hash map order.
         seen: HashMap<u64, u64>,
         /// Missing from snapshots.
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[derive(Debug, Clone, Encode, Decode)]
-    enum Act {
+    enum TestCommand {
         #[n(0)]
         Add(#[n(0)] u64),
         #[n(1)]
@@ -242,32 +242,32 @@ mod tests {
         Later,
     }
 
-    impl Machine for Careless {
+    impl Machine for Nondeterministic {
         const NAME: &'static str = "careless";
         const VERSION: u32 = 2;
-        type Command = Act;
+        type Command = TestCommand;
         type Reply = u64;
 
-        fn apply(&mut self, _: &Meta, act: Act, effects: &mut Effects) -> u64 {
+        fn apply(&mut self, _: &Meta, act: TestCommand, effects: &mut Effects) -> u64 {
             match act {
-                Act::Add(by) => self.sum += by,
-                Act::See(what) => *self.seen.entry(what).or_default() += 1,
-                Act::AddLost => {
+                TestCommand::Add(by) => self.sum += by,
+                TestCommand::See(what) => *self.seen.entry(what).or_default() += 1,
+                TestCommand::AddLost => {
                     self.lost += 1;
                     self.sum += self.lost;
                 }
-                Act::Panic => panic!("no"),
-                Act::Again => {
+                TestCommand::Panic => panic!("no"),
+                TestCommand::Again => {
                     self.sum += 1;
-                    effects.append(&Act::Again).unwrap();
+                    effects.append(&TestCommand::Again).unwrap();
                 }
-                Act::Later => effects.timer("later", Duration::from_secs(1)).unwrap(),
+                TestCommand::Later => effects.timer("later", Duration::from_secs(1)).unwrap(),
             }
             self.sum
         }
 
-        fn since(act: &Act) -> u32 {
-            if matches!(act, Act::Add(_)) { 2 } else { 1 }
+        fn since(act: &TestCommand) -> u32 {
+            if matches!(act, TestCommand::Add(_)) { 2 } else { 1 }
         }
 
         fn timeout(&mut self, _: &Meta, _: &str, _: &mut Effects) {
@@ -279,33 +279,37 @@ mod tests {
             into.many(self.seen.iter().map(|(what, times)| (*what, *times)))
         }
 
-        fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
-            let mut careless = Self { sum: from.record()?, ..Self::default() };
+        fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+            let mut machine = Self { sum: from.record()?, ..Self::default() };
             from.many(|(what, times)| {
-                careless.seen.insert(what, times);
+                machine.seen.insert(what, times);
             })?;
-            Ok(careless)
+            Ok(machine)
         }
     }
 
-    fn replayed(acts: impl IntoIterator<Item = Act>) -> Result<u64, ReplayError> {
+    fn replayed(acts: impl IntoIterator<Item = TestCommand>) -> Result<u64, ReplayError> {
         let every = Duration::from_millis(600);
-        replay::<Careless>(acts.into_iter().map(|act| (every, act))).map(|machine| machine.sum)
+        replay::<Nondeterministic>(acts.into_iter().map(|act| (every, act)))
+            .map(|machine| machine.sum)
     }
 
     #[test]
-    fn commands_timers_and_what_is_appended_are_applied() {
-        assert_eq!(replayed([Act::Add(2), Act::Add(3)]), Ok(5));
-        assert_eq!(replayed([Act::Later, Act::Add(2)]), Ok(2));
-        assert_eq!(replayed([Act::Later, Act::Add(2), Act::Add(3)]), Ok(105));
+    fn a_replay_applies_every_entry_that_its_commands_cause() {
+        assert_eq!(replayed([TestCommand::Add(2), TestCommand::Add(3)]), Ok(5));
+        assert_eq!(replayed([TestCommand::Later, TestCommand::Add(2)]), Ok(2));
+        assert_eq!(
+            replayed([TestCommand::Later, TestCommand::Add(2), TestCommand::Add(3)]),
+            Ok(105)
+        );
         let entries = ENTRIES_MAX as u64;
-        assert_eq!(replayed([Act::Again]), Ok(entries));
-        assert_eq!(replayed([Act::Again, Act::Add(0)]), Ok(2 * entries - 1));
+        assert_eq!(replayed([TestCommand::Again]), Ok(entries));
+        assert_eq!(replayed([TestCommand::Again, TestCommand::Add(0)]), Ok(2 * entries - 1));
     }
 
     #[test]
-    fn the_order_of_a_hash_map_shows_in_the_state() {
-        let differs = replayed((0..64).map(Act::See)).unwrap_err();
+    fn a_replay_detects_hash_map_order_in_a_snapshot() {
+        let differs = replayed((0..64).map(TestCommand::See)).unwrap_err();
         assert!(
             matches!(differs, ReplayError::Differs { what: Difference::States, .. }),
             "{differs}"
@@ -313,14 +317,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_leaves_out_shows_when_it_is_used() {
+    fn a_replay_detects_a_field_missing_from_the_snapshot() {
         let differs = ReplayError::Differs { command: 2, what: Difference::Replies };
-        assert_eq!(replayed([Act::AddLost, Act::Add(1), Act::AddLost]), Err(differs));
+        assert_eq!(
+            replayed([TestCommand::AddLost, TestCommand::Add(1), TestCommand::AddLost]),
+            Err(differs)
+        );
     }
 
     #[test]
-    fn a_panic_is_told_with_its_command() {
+    fn a_replay_names_the_command_that_panicked() {
         let panics = ReplayError::Panics { command: 1, why: "no".to_owned() };
-        assert_eq!(replayed([Act::Add(1), Act::Panic]), Err(panics));
+        assert_eq!(replayed([TestCommand::Add(1), TestCommand::Panic]), Err(panics));
     }
 }

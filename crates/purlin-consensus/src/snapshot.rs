@@ -8,6 +8,10 @@ use std::io::{self, Read, Write};
 
 use crate::machine::Stored;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::snapshot::Cut;
+
 /// Maximum size of one record, in bytes. Write a map as one record per entry.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -18,7 +22,7 @@ const MARK_END: u8 = 2;
 /// Why a snapshot cannot be read. Nothing of it was used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Cut {
+pub enum SnapshotError {
     /// The snapshot is truncated, or reading it failed.
     #[error("snapshot ends after {records} records: {source}")]
     Short {
@@ -28,7 +32,7 @@ pub enum Cut {
         source: io::Error,
     },
     /// A record is invalid or has an unexpected type.
-    #[error("record {record} of the snapshot is not what it should be: {why}")]
+    #[error("record {record} of the snapshot is invalid: {why}")]
     Unexpected {
         /// The record's position, from 0.
         record: u64,
@@ -130,12 +134,12 @@ impl<'a> SnapshotReader<'a> {
     /// Reads the next record.
     ///
     /// # Errors
-    /// [`Cut`].
-    pub fn record<T: Stored>(&mut self) -> Result<T, Cut> {
+    /// [`SnapshotError`].
+    pub fn record<T: Stored>(&mut self) -> Result<T, SnapshotError> {
         let mut head = [0; 5];
         self.fill(&mut head)?;
         let [mark, len @ ..] = head;
-        let len = usize::try_from(u32::from_le_bytes(len)).expect("32 bits or more");
+        let len = usize::try_from(u32::from_le_bytes(len)).expect("usize has at least 32 bits");
         if mark != MARK_RECORD {
             return Err(self.unexpected("the records end here"));
         }
@@ -166,8 +170,8 @@ impl<'a> SnapshotReader<'a> {
     /// Reads the records that [`SnapshotWriter::many`] wrote, and passes each to `each`.
     ///
     /// # Errors
-    /// [`Cut`].
-    pub fn many<T: Stored>(&mut self, mut each: impl FnMut(T)) -> Result<(), Cut> {
+    /// [`SnapshotError`].
+    pub fn many<T: Stored>(&mut self, mut each: impl FnMut(T)) -> Result<(), SnapshotError> {
         let many: u64 = self.record()?;
         for _ in 0..many {
             each(self.record()?);
@@ -178,8 +182,8 @@ impl<'a> SnapshotReader<'a> {
     /// Reads the trailer.
     ///
     /// # Errors
-    /// [`Cut`] when there are more records, or there were fewer than were written.
-    pub fn finish(mut self) -> Result<(), Cut> {
+    /// [`SnapshotError`] when there are more records, or there were fewer than were written.
+    pub fn finish(mut self) -> Result<(), SnapshotError> {
         let mut end = [0; 9];
         self.fill(&mut end)?;
         let [mark, count @ ..] = end;
@@ -193,15 +197,15 @@ impl<'a> SnapshotReader<'a> {
         Ok(())
     }
 
-    pub(crate) fn unexpected(&self, why: &str) -> Cut {
-        Cut::Unexpected { record: self.records, why: why.to_owned() }
+    pub(crate) fn unexpected(&self, why: &str) -> SnapshotError {
+        SnapshotError::Unexpected { record: self.records, why: why.to_owned() }
     }
 
-    fn short(&self, source: io::Error) -> Cut {
-        Cut::Short { records: self.records, source }
+    fn short(&self, source: io::Error) -> SnapshotError {
+        SnapshotError::Short { records: self.records, source }
     }
 
-    fn fill(&mut self, into: &mut [u8]) -> Result<(), Cut> {
+    fn fill(&mut self, into: &mut [u8]) -> Result<(), SnapshotError> {
         self.from.read_exact(into).map_err(|source| self.short(source))
     }
 }

@@ -11,7 +11,7 @@
 //! - `locks`: [`Locks`], [`Semaphore`] and [`Guard`]; [`Fence`] for external resources
 //! - `elections`: [`Elections`], [`Leadership`] and [`Observer`]
 //! - `sequence`, `barrier`: [`Sequence`] and [`Barrier`]
-//! - `founding`: [`Coordinator::founders`], which chooses the initial members of other groups
+//! - `founders`: [`Coordinator::founders`], which chooses the initial members of other groups
 //!
 //! # Two uses of a lock
 //! *For efficiency*, a lock keeps two nodes from doing the same work. A lease that expires while
@@ -29,7 +29,7 @@ use purlin_consensus::{
 };
 
 use crate::machine::{
-    Answer, Claimants, Command, Coordination, Kind, Question, Reply, Resource,
+    Claimants, Command, Coordination, Kind, Query, QueryResult, Reply, Resource,
     advance::{Advance, UPGRADE_SEQUENCE},
     refusals,
 };
@@ -37,7 +37,7 @@ use crate::machine::{
 mod backend;
 mod barrier;
 mod elections;
-mod founding;
+mod founders;
 mod kv;
 mod lessor;
 mod locks;
@@ -46,20 +46,24 @@ mod watch;
 
 pub use barrier::Barrier;
 pub use elections::{Elections, Leadership, Observer};
-pub use founding::FoundersError;
+pub use founders::FoundersError;
 pub use kv::{Kv, KvLease};
 pub use locks::{Guard, Locks, Semaphore};
 pub use purlin_services::{
-    WITHIN,
+    DEFAULT_TIMEOUT,
     election::Leader,
-    error::{AskError, ServiceError},
+    error::{RequestError, ServiceError},
     fence::{Fence, StaleToken},
     keeper::{Keeper, Lessor, Renewal},
-    kv::{Got, KvError, Listing, Written, as_key},
+    kv::{GetResult, KvError, Listing, Written, as_key},
     lock::{LockError, LockOptions, Lost},
 };
 pub use sequence::Sequence;
 pub use watch::Watch;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::client::{AskError, Got, WITHIN};
 
 /// How often [`Coordinator::advance`] retries while it waits for the group's upgrade.
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -75,10 +79,10 @@ impl Coordinator {
     /// Wraps the group that runs the coordination machine.
     #[must_use]
     pub fn new(group: Group<Coordination>) -> Self {
-        Self { group, within: WITHIN }
+        Self { group, within: DEFAULT_TIMEOUT }
     }
 
-    /// Returns a handle whose calls time out after `within`. The default is [`WITHIN`].
+    /// Returns a handle whose calls time out after `within`. The default is [`DEFAULT_TIMEOUT`].
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
         Self { within, ..self.clone() }
@@ -134,11 +138,11 @@ impl Coordinator {
     /// Runs a command and returns the machine's reply. A refusal is returned as an error.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`RequestError`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
-    pub async fn ask(&self, command: &Command) -> Result<Reply, AskError> {
+    pub async fn execute(&self, command: &Command) -> Result<Reply, RequestError> {
         if Advance::decode(command).is_some() {
             // Refuses the reserved sequence names, which may come from user input.
             command.check().map_err(CommandError::from)?;
@@ -149,23 +153,24 @@ impl Coordinator {
     /// Makes all later fencing tokens greater than `token`, and all later revisions greater than
     /// `revision`. Call it when restoring a backup into a new group. Safe to repeat.
     ///
-    /// The first call upgrades the group to machine version 2, which older releases cannot run. If the
-    /// revision jumps, open watches fail with [`KvError::Compacted`].
+    /// The first call upgrades the group to machine version 2, which older releases cannot run. If
+    /// the revision jumps, open watches fail with [`KvError::Compacted`].
     ///
     /// # Errors
-    /// [`AskError`]. [`CommandError::TooNew`] while a member is down or runs an older release.
+    /// [`RequestError`]. [`CommandError::TooNew`] while a member is down or runs an older release.
     /// Values above 2^62 are refused.
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
-    pub async fn advance(&self, token: u64, revision: u64) -> Result<(), AskError> {
+    pub async fn advance(&self, token: u64, revision: u64) -> Result<(), RequestError> {
         let steps = [Advance::Token(token), Advance::Revision(revision)];
         steps.into_iter().try_for_each(Advance::check).map_err(CommandError::from)?;
         let deadline = self.clock().now() + self.within;
         self.sequence(UPGRADE_SEQUENCE).next().await?;
         for step in steps {
             while let Err(error) = self.submit(&step.encode()).await {
-                let is_too_new = matches!(error, AskError::Command(CommandError::TooNew { .. }));
+                let is_too_new =
+                    matches!(error, RequestError::Command(CommandError::TooNew { .. }));
                 if !is_too_new || self.clock().now() >= deadline {
                     return Err(error);
                 }
@@ -175,10 +180,10 @@ impl Coordinator {
         Ok(())
     }
 
-    async fn submit(&self, command: &Command) -> Result<Reply, AskError> {
+    async fn submit(&self, command: &Command) -> Result<Reply, RequestError> {
         match self.group.command(command, self.within).await?.reply {
             Reply::Refused(refused) => {
-                Err(AskError::Command(refusals::for_display(refused).into()))
+                Err(RequestError::Command(refusals::for_display(refused).into()))
             }
             reply => Ok(reply),
         }
@@ -191,36 +196,36 @@ impl Coordinator {
     /// `ttl` is 100 ms to 30 days. `owner` is a human-readable name of at most 256 bytes.
     ///
     /// # Errors
-    /// [`AskError`]. If the outcome is unknown, the lease expires on its own.
-    pub async fn grant_lease(&self, ttl: Duration, owner: &str) -> Result<u64, AskError> {
+    /// [`RequestError`]. If the outcome is unknown, the lease expires on its own.
+    pub async fn grant_lease(&self, ttl: Duration, owner: &str) -> Result<u64, RequestError> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        match self.ask(&Command::Grant { ttl_ms, owner: owner.to_owned() }).await? {
+        match self.execute(&Command::Grant { ttl_ms, owner: owner.to_owned() }).await? {
             Reply::Leased { lease, .. } => Ok(lease),
-            other => Err(odd(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     /// Renews a caller-managed lease. Returns its remaining time, or `None` if it has ended.
     ///
     /// # Errors
-    /// [`AskError`].
-    pub async fn renew_lease(&self, lease: u64) -> Result<Option<Duration>, AskError> {
-        match self.ask(&Command::Renew { lease, ttl_ms: None, of: None }).await? {
+    /// [`RequestError`].
+    pub async fn renew_lease(&self, lease: u64) -> Result<Option<Duration>, RequestError> {
+        match self.execute(&Command::Renew { lease, ttl_ms: None, of: None }).await? {
             Reply::Leased { ttl_ms, .. } => Ok(Some(Duration::from_millis(ttl_ms))),
             Reply::NoLease { .. } => Ok(None),
-            other => Err(odd(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     /// Revokes a lease and removes everything attached to it. Returns whether the lease existed.
     ///
     /// # Errors
-    /// [`AskError`].
-    pub async fn revoke_lease(&self, lease: u64) -> Result<bool, AskError> {
-        match self.ask(&Command::Revoke { lease }).await? {
+    /// [`RequestError`].
+    pub async fn revoke_lease(&self, lease: u64) -> Result<bool, RequestError> {
+        match self.execute(&Command::Revoke { lease }).await? {
             Reply::Noted => Ok(true),
             Reply::NoLease { .. } => Ok(false),
-            other => Err(odd(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -228,31 +233,35 @@ impl Coordinator {
     /// time, or `None` if the lease does not hold the resource.
     ///
     /// # Errors
-    /// [`AskError`].
+    /// [`RequestError`].
     pub async fn renew_claim(
         &self,
         resource: &Resource,
         lease: u64,
-    ) -> Result<Option<(u64, Duration)>, AskError> {
+    ) -> Result<Option<(u64, Duration)>, RequestError> {
         let of = Some(resource.clone());
-        match self.ask(&Command::Renew { lease, ttl_ms: None, of }).await? {
+        match self.execute(&Command::Renew { lease, ttl_ms: None, of }).await? {
             Reply::Granted { token, ttl_ms, .. } => {
                 Ok(Some((token, Duration::from_millis(ttl_ms))))
             }
             Reply::Waits { .. } | Reply::NotHeld | Reply::NoLease { .. } => Ok(None),
-            other => Err(odd(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
     /// Releases the claim of a caller-managed lease on `resource`. Returns whether it existed.
     ///
     /// # Errors
-    /// [`AskError`].
-    pub async fn release_claim(&self, resource: &Resource, lease: u64) -> Result<bool, AskError> {
-        match self.ask(&Command::Release { resource: resource.clone(), lease }).await? {
+    /// [`RequestError`].
+    pub async fn release_claim(
+        &self,
+        resource: &Resource,
+        lease: u64,
+    ) -> Result<bool, RequestError> {
+        match self.execute(&Command::Release { resource: resource.clone(), lease }).await? {
             Reply::Noted => Ok(true),
             Reply::NotHeld | Reply::NoLease { .. } => Ok(false),
-            other => Err(odd(&other)),
+            other => Err(unexpected_reply(&other)),
         }
     }
 
@@ -263,13 +272,13 @@ impl Coordinator {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub async fn look(&self, question: &Question) -> Result<Answer, ReadError> {
-        let here = |machine: &Coordination| machine.answer(question).0;
+    pub async fn query(&self, query: &Query) -> Result<QueryResult, ReadError> {
+        let here = |machine: &Coordination| machine.answer(query).0;
         match self.group.linearizable(self.within, here).await {
             Ok(seen) => Ok(seen.into_inner()),
             Err(ReadError::NotMember { .. }) => {
-                let question = encoded(question);
-                self.decoded(&self.group.ask(&question, self.within).await?)
+                let query = encoded(query);
+                self.decoded(&self.group.query(&query, self.within).await?)
             }
             Err(error) => Err(error),
         }
@@ -277,13 +286,13 @@ impl Coordinator {
 
     /// Waits until the query has something new to report, on a member that has applied entry
     /// `seen`. Advances `seen` to the index of the answer.
-    async fn news(&self, question: &Question, seen: &mut u64) -> Result<Answer, ReadError> {
-        let answer = self.group.news(&encoded(question), *seen).await?;
+    async fn long_poll(&self, query: &Query, seen: &mut u64) -> Result<QueryResult, ReadError> {
+        let answer = self.group.long_poll(&encoded(query), *seen).await?;
         *seen = answer.index;
         self.decoded(&answer)
     }
 
-    fn decoded(&self, answer: &[u8]) -> Result<Answer, ReadError> {
+    fn decoded(&self, answer: &[u8]) -> Result<QueryResult, ReadError> {
         // An undecodable answer comes from a newer release, so this node cannot use it.
         decode_whole(answer).map_err(|_unknown| ReadError::NotMember {
             group: self.group.name().to_owned(),
@@ -299,9 +308,9 @@ impl Coordinator {
     /// # Cancel safety
     /// Safe: it changes nothing.
     pub async fn claimants(&self, resource: &Resource) -> Result<Option<Claimants>, ReadError> {
-        match self.look(&Question::Held { resource: resource.clone() }).await? {
-            Answer::Claimants { mut all, .. } => Ok(all.pop()),
-            other => Err(self.odd_answer(&other)),
+        match self.query(&Query::Held { resource: resource.clone() }).await? {
+            QueryResult::Claimants { mut all, .. } => Ok(all.pop()),
+            other => Err(self.unexpected_result(&other)),
         }
     }
 
@@ -320,15 +329,15 @@ impl Coordinator {
         most: usize,
     ) -> Result<(Vec<Claimants>, bool), ReadError> {
         let after = after.map(str::to_owned);
-        match self.look(&Question::AllHeld { kind, after, most: most as u64 }).await? {
-            Answer::Claimants { all, has_more } => Ok((all, has_more)),
-            other => Err(self.odd_answer(&other)),
+        match self.query(&Query::AllHeld { kind, after, most: most as u64 }).await? {
+            QueryResult::Claimants { all, has_more } => Ok((all, has_more)),
+            other => Err(self.unexpected_result(&other)),
         }
     }
 
     /// Builds the error for an answer that does not match the query.
-    fn odd_answer(&self, answer: &Answer) -> ReadError {
-        tracing::warn!(?answer, "a member has answered another question than was asked");
+    fn unexpected_result(&self, answer: &QueryResult) -> ReadError {
+        tracing::warn!(?answer, "the result does not match the query");
         ReadError::NotMember {
             group: self.group.name().to_owned(),
             node: self.group.node().clone(),
@@ -342,7 +351,7 @@ impl Coordinator {
     }
 
     /// Runs `find` on the local state after every applied entry until it returns `Some`.
-    async fn seen<T>(
+    async fn wait_for<T>(
         &self,
         mut find: impl FnMut(&Coordination) -> Option<T>,
     ) -> Result<T, ReadError> {
@@ -357,6 +366,6 @@ impl Coordinator {
 }
 
 /// Builds the error for a reply that does not match the command.
-fn odd(reply: &Reply) -> AskError {
-    AskError::Command(CommandError::ReplyLost(format!("{reply:?} is no answer to this command")))
+fn unexpected_reply(reply: &Reply) -> RequestError {
+    RequestError::Command(CommandError::ReplyLost(format!("unexpected reply {reply:?}")))
 }

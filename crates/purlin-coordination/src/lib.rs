@@ -8,6 +8,7 @@
 //! - [`client`]: [`Coordinator`], which sends requests, waits for grants and renews leases
 
 pub mod client;
+mod deprecated;
 pub mod machine;
 
 pub use client::Coordinator;

@@ -9,7 +9,7 @@
 //! - `leases`: leases, which expire unless their holder renews them
 //! - `locks`: locks, semaphores and elections, with a fair queue and fencing tokens
 //! - `sequences`, `barriers`
-//! - `questions`: read-only queries, which nodes outside the group can also send
+//! - `query`: read-only queries, which nodes outside the group can also send
 //! - `advance`: raises tokens and revisions after a restore
 //! - `refusals`: the refusal texts that are part of the replicated state
 //!
@@ -21,18 +21,18 @@ use std::{io, time::Duration};
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use purlin_consensus::{
-    machine::{Effects, LogTime, Machine, Meta, Refused, Told},
-    snapshot::{Cut, SnapshotReader, SnapshotWriter},
+    machine::{Effects, LogTime, Machine, Meta, QueryReply, Refused},
+    snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_services::validate;
 
 use self::{
     advance::{Advance, UPGRADE_SEQUENCE},
     barriers::Barriers,
-    command::one,
+    command::single_operation,
     kv::Kv,
     leases::Leases,
-    locks::{Claimed, Claims},
+    locks::{ClaimStatus, Claims},
     sequences::Sequences,
 };
 
@@ -43,26 +43,30 @@ mod history;
 mod kv;
 mod leases;
 mod locks;
-mod questions;
+mod query;
 pub(crate) mod refusals;
 mod sequences;
 #[cfg(test)]
 mod tests;
 
 pub use barriers::Round;
-pub use command::{By, Command, Reply};
+pub use command::{ClaimLease, Command, Reply};
 pub use history::Changes;
 pub use leases::Lease;
-pub use locks::{Claim, Held, Mode};
+pub use locks::{Claim, Mode, ResourceState};
 pub use purlin_services::{
     kv::{Change, Compacted, Condition, Entry, Operation, Outcome, Page, Relation, Txn, Versioned},
     limits,
     resource::{Kind, Resource},
 };
-pub use questions::{Answer, CLAIMS_NAMED_MAX, Claimant, Claimants, Office, Question};
+pub use query::{CLAIMS_NAMED_MAX, Claimant, Claimants, ElectionState, Query, QueryResult};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::machine::{Answer, By, Held, Office, Question};
 
 /// The machine's only timer. It fires when the next lease or key expires.
-const NEXT_END: &str = "next-end";
+const EXPIRY_TIMER: &str = "next-end";
 
 /// The coordination state machine. Its methods read the state, and only [`Command`]s change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,7 +77,7 @@ pub struct Coordination {
     sequences: Sequences,
     barriers: Barriers,
     /// The last number given to a lease, a grant or a round.
-    numbers: u64,
+    last_number: u64,
     /// The deadline that the timer is set to.
     armed: Option<LogTime>,
     /// When the last command was applied.
@@ -134,7 +138,7 @@ impl Coordination {
 
     /// Returns the holders and waiters of a lock, election or semaphore.
     #[must_use]
-    pub fn held(&self, resource: &Resource) -> Option<&Held> {
+    pub fn held(&self, resource: &Resource) -> Option<&ResourceState> {
         self.claims.get(resource)
     }
 
@@ -143,7 +147,7 @@ impl Coordination {
         &'a self,
         kind: Kind,
         after: Option<&str>,
-    ) -> impl Iterator<Item = (&'a str, &'a Held)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a str, &'a ResourceState)> + use<'a> {
         self.claims.of_kind(kind, after.unwrap_or_default())
     }
 
@@ -181,7 +185,7 @@ impl Coordination {
     /// Returns a number that no fencing token or lease ID granted so far exceeds.
     #[must_use]
     pub fn last_token(&self) -> u64 {
-        self.numbers
+        self.last_number
     }
 
     /// Lists the sequences by name, each with the last number allocated from it.
@@ -192,7 +196,7 @@ impl Coordination {
     fn advance(&mut self, advance: Advance) -> Result<Reply, Refused> {
         advance.check()?;
         match advance {
-            Advance::Token(token) => self.numbers = self.numbers.max(token),
+            Advance::Token(token) => self.last_number = self.last_number.max(token),
             Advance::Revision(revision) => self.kv.advance(revision),
         }
         Ok(Reply::Noted)
@@ -206,18 +210,18 @@ impl Coordination {
                     return Ok(conflict);
                 }
                 let put = Operation::Put { key, value, ttl_ms, lease };
-                match self.txn(now, one(put))?.1.first() {
+                match self.txn(now, single_operation(put))?.1.first() {
                     Some(Outcome::Written(version)) => {
                         Ok(Reply::Written { version: *version, revision: self.kv.revision() })
                     }
-                    other => unreachable!("a write is answered by its version, not {other:?}"),
+                    other => unreachable!("a write returns its version, not {other:?}"),
                 }
             }
             Command::Delete { key, if_version } => {
                 if let Some(conflict) = self.conflict(&key, if_version) {
                     return Ok(conflict);
                 }
-                let done = self.txn(now, one(Operation::Delete { key }))?.1;
+                let done = self.txn(now, single_operation(Operation::Delete { key }))?.1;
                 let was_there = done.contains(&Outcome::Deleted(true));
                 Ok(Reply::Deleted { was_there, revision: self.kv.revision() })
             }
@@ -250,8 +254,8 @@ impl Coordination {
             Command::Arrive { barrier, parties, lease } => self.arrive(&barrier, parties, lease),
             Command::Leave { barrier, lease } => {
                 self.leases.attached(lease, |lease| lease.barriers.remove(&barrier));
-                let there = self.barriers.leave(&barrier, lease);
-                Ok(if there { Reply::Noted } else { Reply::NotHeld })
+                let existing = self.barriers.leave(&barrier, lease);
+                Ok(if existing { Reply::Noted } else { Reply::NotHeld })
             }
         }
     }
@@ -259,7 +263,9 @@ impl Coordination {
     fn conflict(&self, key: &str, if_version: Option<u64>) -> Option<Reply> {
         let version = self.kv.version(key);
         let revision = self.kv.revision();
-        if_version.filter(|asked| *asked != version).map(|_| Reply::Conflict { version, revision })
+        if_version
+            .filter(|requested| *requested != version)
+            .map(|_| Reply::Conflict { version, revision })
     }
 
     fn txn(&mut self, now: LogTime, txn: Txn) -> Result<(bool, Vec<Outcome>), Refused> {
@@ -267,10 +273,10 @@ impl Coordination {
     }
 
     fn new_lease(&mut self, now: LogTime, ttl_ms: u64, owner: &str) -> Result<u64, Refused> {
-        self.leases.check_room()?;
-        self.numbers += 1;
-        self.leases.grant(self.numbers, now, ttl_ms, owner);
-        Ok(self.numbers)
+        self.leases.check_quota()?;
+        self.last_number += 1;
+        self.leases.grant(self.last_number, now, ttl_ms, owner);
+        Ok(self.last_number)
     }
 
     fn renew(
@@ -288,8 +294,8 @@ impl Coordination {
             return Reply::NoLease { lease };
         }
         match claim.flatten() {
-            Some((_, claimed)) => self.claimed(now, lease, claimed),
-            None => Reply::Leased { lease, ttl_ms: self.left(now, lease) },
+            Some((_, claim_status)) => self.claim_status(now, lease, claim_status),
+            None => Reply::Leased { lease, ttl_ms: self.remaining_ms(now, lease) },
         }
     }
 
@@ -299,7 +305,7 @@ impl Coordination {
         };
         self.kv.remove_all(&lease.keys, &mut self.leases);
         for resource in &lease.claims {
-            self.claims.release(resource, id, &mut self.numbers);
+            self.claims.release(resource, id, &mut self.last_number);
         }
         for barrier in &lease.barriers {
             self.barriers.leave(barrier, id);
@@ -312,37 +318,37 @@ impl Coordination {
         now: LogTime,
         resource: &Resource,
         mode: Mode,
-        by: &By,
+        by: &ClaimLease,
         wait: bool,
         value: Bytes,
     ) -> Result<Reply, Refused> {
         let own = match by {
-            By::Lease { lease } if self.leases.get(*lease).is_none() => {
+            ClaimLease::Lease { lease } if self.leases.get(*lease).is_none() => {
                 return Ok(Reply::NoLease { lease: *lease });
             }
-            By::Lease { lease } => Some(*lease),
-            By::New { owner, again: true, .. } => self.lease_of(resource, owner),
-            By::New { again: false, .. } => None,
+            ClaimLease::Lease { lease } => Some(*lease),
+            ClaimLease::New { owner, again: true, .. } => self.lease_of(resource, owner),
+            ClaimLease::New { again: false, .. } => None,
         };
         if let Some(lease) = own
-            && let Some((has, claimed)) = self.claims.of_lease(resource, lease)
+            && let Some((has, claim_status)) = self.claims.of_lease(resource, lease)
         {
             if has != mode {
                 let why = format!("{} {has:?}", refusals::OTHER_MODE);
                 return Err(validate::malformed("mode", format!("{mode:?}"), &why));
             }
-            if let By::New { ttl_ms, .. } = by {
+            if let ClaimLease::New { ttl_ms, .. } = by {
                 self.leases.renew(lease, now, Some(*ttl_ms));
             }
-            return Ok(self.claimed(now, lease, claimed));
+            return Ok(self.claim_status(now, lease, claim_status));
         }
         let is_free = self.claims.check(resource, mode, &value)?;
         if !is_free && !wait {
             return Ok(self.taken(now, resource));
         }
         let lease = match by {
-            By::Lease { lease } => *lease,
-            By::New { ttl_ms, owner, .. } => {
+            ClaimLease::Lease { lease } => *lease,
+            ClaimLease::New { ttl_ms, owner, .. } => {
                 let lease = self.new_lease(now, *ttl_ms, owner)?;
                 self.leases.attached(lease, |lease| {
                     lease.is_of_claim = true;
@@ -352,8 +358,8 @@ impl Coordination {
             }
         };
         self.leases.attached(lease, |lease| lease.claims.insert(resource.clone()));
-        let claimed = self.claims.claim(resource, lease, mode, value, &mut self.numbers);
-        Ok(self.claimed(now, lease, claimed))
+        let claim_status = self.claims.claim(resource, lease, mode, value, &mut self.last_number);
+        Ok(self.claim_status(now, lease, claim_status))
     }
 
     /// Returns the lease of a claim on `resource` with this owner name.
@@ -363,17 +369,17 @@ impl Coordination {
         leases.find(|lease| self.leases.get(*lease).is_some_and(|lease| lease.owner == owner))
     }
 
-    fn left(&self, now: LogTime, lease: u64) -> u64 {
+    fn remaining_ms(&self, now: LogTime, lease: u64) -> u64 {
         self.leases
             .get(lease)
             .map_or(0, |lease| lease.until.as_millis().saturating_sub(now.as_millis()))
     }
 
-    fn claimed(&self, now: LogTime, lease: u64, claimed: Claimed) -> Reply {
-        let ttl_ms = self.left(now, lease);
-        match claimed {
-            Claimed::Granted(token) => Reply::Granted { token, lease, ttl_ms },
-            Claimed::Waits(ahead) => Reply::Waits { lease, ttl_ms, ahead: ahead as u64 },
+    fn claim_status(&self, now: LogTime, lease: u64, claim_status: ClaimStatus) -> Reply {
+        let ttl_ms = self.remaining_ms(now, lease);
+        match claim_status {
+            ClaimStatus::Granted(token) => Reply::Granted { token, lease, ttl_ms },
+            ClaimStatus::Waits(ahead) => Reply::Waits { lease, ttl_ms, ahead: ahead as u64 },
         }
     }
 
@@ -383,7 +389,7 @@ impl Coordination {
             return Reply::Taken { owner: String::new(), token: 0, ttl_ms: 0 };
         };
         let owner = self.leases.get(claim.lease).map_or_else(String::new, |of| of.owner.clone());
-        Reply::Taken { owner, token: claim.token, ttl_ms: self.left(now, claim.lease) }
+        Reply::Taken { owner, token: claim.token, ttl_ms: self.remaining_ms(now, claim.lease) }
     }
 
     fn release(&mut self, resource: &Resource, lease: u64) -> Reply {
@@ -394,7 +400,7 @@ impl Coordination {
             return self.end_lease(lease);
         }
         self.leases.attached(lease, |lease| lease.claims.remove(resource));
-        self.claims.release(resource, lease, &mut self.numbers);
+        self.claims.release(resource, lease, &mut self.last_number);
         Reply::Noted
     }
 
@@ -410,7 +416,8 @@ impl Coordination {
         if let Some(round) = self.barriers.of_lease(barrier, lease) {
             return Ok(arrived(round));
         }
-        let reply = arrived(self.barriers.arrive(barrier, lease, parties, &mut self.numbers)?);
+        let reply =
+            arrived(self.barriers.arrive(barrier, lease, parties, &mut self.last_number)?);
         self.leases.attached(lease, |lease| lease.barriers.insert(barrier.to_owned()));
         Ok(reply)
     }
@@ -429,7 +436,7 @@ impl Coordination {
 
     /// Sets the timer to the next expiry, if that has changed.
     fn arm(&mut self, now: LogTime, effects: &mut Effects) {
-        let next = [self.leases.next_end(), self.kv.next_end()].into_iter().flatten().min();
+        let next = [self.leases.next_expiry(), self.kv.next_expiry()].into_iter().flatten().min();
         if next == self.armed {
             return;
         }
@@ -437,17 +444,17 @@ impl Coordination {
         match next {
             // Wait at least 1 ms, so that the rest of a mass expiry is handled by a later entry.
             Some(next) => effects
-                .timer(NEXT_END, now.until(next).max(Duration::from_millis(1)))
+                .timer(EXPIRY_TIMER, now.until(next).max(Duration::from_millis(1)))
                 .expect("one timer with a short name fits every bound"),
-            None => effects.cancel(NEXT_END),
+            None => effects.cancel(EXPIRY_TIMER),
         }
     }
 }
 
 #[derive(Debug, Encode, Decode)]
-struct Head {
+struct Header {
     #[n(0)]
-    numbers: u64,
+    last_number: u64,
     #[n(1)]
     revision: u64,
     #[n(2)]
@@ -492,13 +499,18 @@ impl Machine for Coordination {
         self.arm(meta.time, effects);
     }
 
-    fn tell(&self, question: &[u8]) -> Option<Told> {
-        self.tell_encoded(question)
+    fn query(&self, query: &[u8]) -> Option<QueryReply> {
+        self.answer_encoded(query)
+    }
+
+    // The former name of `query`, for released callers.
+    fn tell(&self, query: &[u8]) -> Option<QueryReply> {
+        self.answer_encoded(query)
     }
 
     fn snapshot(&self, into: &mut SnapshotWriter<'_>) -> io::Result<()> {
-        into.record(&Head {
-            numbers: self.numbers,
+        into.record(&Header {
+            last_number: self.last_number,
             revision: self.kv.revision(),
             compacted: self.kv.compacted(),
             armed: self.armed,
@@ -512,19 +524,19 @@ impl Machine for Coordination {
         into.many(self.barriers.iter().map(|(name, rounds)| (name.clone(), rounds.clone())))
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
-        let head: Head = from.record()?;
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+        let head: Header = from.record()?;
         let mut machine = Self {
             kv: Kv::at(head.revision, head.compacted),
-            numbers: head.numbers,
+            last_number: head.last_number,
             armed: head.armed,
             now: head.now,
             ..Self::default()
         };
         from.many(|(key, entry)| machine.kv.insert(key, entry))?;
-        from.many(|change| machine.kv.remember(change))?;
+        from.many(|change| machine.kv.restore_change(change))?;
         from.many(|(id, lease)| machine.leases.insert(id, lease))?;
-        from.many(|(resource, claim)| machine.claims.put_back(resource, claim))?;
+        from.many(|(resource, claim)| machine.claims.restore(resource, claim))?;
         from.many(|(name, last)| machine.sequences.insert(name, last))?;
         from.many(|(name, rounds)| machine.barriers.insert(name, rounds))?;
         Ok(machine)

@@ -22,7 +22,7 @@ use futures_util::Stream;
 use purlin_core::{Advice, Clock, SystemClock};
 use purlin_services::{
     election::{ElectionService, Leader},
-    error::{AskError, Refused},
+    error::{Refused, RequestError},
     follow::{Follow, FollowStream},
     keeper::{Keeper, Lessor, Renewal},
     kv::{KvError, Operation, Outcome, Txn, Written},
@@ -34,21 +34,21 @@ use tokio::time::sleep;
 
 use crate::{
     Etcd,
-    connection::{Again, PAUSE},
-    kv::{end_of, odd, refusal, revision},
-    watch::Feed,
+    connection::{RETRY_DELAY, RetryPolicy},
+    kv::{prefix_end, refusal, revision, unexpected_reply},
+    watch::EventStream,
     wire::{
-        Compare, CompareResult, Empty, KeyValue, LeaseRequest, LeaseResponse, PutRequest,
-        RangeRequest, Request, Response, SortOrder, SortTarget, Than, TxnRequest,
+        Compare, CompareOperand, CompareResult, Empty, KeyValue, LeaseRequest, LeaseResponse,
+        PutRequest, RangeRequest, Request, Response, SortOrder, SortTarget, TxnRequest,
     },
 };
 
 /// Pauses if `error` is retryable, and otherwise returns it.
-async fn later(error: AskError) -> Result<(), AskError> {
+async fn pause_if_retryable(error: RequestError) -> Result<(), RequestError> {
     if error.advice() != Advice::Retry {
         return Err(error);
     }
-    sleep(PAUSE).await;
+    sleep(RETRY_DELAY).await;
     Ok(())
 }
 
@@ -62,11 +62,11 @@ fn check(resource: &Resource, options: &LockOptions) -> Result<(), Refused> {
 
 /// The key prefix of a resource's claims.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct ClaimQueue {
     prefix: Bytes,
 }
 
-impl Place {
+impl ClaimQueue {
     /// Returns `None` for a semaphore, which this backend does not support.
     pub(crate) fn of(resource: &Resource) -> Option<Self> {
         let kind = match resource.kind {
@@ -85,7 +85,7 @@ impl Place {
 
     /// A request for all claims.
     pub(crate) fn claims(&self) -> RangeRequest {
-        let (key, range_end) = (self.prefix(), end_of(&self.prefix));
+        let (key, range_end) = (self.prefix(), prefix_end(&self.prefix));
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
@@ -113,62 +113,65 @@ impl Place {
 
     /// A condition that holds if the resource has no claims.
     fn is_free(&self) -> Compare {
-        let range_end = end_of(&self.prefix);
-        Compare { range_end, ..Compare::new(self.prefix(), CompareResult::Equal, Than::Create(0)) }
+        let range_end = prefix_end(&self.prefix);
+        Compare {
+            range_end,
+            ..Compare::new(self.prefix(), CompareResult::Equal, CompareOperand::Create(0))
+        }
     }
 
     /// Conditions that hold if the claim with this key and token exists and is the oldest.
     pub(crate) fn is_held(&self, key: Bytes, token: u64) -> Vec<Compare> {
         let oldest = Compare {
-            range_end: end_of(&self.prefix),
-            ..Compare::new(self.prefix(), CompareResult::Greater, Than::Create(token - 1))
+            range_end: prefix_end(&self.prefix),
+            ..Compare::new(self.prefix(), CompareResult::Greater, CompareOperand::Create(token - 1))
         };
-        vec![Compare::new(key, CompareResult::Equal, Than::Create(token)), oldest]
+        vec![Compare::new(key, CompareResult::Equal, CompareOperand::Create(token)), oldest]
     }
 }
 
 /// Encodes the value of a claim's key. Without an owner it is just `value`, so other etcd clients
 /// can read it. A header with the owner is added if there is one, or if `value` starts with 0.
-fn says(owner: &str, value: &Bytes) -> Bytes {
+fn encode_claim(owner: &str, value: &Bytes) -> Bytes {
     if owner.is_empty() && value.first() != Some(&0) {
         return value.clone();
     }
-    let mut says = BytesMut::with_capacity(3 + owner.len() + value.len());
-    says.put_u8(0);
-    says.put_u16(u16::try_from(owner.len()).expect("checked: at most 256 bytes"));
-    says.put_slice(owner.as_bytes());
-    says.put_slice(value);
-    says.freeze()
+    let mut encoded = BytesMut::with_capacity(3 + owner.len() + value.len());
+    encoded.put_u8(0);
+    encoded.put_u16(u16::try_from(owner.len()).expect("checked: at most 256 bytes"));
+    encoded.put_slice(owner.as_bytes());
+    encoded.put_slice(value);
+    encoded.freeze()
 }
 
-fn said(mut says: Bytes) -> (String, Bytes) {
-    let whole = says.clone();
-    if says.len() < 3 || says.get_u8() != 0 {
+fn decode_claim(mut encoded: Bytes) -> (String, Bytes) {
+    let whole = encoded.clone();
+    if encoded.len() < 3 || encoded.get_u8() != 0 {
         return (String::new(), whole);
     }
-    let length = usize::from(says.get_u16());
-    if length > says.len() {
+    let length = usize::from(encoded.get_u16());
+    if length > encoded.len() {
         return (String::new(), whole);
     }
-    let owner = says.split_to(length);
-    (String::from_utf8_lossy(&owner).into_owned(), says)
+    let owner = encoded.split_to(length);
+    (String::from_utf8_lossy(&owner).into_owned(), encoded)
 }
 
 fn leader(kv: KeyValue) -> Leader {
-    let (owner, value) = said(kv.value);
+    let (owner, value) = decode_claim(kv.value);
     Leader { token: kv.create_revision, owner, value }
 }
 
 /// A lease granted by etcd.
-struct OfEtcd {
-    on: Etcd,
+struct EtcdLessor {
+    etcd: Etcd,
     id: u64,
 }
 
-impl Lessor for OfEtcd {
+impl Lessor for EtcdLessor {
     async fn renew(&self, within: Duration) -> Renewal {
         let (method, lease) = ("/etcdserverpb.Lease/LeaseKeepAlive", LeaseRequest { id: self.id });
-        match self.on.connections.ask(method, lease, Again::Harmless, within).await {
+        match self.etcd.connections.call(method, lease, RetryPolicy::Idempotent, within).await {
             Ok(LeaseResponse { ttl, .. }) if ttl > 0 => Renewal::Renewed,
             Ok(_) => Renewal::Ended,
             Err(error) => {
@@ -181,24 +184,24 @@ impl Lessor for OfEtcd {
     async fn give_back(&self, within: Duration) {
         let (method, lease) = ("/etcdserverpb.Lease/LeaseRevoke", LeaseRequest { id: self.id });
         let given: Result<Empty, _> =
-            self.on.connections.ask(method, lease, Again::Harmless, within).await;
+            self.etcd.connections.call(method, lease, RetryPolicy::Idempotent, within).await;
         if let Err(error) = given {
             let lease = self.id;
-            tracing::debug!(lease, %error, "a lease was not given back; it ends by itself");
+            tracing::debug!(lease, %error, "could not release a lease; it will expire");
         }
     }
 }
 
 impl Etcd {
     /// Revokes unused `leases` in the background. They would otherwise expire later on their own.
-    pub(crate) fn give_back(&self, leases: Vec<u64>) {
+    pub(crate) fn revoke_in_background(&self, leases: Vec<u64>) {
         if leases.is_empty() {
             return;
         }
-        let on = self.clone();
+        let etcd = self.clone();
         tokio::spawn(async move {
             for id in leases {
-                OfEtcd { on: on.clone(), id }.give_back(on.within).await;
+                EtcdLessor { etcd: etcd.clone(), id }.give_back(etcd.within).await;
             }
         });
     }
@@ -213,32 +216,36 @@ impl Etcd {
         let LockOptions { ttl, wait, owner, value } = options;
         let waits = wait != Some(Duration::ZERO);
 
-        let place = Place::of(&resource).expect("a lock or an election");
+        let queue = ClaimQueue::of(&resource).expect("etcd supports locks and elections");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let asked = clock.continuous();
-        let (lease, ttl) = self.grant(ttl).await.map_err(AskError::from)?;
+        let requested_at = clock.continuous();
+        let (lease, ttl) = self.grant(ttl).await.map_err(RequestError::from)?;
         // Dropping the keeper revokes the lease, which deletes the claim.
-        let lessor = OfEtcd { on: self.clone(), id: lease };
-        let keeper = Keeper::start_by(clock, lessor, lease, asked, ttl);
-        let key: Bytes = [&place.prefix[..], format!("{lease:x}").as_bytes()].concat().into();
-        let put =
-            PutRequest { key: key.clone(), value: says(&owner, &value), lease, prev_kv: false };
-        let first = || Request::Range(place.first()).into();
+        let lessor = EtcdLessor { etcd: self.clone(), id: lease };
+        let keeper = Keeper::start_by(clock, lessor, lease, requested_at, ttl);
+        let key: Bytes = [&queue.prefix[..], format!("{lease:x}").as_bytes()].concat().into();
+        let put = PutRequest {
+            key: key.clone(),
+            value: encode_claim(&owner, &value),
+            lease,
+            prev_kv: false,
+        };
+        let first = || Request::Range(queue.first()).into();
         let txn = TxnRequest {
-            compare: if waits { Vec::new() } else { vec![place.is_free()] },
+            compare: if waits { Vec::new() } else { vec![queue.is_free()] },
             success: vec![Request::Put(put).into(), first()],
             failure: vec![first()],
         };
-        let answer = self.run(txn, Again::Never).await.map_err(AskError::from)?;
-        let written = revision(answer.header.as_ref());
-        let holder = match answer.responses.last().and_then(|last| last.response.as_ref()) {
+        let reply = self.run(txn, RetryPolicy::Never).await.map_err(RequestError::from)?;
+        let written = revision(reply.header.as_ref());
+        let holder = match reply.responses.last().and_then(|last| last.response.as_ref()) {
             Some(Response::Range(found)) if !found.kvs.is_empty() => found.kvs[0].clone(),
-            _ => return Err(odd(&answer).into()),
+            _ => return Err(unexpected_reply(&reply).into()),
         };
-        let guard = EtcdGuard { keeper, on: self.clone(), place, key, token: written };
+        let guard = EtcdGuard { keeper, etcd: self.clone(), queue, key, token: written };
         if holder.key != guard.key {
             if !waits {
-                let (owner, _) = said(holder.value);
+                let (owner, _) = decode_claim(holder.value);
                 let ends_in = self.time_left(holder.lease).await?;
                 return Err(LockError::Taken { name: resource.name, owner, ends_in });
             }
@@ -246,7 +253,7 @@ impl Etcd {
                 tokio::select! {
                     biased;
                     () = guard.keeper.lost() => Err(LockError::Lost(Lost)),
-                    turn = self.turn(&guard) => turn,
+                    turn = self.wait_until_first(&guard) => turn,
                 }
             };
             match wait {
@@ -261,30 +268,34 @@ impl Etcd {
     }
 
     /// Returns a lease's remaining time.
-    async fn time_left(&self, lease: u64) -> Result<Duration, AskError> {
+    async fn time_left(&self, lease: u64) -> Result<Duration, RequestError> {
         let (method, lease) = ("/etcdserverpb.Lease/LeaseTimeToLive", LeaseRequest { id: lease });
         let left: LeaseResponse =
-            self.connections.ask(method, lease, Again::Harmless, self.within).await?;
+            self.connections.call(method, lease, RetryPolicy::Idempotent, self.within).await?;
         Ok(Duration::from_secs(u64::try_from(left.ttl).unwrap_or_default()))
     }
 
     /// Waits until the guard's claim is the oldest.
-    async fn turn(&self, guard: &EtcdGuard) -> Result<(), LockError> {
+    async fn wait_until_first(&self, guard: &EtcdGuard) -> Result<(), LockError> {
         loop {
             let own = RangeRequest { key: guard.key.clone(), ..RangeRequest::default() };
-            let before = guard.place.before(guard.token);
+            let before = guard.queue.before(guard.token);
             let success = [own, before].map(|range| Request::Range(range).into()).into();
-            let look = TxnRequest { success, ..TxnRequest::default() };
-            let answer = match self.run(look, Again::Harmless).await.map_err(AskError::from) {
-                Ok(answer) => answer,
+            let request = TxnRequest { success, ..TxnRequest::default() };
+            let reply = match self
+                .run(request, RetryPolicy::Idempotent)
+                .await
+                .map_err(RequestError::from)
+            {
+                Ok(reply) => reply,
                 // Keep retrying. The caller stops waiting when the lease is lost.
                 Err(error) => {
-                    later(error).await?;
+                    pause_if_retryable(error).await?;
                     continue;
                 }
             };
-            let seen = revision(answer.header.as_ref());
-            let mut found = answer.responses.into_iter().map(|response| match response.response {
+            let seen = revision(reply.header.as_ref());
+            let mut found = reply.responses.into_iter().map(|response| match response.response {
                 Some(Response::Range(found)) => found.kvs.into_iter().next(),
                 _ => None,
             });
@@ -293,7 +304,7 @@ impl Etcd {
                 (None, _) => return Err(Lost.into()),
                 (Some(_), None) => return Ok(()),
                 (Some(_), Some(before)) => {
-                    let mut feed = Feed::new(self, before.key, Bytes::new(), seen);
+                    let mut feed = EventStream::new(self, before.key, Bytes::new(), seen);
                     loop {
                         match feed.next().await {
                             Ok(events) if events.iter().any(|event| event.is_removal()) => break,
@@ -301,7 +312,7 @@ impl Etcd {
                             // Reading the queue again replaces the compacted events.
                             Err(KvError::Compacted(_)) => break,
                             Err(KvError::Ask(error)) => return Err(error.into()),
-                            Err(other) => return Err(odd(&other).into()),
+                            Err(other) => return Err(unexpected_reply(&other).into()),
                         }
                     }
                 }
@@ -317,8 +328,8 @@ impl Etcd {
 #[derive(Debug)]
 pub struct EtcdGuard {
     keeper: Keeper,
-    on: Etcd,
-    place: Place,
+    etcd: Etcd,
+    queue: ClaimQueue,
     key: Bytes,
     token: u64,
 }
@@ -348,18 +359,18 @@ impl Holding for EtcdGuard {
         let put =
             Operation::Put { key: key.to_owned(), value: value.into(), ttl_ms: None, lease: None };
         let txn = Txn { then: vec![put], ..Txn::default() };
-        let is_held = self.place.is_held(self.key.clone(), self.token);
-        let done = match self.on.txn_if(is_held, txn).await {
+        let is_held = self.queue.is_held(self.key.clone(), self.token);
+        let done = match self.etcd.txn_if(is_held, txn).await {
             Ok(done) => done,
             Err(KvError::Ask(error)) => return Err(error.into()),
-            Err(other) => return Err(odd(&other).into()),
+            Err(other) => return Err(unexpected_reply(&other).into()),
         };
         match (done.0, done.1.as_slice()) {
             (true, [Outcome::Written(version)]) => {
                 Ok(Written { version: *version, revision: done.2 })
             }
             (false, _) => Err(Lost.into()),
-            (true, _) => Err(odd(&done).into()),
+            (true, _) => Err(unexpected_reply(&done).into()),
         }
     }
 
@@ -384,8 +395,8 @@ impl ElectionService for Etcd {
         self.claim(Resource::new(Kind::Election, name), options).await
     }
 
-    async fn leader(&self, name: &str) -> Result<Option<Leader>, AskError> {
-        Ok(Cursor::new(self, name).look().await?.0)
+    async fn leader(&self, name: &str) -> Result<Option<Leader>, RequestError> {
+        Ok(Cursor::new(self, name).read_leader().await?.0)
     }
 
     fn observe(&self, name: &str) -> EtcdObserver {
@@ -405,23 +416,23 @@ impl EtcdObserver {
     /// Waits for the next update. See [`Follow::next`].
     ///
     /// # Errors
-    /// [`AskError`] if the stream cannot continue without a gap.
-    pub async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+    /// [`RequestError`] if the stream cannot continue without a gap.
+    pub async fn next(&mut self) -> Result<Option<Leader>, RequestError> {
         self.stream.recv().await
     }
 }
 
 impl Follow for EtcdObserver {
     type Item = Option<Leader>;
-    type Error = AskError;
+    type Error = RequestError;
 
-    async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+    async fn next(&mut self) -> Result<Option<Leader>, RequestError> {
         self.stream.recv().await
     }
 }
 
 impl Stream for EtcdObserver {
-    type Item = Result<Option<Leader>, AskError>;
+    type Item = Result<Option<Leader>, RequestError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         Pin::new(&mut self.stream).poll_next(cx)
@@ -431,49 +442,49 @@ impl Stream for EtcdObserver {
 /// The state that an observer last reported.
 #[derive(Debug)]
 struct Cursor {
-    on: Etcd,
-    place: Place,
-    feed: Option<Feed>,
+    etcd: Etcd,
+    queue: ClaimQueue,
+    feed: Option<EventStream>,
     /// Whether the claims may have changed since the leader was last read.
     is_stale: bool,
-    told: Option<Option<Leader>>,
+    reported: Option<Option<Leader>>,
 }
 
 impl Cursor {
-    fn new(on: &Etcd, name: &str) -> Self {
-        let place =
-            Place::of(&Resource::new(Kind::Election, name)).expect("etcd supports elections");
-        Self { on: on.clone(), place, feed: None, is_stale: true, told: None }
+    fn new(etcd: &Etcd, name: &str) -> Self {
+        let queue =
+            ClaimQueue::of(&Resource::new(Kind::Election, name)).expect("etcd supports elections");
+        Self { etcd: etcd.clone(), queue, feed: None, is_stale: true, reported: None }
     }
 
     /// Returns the current leader and the revision of the read.
-    async fn look(&self) -> Result<(Option<Leader>, u64), AskError> {
-        let found = self.on.range(self.place.first()).await?;
+    async fn read_leader(&self) -> Result<(Option<Leader>, u64), RequestError> {
+        let found = self.etcd.range(self.queue.first()).await?;
         Ok((found.kvs.into_iter().next().map(leader), revision(found.header.as_ref())))
     }
 }
 
 impl Follow for Cursor {
     type Item = Option<Leader>;
-    type Error = AskError;
+    type Error = RequestError;
 
-    async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+    async fn next(&mut self) -> Result<Option<Leader>, RequestError> {
         loop {
             if self.is_stale {
-                let (leader, seen) = match self.look().await {
-                    Ok(looked) => looked,
+                let (leader, seen) = match self.read_leader().await {
+                    Ok(current) => current,
                     Err(error) => {
-                        later(error).await?;
+                        pause_if_retryable(error).await?;
                         continue;
                     }
                 };
                 if self.feed.is_none() {
-                    let RangeRequest { key, range_end, .. } = self.place.claims();
-                    self.feed = Some(Feed::new(&self.on, key, range_end, seen));
+                    let RangeRequest { key, range_end, .. } = self.queue.claims();
+                    self.feed = Some(EventStream::new(&self.etcd, key, range_end, seen));
                 }
                 self.is_stale = false;
-                if self.told.as_ref() != Some(&leader) {
-                    return Ok(self.told.insert(leader).clone());
+                if self.reported.as_ref() != Some(&leader) {
+                    return Ok(self.reported.insert(leader).clone());
                 }
             }
             if let Some(feed) = &mut self.feed {
@@ -481,7 +492,7 @@ impl Follow for Cursor {
                     Ok(_) => {}
                     Err(KvError::Compacted(_)) => self.feed = None,
                     Err(KvError::Ask(error)) => return Err(error),
-                    Err(other) => return Err(odd(&other)),
+                    Err(other) => return Err(unexpected_reply(&other)),
                 }
             }
             self.is_stale = true;
@@ -494,24 +505,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_claimant_says_is_read_as_it_was_said_and_plain_without_an_owner() {
+    fn a_claim_value_survives_a_round_trip() {
         let value = Bytes::from_static(b"10.0.0.1:80");
-        assert_eq!(says("", &value), value, "as etcd's own clients write it");
+        assert_eq!(encode_claim("", &value), value, "as etcd's own clients write it");
         for (owner, value) in [("", &b"v"[..]), ("n1", b"v"), ("n1", b""), ("", b"\0\0\x01xy")] {
             let value = Bytes::from_static(value);
-            assert_eq!(said(says(owner, &value)), (owner.to_owned(), value));
+            assert_eq!(decode_claim(encode_claim(owner, &value)), (owner.to_owned(), value));
         }
         // Another client's value that starts with 0 but is not in our format.
-        let odd = Bytes::from_static(b"\0\xff\xffx");
-        assert_eq!(said(odd.clone()), (String::new(), odd));
+        let foreign = Bytes::from_static(b"\0\xff\xffx");
+        assert_eq!(decode_claim(foreign.clone()), (String::new(), foreign));
     }
 
     #[test]
-    fn claims_on_one_name_are_not_among_those_on_another() {
-        let place = |name: &str| Place::of(&Resource::new(Kind::Lock, name)).unwrap().prefix();
-        assert_eq!(place("a"), "purlin/locks/a/");
-        assert_eq!(place("a/b"), "purlin/locks/a%2Fb/");
-        assert_ne!(place("a%2Fb"), place("a/b"));
-        assert!(Place::of(&Resource::new(Kind::Semaphore, "a")).is_none());
+    fn the_key_prefixes_of_two_names_never_overlap() {
+        let queue = |name: &str| ClaimQueue::of(&Resource::new(Kind::Lock, name)).unwrap().prefix();
+        assert_eq!(queue("a"), "purlin/locks/a/");
+        assert_eq!(queue("a/b"), "purlin/locks/a%2Fb/");
+        assert_ne!(queue("a%2Fb"), queue("a/b"));
+        assert!(ClaimQueue::of(&Resource::new(Kind::Semaphore, "a")).is_none());
     }
 }

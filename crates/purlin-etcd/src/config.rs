@@ -2,14 +2,14 @@
 
 use std::{fmt, time::Duration};
 
-use purlin_services::WITHIN;
+use purlin_services::DEFAULT_TIMEOUT;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 /// The keep-alive interval while a request is pending. etcd closes connections that ping more often
 /// than every 5 s.
-const PING_EVERY: Duration = Duration::from_secs(10);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of a keep-alive ping.
-const PONG_WITHIN: Duration = Duration::from_secs(5);
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connection settings for an etcd cluster.
 ///
@@ -80,7 +80,7 @@ impl fmt::Debug for EtcdUser {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The list of endpoints is empty.
-    #[error("an etcd without endpoints cannot be reached")]
+    #[error("no etcd endpoints are configured")]
     NoEndpoint,
     /// An endpoint is invalid.
     #[error("endpoint {endpoint:?} {why}")]
@@ -96,7 +96,7 @@ impl EtcdConfig {
     /// Creates a configuration with these member URLs, without TLS or authentication.
     pub fn at(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
-        Self { endpoints, tls: None, user: None, within: WITHIN }
+        Self { endpoints, tls: None, user: None, within: DEFAULT_TIMEOUT }
     }
 
     /// Parses and validates the endpoints.
@@ -113,19 +113,23 @@ impl EtcdConfig {
             why: why.to_owned(),
         };
         let parsed = Endpoint::from_shared(endpoint.to_owned())
-            .map_err(|error| wrong(&format!("is no URL: {}", crate::connection::causes(&error))))?
+            .map_err(|error| {
+                wrong(&format!("is not a valid URL: {}", crate::connection::causes(&error)))
+            })?
             .connect_timeout(dial_within)
-            .http2_keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PONG_WITHIN)
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PONG_TIMEOUT)
             .tcp_nodelay(true);
         match (parsed.uri().scheme_str(), &self.tls) {
             (Some("http"), None) => Ok(parsed),
             (Some("https"), Some(tls)) => parsed.tls_config(tls.config()).map_err(|error| {
-                wrong(&format!("has no usable TLS: {}", crate::connection::causes(&error)))
+                wrong(&format!("has invalid TLS settings: {}", crate::connection::causes(&error)))
             }),
-            (Some("http"), Some(_)) => Err(wrong("is without TLS, which was asked for")),
-            (Some("https"), None) => Err(wrong("is with TLS, and no authorities are given for it")),
-            _ => Err(wrong("begins neither with http:// nor with https://")),
+            (Some("http"), Some(_)) => Err(wrong("must use https://, because TLS is configured")),
+            (Some("https"), None) => {
+                Err(wrong("uses https://, but no CA certificates are configured"))
+            }
+            _ => Err(wrong("must begin with http:// or https://")),
         }
     }
 }
@@ -154,20 +158,20 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_is_refused_in_one_sentence() {
-        assert_eq!(refusal(&[], None), "an etcd without endpoints cannot be reached");
+    fn invalid_endpoints_are_refused_in_one_sentence() {
+        assert_eq!(refusal(&[], None), "no etcd endpoints are configured");
         assert_eq!(
             refusal(&["http://a:1", "https://a:1"], None),
-            "endpoint \"https://a:1\" is with TLS, and no authorities are given for it"
+            "endpoint \"https://a:1\" uses https://, but no CA certificates are configured"
         );
         let tls = EtcdTls { authorities: String::new(), identity: None, server_name: None };
         assert_eq!(
             refusal(&["http://a:1"], Some(tls)),
-            "endpoint \"http://a:1\" is without TLS, which was asked for"
+            "endpoint \"http://a:1\" must use https://, because TLS is configured"
         );
         assert_eq!(
             refusal(&["a:2379"], None),
-            "endpoint \"a:2379\" begins neither with http:// nor with https://"
+            "endpoint \"a:2379\" must begin with http:// or https://"
         );
     }
 

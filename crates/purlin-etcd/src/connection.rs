@@ -28,17 +28,17 @@ use crate::{
 };
 
 /// Timeout for connecting to one member, after which the next is tried.
-const DIAL_WITHIN: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for opening a watch on one member, after which the next is tried.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before a retry after all members have failed.
-pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum size of a response, in bytes. It exceeds the largest transaction result under etcd's
 /// default limits, which is 128 values of 1.5 MB.
-const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The prefix of error messages that come from etcd itself.
-pub(crate) const ETCD_SAYS: &str = "etcdserver: ";
+pub(crate) const ERROR_PREFIX: &str = "etcdserver: ";
 
 /// etcd's error for a write to a full database. The member that first detects this has already
 /// applied the write (`quotaApplierV3` in etcd's source). Later writes get the same error and are
@@ -47,9 +47,9 @@ const NO_SPACE: &str = "mvcc: database space exceeded";
 
 /// Whether a request may be retried when its outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Again {
+pub(crate) enum RetryPolicy {
     /// The request is read-only or safe to repeat.
-    Harmless,
+    Idempotent,
     /// A retry could apply the request twice.
     Never,
 }
@@ -81,7 +81,7 @@ struct Link {
 
 impl Link {
     fn grpc(&self) -> Grpc<Channel> {
-        Grpc::new(self.channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+        Grpc::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     fn request<Q>(&self, message: Q) -> Request<Q> {
@@ -94,7 +94,7 @@ impl Link {
         request
     }
 
-    async fn ask<Q, A>(&self, method: &'static str, message: Q) -> Result<A, Status>
+    async fn call<Q, A>(&self, method: &'static str, message: Q) -> Result<A, Status>
     where
         Q: prost::Message + 'static,
         A: prost::Message + Default + 'static,
@@ -102,28 +102,28 @@ impl Link {
         let mut grpc = self.grpc();
         grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         let path = PathAndQuery::from_static(method);
-        let answer = grpc.unary(self.request(message), path, ProstCodec::default()).await?;
-        Ok(answer.into_inner())
+        let reply = grpc.unary(self.request(message), path, ProstCodec::default()).await?;
+        Ok(reply.into_inner())
     }
 }
 
 /// The classification of a failed call.
 #[derive(Debug, PartialEq, Eq)]
-enum Fate {
+enum FailureKind {
     /// etcd did not accept the request. It may succeed on another connection.
-    NotTaken,
+    NotAccepted,
     /// The client is not authenticated. Tokens expire after a few minutes, or when the issuing
     /// member stops. Nothing was done.
-    Stranger,
+    Unauthenticated,
     /// etcd refused the request. Nothing was done.
     Refused(Advice),
     /// etcd refuses this request and later ones, but may have applied this one.
-    RefusedLate,
+    RefusedButMayBeApplied,
     /// The outcome is unknown.
     Unknown,
 }
 
-impl Fate {
+impl FailureKind {
     fn of(status: &Status) -> Self {
         let mut cause: Option<&(dyn Error + 'static)> = Some(status);
         while let Some(error) = cause {
@@ -131,12 +131,12 @@ impl Fate {
             if error.is::<ConnectError>()
                 || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
             {
-                return Self::NotTaken;
+                return Self::NotAccepted;
             }
             cause = error.source();
         }
         // Libraries use the same codes for problems with the response to an applied request.
-        let Some(words) = status.message().strip_prefix(ETCD_SAYS) else {
+        let Some(error_text) = status.message().strip_prefix(ERROR_PREFIX) else {
             let is_too_large =
                 status.message().starts_with("grpc: received message larger than max");
             return match status.code() {
@@ -146,24 +146,27 @@ impl Fate {
             };
         };
         match status.code() {
-            Code::Unavailable if words == "no leader" => Self::NotTaken,
+            Code::Unavailable if error_text == "no leader" => Self::NotAccepted,
             // A learner or former leader, so try another member. Releases before 3.5 report a
             // learner as `Unavailable`.
             Code::Unavailable | Code::FailedPrecondition
-                if ["rpc not supported for learner", "not leader"].contains(&words) =>
+                if ["rpc not supported for learner", "not leader"].contains(&error_text) =>
             {
-                Self::NotTaken
+                Self::NotAccepted
             }
-            Code::Unauthenticated => Self::Stranger,
+            Code::Unauthenticated => Self::Unauthenticated,
             Code::InvalidArgument
-                if ["user name is empty", "revision of auth store is old"].contains(&words) =>
+                if ["user name is empty", "revision of auth store is old"]
+                    .contains(&error_text) =>
             {
-                Self::Stranger
+                Self::Unauthenticated
             }
-            Code::ResourceExhausted if words == "too many requests" => Self::Refused(Advice::Retry),
-            Code::ResourceExhausted if words == NO_SPACE => Self::RefusedLate,
+            Code::ResourceExhausted if error_text == "too many requests" => {
+                Self::Refused(Advice::Retry)
+            }
+            Code::ResourceExhausted if error_text == NO_SPACE => Self::RefusedButMayBeApplied,
             // etcd's members have diverged. It applies nothing until an operator repairs it.
-            Code::DataLoss if words == "corrupt cluster" => Self::Refused(Advice::GiveUp),
+            Code::DataLoss if error_text == "corrupt cluster" => Self::Refused(Advice::GiveUp),
             Code::ResourceExhausted
             | Code::InvalidArgument
             | Code::NotFound
@@ -185,17 +188,17 @@ struct Progress {
 
 impl Connections {
     pub(crate) fn new(config: &EtcdConfig) -> Result<Self, ConfigError> {
-        let (endpoints, user) = (config.parsed(DIAL_WITHIN)?, config.user.clone());
+        let (endpoints, user) = (config.parsed(DIAL_TIMEOUT)?, config.user.clone());
         let (link, dialled) = (parking_lot::Mutex::default(), Mutex::default());
         Ok(Self { endpoints, user, link, dialled })
     }
 
     /// Tries the members in turn until one answers or refuses, for at most `within`.
-    pub(crate) async fn ask<Q, A>(
+    pub(crate) async fn call<Q, A>(
         &self,
         method: &'static str,
         message: Q,
-        again: Again,
+        retry: RetryPolicy,
         within: Duration,
     ) -> Result<A, ServiceError>
     where
@@ -205,81 +208,87 @@ impl Connections {
         let until = Instant::now() + within;
         let mut progress = Progress { sent_on: None, why: String::new() };
         // If the request may be retried, a hung member must not use up the whole timeout.
-        let each = match again {
-            Again::Harmless if self.endpoints.len() > 1 => within / 3,
-            Again::Harmless | Again::Never => within,
+        let attempt_timeout = match retry {
+            RetryPolicy::Idempotent if self.endpoints.len() > 1 => within / 3,
+            RetryPolicy::Idempotent | RetryPolicy::Never => within,
         };
-        let asking = self.ask_in_turn(method, message, again, each, &mut progress);
-        if let Ok(done) = timeout_at(until, asking).await {
+        let attempts =
+            self.call_with_failover(method, message, retry, attempt_timeout, &mut progress);
+        if let Ok(done) = timeout_at(until, attempts).await {
             return done;
         }
         if let Some(number) = progress.sent_on {
-            self.give_up(number);
+            self.disconnect(number);
         }
         let why = match progress.why {
-            why if why.is_empty() => format!("no answer within {within:?}"),
-            why => format!("no answer within {within:?}: {why}"),
+            why if why.is_empty() => format!("no response within {within:?}"),
+            why => format!("no response within {within:?}: {why}"),
         };
-        Err(match (progress.sent_on, again) {
-            (Some(_), Again::Never) => unknown(why),
-            (None, _) | (_, Again::Harmless) => failed(why, Outcome::NotDone, Advice::Retry),
+        Err(match (progress.sent_on, retry) {
+            (Some(_), RetryPolicy::Never) => unknown(why),
+            (None, _) | (_, RetryPolicy::Idempotent) => {
+                failed(why, Outcome::NotDone, Advice::Retry)
+            }
         })
     }
 
-    async fn ask_in_turn<Q, A>(
+    async fn call_with_failover<Q, A>(
         &self,
         method: &'static str,
         message: Q,
-        again: Again,
-        each: Duration,
+        retry: RetryPolicy,
+        attempt_timeout: Duration,
         progress: &mut Progress,
     ) -> Result<A, ServiceError>
     where
         Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + 'static,
     {
-        let mut was_stranger = self.user.is_none();
-        let mut in_vain = 0;
+        let mut has_reauthenticated = self.user.is_none();
+        let mut failures = 0;
         loop {
             let link = match self.link().await {
                 Ok(link) => link,
-                Err(Unlinked::Refused(status)) => return Err(refused(&status, Advice::GiveUp)),
-                Err(Unlinked::Failed(why)) => {
+                Err(DialError::Refused(status)) => return Err(refused(&status, Advice::GiveUp)),
+                Err(DialError::Failed(why)) => {
                     progress.why = why;
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
             progress.sent_on = Some(link.number);
-            let status = match timeout(each, link.ask(method, message.clone())).await {
-                Ok(Ok(answer)) => return Ok(answer),
+            let status = match timeout(attempt_timeout, link.call(method, message.clone())).await {
+                Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(status)) => status,
-                Err(_elapsed) => Status::deadline_exceeded("the member is silent"),
+                Err(_elapsed) => Status::deadline_exceeded("the member did not respond"),
             };
-            let fate = Fate::of(&status);
-            match (&fate, again) {
-                (Fate::Refused(advice), _) => return Err(refused(&status, advice.clone())),
-                (Fate::RefusedLate, Again::Harmless) => {
+            let kind = FailureKind::of(&status);
+            match (&kind, retry) {
+                (FailureKind::Refused(advice), _) => return Err(refused(&status, advice.clone())),
+                (FailureKind::RefusedButMayBeApplied, RetryPolicy::Idempotent) => {
                     return Err(refused(&status, Advice::GiveUp));
                 }
                 // The connection is still usable.
-                (Fate::RefusedLate, Again::Never) => return Err(unknown(words(&status))),
-                (Fate::Unknown, Again::Never) => {
-                    self.give_up(link.number);
+                (FailureKind::RefusedButMayBeApplied, RetryPolicy::Never) => {
+                    return Err(unknown(error_text(&status)));
+                }
+                (FailureKind::Unknown, RetryPolicy::Never) => {
+                    self.disconnect(link.number);
                     return Err(unknown(causes(&status)));
                 }
                 // Authentication failed even with a new token, or no user is configured.
-                (Fate::Stranger, _) if was_stranger => {
+                (FailureKind::Unauthenticated, _) if has_reauthenticated => {
                     return Err(refused(&status, Advice::GiveUp));
                 }
-                (Fate::Stranger | Fate::NotTaken, _) | (Fate::Unknown, Again::Harmless) => {
-                    was_stranger |= fate == Fate::Stranger;
+                (FailureKind::Unauthenticated | FailureKind::NotAccepted, _)
+                | (FailureKind::Unknown, RetryPolicy::Idempotent) => {
+                    has_reauthenticated |= kind == FailureKind::Unauthenticated;
                     progress.sent_on = None;
                     progress.why = causes(&status);
-                    self.give_up(link.number);
-                    in_vain += 1;
-                    if in_vain % self.endpoints.len() == 0 {
-                        sleep(PAUSE).await;
+                    self.disconnect(link.number);
+                    failures += 1;
+                    if failures % self.endpoints.len() == 0 {
+                        sleep(RETRY_DELAY).await;
                     }
                 }
             }
@@ -294,10 +303,10 @@ impl Connections {
         loop {
             let link = match self.link().await {
                 Ok(link) => link,
-                Err(Unlinked::Refused(status)) => return Err(refused(&status, Advice::GiveUp)),
-                Err(Unlinked::Failed(why)) => {
+                Err(DialError::Refused(status)) => return Err(refused(&status, Advice::GiveUp)),
+                Err(DialError::Failed(why)) => {
                     tracing::debug!(why, "no member of etcd can be reached; trying again");
-                    sleep(PAUSE).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -310,37 +319,39 @@ impl Connections {
                 let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
                 grpc.streaming(link.request(requests), path, ProstCodec::default()).await
             };
-            let status = match timeout(OPEN_WITHIN, opening).await {
-                Ok(Ok(answers)) => return Ok((link.number, answers.into_inner())),
+            let status = match timeout(OPEN_TIMEOUT, opening).await {
+                Ok(Ok(replies)) => return Ok((link.number, replies.into_inner())),
                 Ok(Err(status)) => status,
-                Err(_elapsed) => Status::deadline_exceeded("the member is silent"),
+                Err(_elapsed) => Status::deadline_exceeded("the member did not respond"),
             };
-            match Fate::of(&status) {
-                Fate::Refused(Advice::GiveUp) => return Err(refused(&status, Advice::GiveUp)),
-                Fate::Stranger if self.user.is_none() => {
+            match FailureKind::of(&status) {
+                FailureKind::Refused(Advice::GiveUp) => {
                     return Err(refused(&status, Advice::GiveUp));
                 }
-                Fate::Refused(_)
-                | Fate::RefusedLate
-                | Fate::Stranger
-                | Fate::NotTaken
-                | Fate::Unknown => {}
+                FailureKind::Unauthenticated if self.user.is_none() => {
+                    return Err(refused(&status, Advice::GiveUp));
+                }
+                FailureKind::Refused(_)
+                | FailureKind::RefusedButMayBeApplied
+                | FailureKind::Unauthenticated
+                | FailureKind::NotAccepted
+                | FailureKind::Unknown => {}
             }
             tracing::debug!(why = causes(&status), "a watch could not be opened; trying again");
-            self.give_up(link.number);
-            sleep(PAUSE).await;
+            self.disconnect(link.number);
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Returns the current connection, or connects to the next reachable member.
-    async fn link(&self) -> Result<Link, Unlinked> {
-        let there_is = || self.link.lock().clone();
-        if let Some(link) = there_is() {
+    async fn link(&self) -> Result<Link, DialError> {
+        let current = || self.link.lock().clone();
+        if let Some(link) = current() {
             return Ok(link);
         }
         let mut dialled = self.dialled.lock().await;
         // Another task may have connected meanwhile.
-        if let Some(link) = there_is() {
+        if let Some(link) = current() {
             return Ok(link);
         }
         let mut last = String::new();
@@ -349,53 +360,58 @@ impl Connections {
         for endpoint in self.endpoints.iter().cycle().skip(turn).take(members) {
             // Advance first, so that a hung member is skipped even if the caller times out.
             *dialled += 1;
-            let dialling = timeout(2 * DIAL_WITHIN, self.dial(endpoint, *dialled)).await;
+            let dialling = timeout(2 * DIAL_TIMEOUT, self.dial(endpoint, *dialled)).await;
             match dialling {
                 Ok(Ok(link)) => return Ok(self.link.lock().insert(link).clone()),
-                Ok(Err(Unlinked::Refused(status))) => return Err(Unlinked::Refused(status)),
-                Ok(Err(Unlinked::Failed(why))) => last = format!("{}: {why}", endpoint.uri()),
-                Err(_elapsed) => last = format!("{}: it is silent", endpoint.uri()),
+                Ok(Err(DialError::Refused(status))) => return Err(DialError::Refused(status)),
+                Ok(Err(DialError::Failed(why))) => last = format!("{}: {why}", endpoint.uri()),
+                Err(_elapsed) => last = format!("{}: connection timed out", endpoint.uri()),
             }
         }
-        Err(Unlinked::Failed(last))
+        Err(DialError::Failed(last))
     }
 
-    async fn dial(&self, endpoint: &Endpoint, number: u64) -> Result<Link, Unlinked> {
-        let channel = endpoint.connect().await.map_err(|error| Unlinked::Failed(causes(&error)))?;
+    async fn dial(&self, endpoint: &Endpoint, number: u64) -> Result<Link, DialError> {
+        let channel =
+            endpoint.connect().await.map_err(|error| DialError::Failed(causes(&error)))?;
         let mut link = Link { number, channel, token: None };
         let Some(EtcdUser { name, password }) = self.user.clone() else {
             return Ok(link);
         };
-        let who = AuthenticateRequest { name, password };
-        let answer = link.ask("/etcdserverpb.Auth/Authenticate", who).await;
-        let AuthenticateResponse { token } = match answer {
-            Ok(answer) => answer,
+        let credentials = AuthenticateRequest { name, password };
+        let reply = link.call("/etcdserverpb.Auth/Authenticate", credentials).await;
+        let AuthenticateResponse { token } = match reply {
+            Ok(reply) => reply,
             // Continue without a token, so that authentication can be enabled without downtime.
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => {
                 return Ok(link);
             }
             Err(status) => {
-                return Err(match Fate::of(&status) {
-                    Fate::Refused(_) | Fate::Stranger => Unlinked::Refused(status),
-                    Fate::RefusedLate | Fate::NotTaken | Fate::Unknown => {
-                        Unlinked::Failed(causes(&status))
+                return Err(match FailureKind::of(&status) {
+                    FailureKind::Refused(_) | FailureKind::Unauthenticated => {
+                        DialError::Refused(status)
                     }
+                    FailureKind::RefusedButMayBeApplied
+                    | FailureKind::NotAccepted
+                    | FailureKind::Unknown => DialError::Failed(causes(&status)),
                 });
             }
         };
-        let token = token.parse().map_err(|_odd| Unlinked::Failed("odd token".to_owned()))?;
+        let token = token
+            .parse()
+            .map_err(|_invalid| DialError::Failed("invalid authentication token".to_owned()))?;
         link.token = Some(token);
         Ok(link)
     }
 
     /// Drops connection `number`, so that the next call tries the next member.
-    pub(crate) fn give_up(&self, number: u64) {
+    pub(crate) fn disconnect(&self, number: u64) {
         self.link.lock().take_if(|link| link.number == number);
     }
 }
 
 /// Why there is no connection.
-enum Unlinked {
+enum DialError {
     /// No member was reachable.
     Failed(String),
     /// etcd refused the authentication request.
@@ -411,13 +427,13 @@ fn unknown(why: String) -> ServiceError {
 }
 
 fn refused(status: &Status, advice: Advice) -> ServiceError {
-    failed(words(status), Outcome::NotDone, advice)
+    failed(error_text(status), Outcome::NotDone, advice)
 }
 
 /// Returns etcd's error message without its `etcdserver: ` prefix.
-fn words(status: &Status) -> String {
-    let words = status.message();
-    words.strip_prefix(ETCD_SAYS).unwrap_or(words).to_owned()
+fn error_text(status: &Status) -> String {
+    let error_text = status.message();
+    error_text.strip_prefix(ERROR_PREFIX).unwrap_or(error_text).to_owned()
 }
 
 /// Formats an error with its chain of causes, which the libraries' messages omit.
@@ -442,38 +458,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_etcds_own_words_prove_that_nothing_was_done() {
-        let fate = |code, words: &str| Fate::of(&Status::new(code, words));
-        assert_eq!(fate(Code::Unavailable, "etcdserver: no leader"), Fate::NotTaken);
+    fn only_an_error_from_etcd_itself_proves_that_nothing_was_done() {
+        let kind = |code, error_text: &str| FailureKind::of(&Status::new(code, error_text));
+        assert_eq!(kind(Code::Unavailable, "etcdserver: no leader"), FailureKind::NotAccepted);
         let token = "etcdserver: invalid auth token";
-        assert_eq!(fate(Code::Unauthenticated, token), Fate::Stranger);
+        assert_eq!(kind(Code::Unauthenticated, token), FailureKind::Unauthenticated);
         let timed_out = "etcdserver: request timed out, possibly due to previous leader failure";
-        assert_eq!(fate(Code::Unavailable, timed_out), Fate::Unknown);
+        assert_eq!(kind(Code::Unavailable, timed_out), FailureKind::Unknown);
         assert_eq!(
-            fate(Code::PermissionDenied, "etcdserver: permission denied"),
-            Fate::Refused(Advice::GiveUp)
+            kind(Code::PermissionDenied, "etcdserver: permission denied"),
+            FailureKind::Refused(Advice::GiveUp)
         );
         // A library error about the response to a transaction that was applied.
-        assert_eq!(fate(Code::OutOfRange, "decoded message length too large"), Fate::Unknown);
-        assert_eq!(fate(Code::Unavailable, "connection reset"), Fate::Unknown);
+        assert_eq!(
+            kind(Code::OutOfRange, "decoded message length too large"),
+            FailureKind::Unknown
+        );
+        assert_eq!(kind(Code::Unavailable, "connection reset"), FailureKind::Unknown);
     }
 
     #[test]
     fn a_full_database_does_not_prove_that_a_write_was_not_done() {
         let full =
             Status::new(Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded");
-        assert_eq!(Fate::of(&full), Fate::RefusedLate);
+        assert_eq!(FailureKind::of(&full), FailureKind::RefusedButMayBeApplied);
         let busy = Status::new(Code::ResourceExhausted, "etcdserver: too many requests");
-        assert_eq!(Fate::of(&busy), Fate::Refused(Advice::Retry), "refused before it is proposed");
+        assert_eq!(
+            FailureKind::of(&busy),
+            FailureKind::Refused(Advice::Retry),
+            "refused before it is proposed"
+        );
     }
 
     #[test]
-    fn what_a_learner_refuses_another_member_takes() {
+    fn a_request_refused_by_a_learner_may_go_to_another_member() {
         for code in [Code::FailedPrecondition, Code::Unavailable] {
             let learner = Status::new(code, "etcdserver: rpc not supported for learner");
-            assert_eq!(Fate::of(&learner), Fate::NotTaken);
+            assert_eq!(FailureKind::of(&learner), FailureKind::NotAccepted);
         }
         let off = Status::new(Code::FailedPrecondition, "etcdserver: role name not found");
-        assert_eq!(Fate::of(&off), Fate::Refused(Advice::GiveUp), "all members say so");
+        assert_eq!(
+            FailureKind::of(&off),
+            FailureKind::Refused(Advice::GiveUp),
+            "every member would refuse"
+        );
     }
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use purlin_services::{
     LogTime,
-    error::{AskError, CommandError, Refused, ServiceError},
-    kv::{Condition, Entry, Got, KvError, KvStore, Listing, Operation, Outcome, Relation, Txn},
+    error::{CommandError, Refused, RequestError, ServiceError},
+    kv::{
+        Condition, Entry, GetResult, KvError, KvStore, Listing, Operation, Outcome, Relation, Txn,
+    },
     limits,
     resource::Resource,
     validate,
@@ -14,18 +16,18 @@ use purlin_services::{
 
 use crate::{
     Etcd, EtcdWatch,
-    claims::Place,
-    connection::Again,
+    claims::ClaimQueue,
+    connection::RetryPolicy,
     wire::{
-        Compare, CompareResult, DeleteRequest, Header, KeyValue, LeaseGrantRequest, LeaseResponse,
-        PutRequest, RangeRequest, RangeResponse, Request, RequestOp, Response, ResponseOp, Than,
-        TxnRequest, TxnResponse,
+        Compare, CompareOperand, CompareResult, DeleteRequest, Header, KeyValue, LeaseGrantRequest,
+        LeaseResponse, PutRequest, RangeRequest, RangeResponse, Request, RequestOp, Response,
+        ResponseOp, TxnRequest, TxnResponse,
     },
 };
 
 /// Returns etcd's `range_end` for the keys that begin with `prefix`. An empty prefix means all
 /// keys.
-pub(crate) fn end_of(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -38,7 +40,7 @@ pub(crate) fn end_of(prefix: &[u8]) -> Bytes {
 }
 
 /// Returns the first possible key with `prefix`. etcd does not allow an empty key.
-fn beginning(prefix: &str) -> Bytes {
+fn range_start(prefix: &str) -> Bytes {
     if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.to_owned().into() }
 }
 
@@ -63,29 +65,31 @@ fn entry(kv: KeyValue) -> Entry {
 }
 
 /// Builds the error for a response that does not match the request.
-pub(crate) fn odd(answer: &impl std::fmt::Debug) -> AskError {
-    AskError::Command(CommandError::ReplyLost(format!("{answer:?} is no answer to this request")))
+pub(crate) fn unexpected_reply(reply: &impl std::fmt::Debug) -> RequestError {
+    RequestError::Command(CommandError::ReplyLost(format!("unexpected response {reply:?}")))
 }
 
-fn refused(field: &str, value: impl ToString, why: &str) -> AskError {
+fn refused(field: &str, value: impl ToString, why: &str) -> RequestError {
     refusal(validate::malformed(field, value, why))
 }
 
-pub(crate) fn refusal(refused: Refused) -> AskError {
+pub(crate) fn refusal(refused: Refused) -> RequestError {
     CommandError::from(refused).into()
 }
 
 impl Etcd {
     pub(crate) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, ServiceError> {
-        self.connections.ask("/etcdserverpb.KV/Range", range, Again::Harmless, self.within).await
+        self.connections
+            .call("/etcdserverpb.KV/Range", range, RetryPolicy::Idempotent, self.within)
+            .await
     }
 
     pub(crate) async fn run(
         &self,
         txn: TxnRequest,
-        again: Again,
+        retry: RetryPolicy,
     ) -> Result<TxnResponse, ServiceError> {
-        self.connections.ask("/etcdserverpb.KV/Txn", txn, again, self.within).await
+        self.connections.call("/etcdserverpb.KV/Txn", txn, retry, self.within).await
     }
 
     /// Grants a lease that lasts at least `ttl`. Returns its ID and actual time to live.
@@ -93,9 +97,9 @@ impl Etcd {
         let ttl = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
         let grant = LeaseGrantRequest { ttl };
         // Safe to retry: a duplicate lease expires on its own.
-        let (method, again) = ("/etcdserverpb.Lease/LeaseGrant", Again::Harmless);
+        let (method, retry) = ("/etcdserverpb.Lease/LeaseGrant", RetryPolicy::Idempotent);
         let LeaseResponse { id, ttl } =
-            self.connections.ask(method, grant, again, self.within).await?;
+            self.connections.call(method, grant, retry, self.within).await?;
         Ok((id, Duration::from_secs(u64::try_from(ttl).unwrap_or_default())))
     }
 
@@ -110,17 +114,21 @@ impl Etcd {
         for condition in txn.conditions {
             match condition {
                 Condition::Version { key, is, than } => {
-                    only_if.push(Compare::new(key.into(), result(is), Than::Version(than)));
+                    only_if.push(Compare::new(
+                        key.into(),
+                        result(is),
+                        CompareOperand::Version(than),
+                    ));
                 }
                 Condition::Modified { key, is, than } => {
-                    only_if.push(Compare::new(key.into(), result(is), Than::Mod(than)));
+                    only_if.push(Compare::new(key.into(), result(is), CompareOperand::Mod(than)));
                 }
                 Condition::Value { key, is: Relation::NotEqual, than } => {
                     let equal = CompareResult::Equal;
-                    other_than.push(Compare::new(key.into(), equal, Than::Value(than)));
+                    other_than.push(Compare::new(key.into(), equal, CompareOperand::Value(than)));
                 }
                 Condition::Value { key, is, than } => {
-                    only_if.push(Compare::new(key.into(), result(is), Than::Value(than)));
+                    only_if.push(Compare::new(key.into(), result(is), CompareOperand::Value(than)));
                 }
                 Condition::Held { resource, token } => {
                     only_if.extend(self.held(&resource, token).await?);
@@ -135,49 +143,53 @@ impl Etcd {
         let (then, otherwise) = match branches.await {
             Ok(branches) => branches,
             Err(error) => {
-                self.give_back([leases.0, leases.1].concat());
+                self.revoke_in_background([leases.0, leases.1].concat());
                 return Err(error);
             }
         };
         let reads = |branch: &Branch| branch.order.len() == branch.reads;
-        let again = if reads(&then) && reads(&otherwise) { Again::Harmless } else { Again::Never };
+        let retry = if reads(&then) && reads(&otherwise) {
+            RetryPolicy::Idempotent
+        } else {
+            RetryPolicy::Never
+        };
         let request = nested(only_if, other_than, &then.requests, &otherwise.requests);
-        let answer = match self.run(request, again).await {
-            Ok(answer) => answer,
+        let reply = match self.run(request, retry).await {
+            Ok(reply) => reply,
             Err(error) => {
                 // If the outcome is unknown, revoking the leases could delete keys that were
                 // written.
                 if error.outcome == purlin_core::Outcome::NotDone {
-                    self.give_back([leases.0, leases.1].concat());
+                    self.revoke_in_background([leases.0, leases.1].concat());
                 }
-                return Err(AskError::from(error).into());
+                return Err(RequestError::from(error).into());
             }
         };
-        let revision = revision(answer.header.as_ref());
-        let (succeeded, responses) = unnested(answer);
+        let revision = revision(reply.header.as_ref());
+        let (succeeded, responses) = unnested(reply);
         let (branch, unused) = if succeeded { (then, leases.1) } else { (otherwise, leases.0) };
-        self.give_back(unused);
+        self.revoke_in_background(unused);
         let outcomes = branch.outcomes(responses)?;
         Ok((succeeded, outcomes, revision))
     }
 
     /// Returns conditions that are true while the grant with this token is held.
     async fn held(&self, resource: &Resource, token: u64) -> Result<Vec<Compare>, KvError> {
-        let Some(place) = Place::of(resource) else {
-            let why = "is a semaphore, and etcd has none";
+        let Some(queue) = ClaimQueue::of(resource) else {
+            let why = "is a semaphore, which etcd does not support";
             return Err(refused("resource", &resource.name, why).into());
         };
         let claim = RangeRequest {
             min_create_revision: token,
             max_create_revision: token,
             keys_only: true,
-            ..place.claims()
+            ..queue.claims()
         };
-        let claim = self.range(claim).await.map_err(AskError::from)?.kvs.into_iter().next();
+        let claim = self.range(claim).await.map_err(RequestError::from)?.kvs.into_iter().next();
         // A deleted claim never returns, so its condition is always false.
-        let never = Compare::new(place.prefix(), CompareResult::Less, Than::Version(0));
+        let never = Compare::new(queue.prefix(), CompareResult::Less, CompareOperand::Version(0));
         Ok(match claim {
-            Some(claim) if token > 0 => place.is_held(claim.key, token),
+            Some(claim) if token > 0 => queue.is_held(claim.key, token),
             _ => vec![never],
         })
     }
@@ -211,12 +223,12 @@ impl Etcd {
                     let lease = match (ttl_ms, lease) {
                         (Some(ms), _) => {
                             let ttl = Duration::from_millis(ms);
-                            let (lease, _) = self.grant(ttl).await.map_err(AskError::from)?;
+                            let (lease, _) = self.grant(ttl).await.map_err(RequestError::from)?;
                             leases.push(lease);
                             lease
                         }
                         (None, Some(0)) => {
-                            return Err(refused("lease", 0, "is over, or never was").into());
+                            return Err(refused("lease", 0, "has ended or never existed").into());
                         }
                         (None, lease) => lease.unwrap_or_default(),
                     };
@@ -243,7 +255,7 @@ struct Branch {
 }
 
 impl Branch {
-    fn outcomes(&self, responses: Vec<ResponseOp>) -> Result<Vec<Outcome>, AskError> {
+    fn outcomes(&self, responses: Vec<ResponseOp>) -> Result<Vec<Outcome>, RequestError> {
         let mut outcomes: Vec<Option<Outcome>> = Vec::with_capacity(responses.len());
         for response in responses {
             outcomes.push(Some(match response.response {
@@ -252,11 +264,13 @@ impl Branch {
                     Outcome::Written(put.prev_kv.map_or(0, |before| before.version) + 1)
                 }
                 Some(Response::Delete(delete)) => Outcome::Deleted(delete.deleted > 0),
-                other @ (Some(Response::Txn(_)) | None) => return Err(odd(&other)),
+                other @ (Some(Response::Txn(_)) | None) => return Err(unexpected_reply(&other)),
             }));
         }
-        let in_order = self.order.iter().map(|place| outcomes.get_mut(*place)?.take());
-        in_order.collect::<Option<Vec<_>>>().ok_or_else(|| odd(&"fewer answers than operations"))
+        let in_order = self.order.iter().map(|index| outcomes.get_mut(*index)?.take());
+        in_order
+            .collect::<Option<Vec<_>>>()
+            .ok_or_else(|| unexpected_reply(&"fewer responses than operations"))
     }
 }
 
@@ -289,8 +303,8 @@ fn nested(
 }
 
 /// Unwraps a nested response. Returns whether the `then` branch ran, and the responses.
-fn unnested(answer: TxnResponse) -> (bool, Vec<ResponseOp>) {
-    let (mut succeeded, mut responses) = (answer.succeeded, answer.responses);
+fn unnested(reply: TxnResponse) -> (bool, Vec<ResponseOp>) {
+    let (mut succeeded, mut responses) = (reply.succeeded, reply.responses);
     while let [ResponseOp { response: Some(Response::Txn(inner)) }] = responses.as_mut_slice() {
         succeeded = !inner.succeeded;
         responses = std::mem::take(&mut inner.responses);
@@ -301,12 +315,12 @@ fn unnested(answer: TxnResponse) -> (bool, Vec<ResponseOp>) {
 impl KvStore for Etcd {
     type Watch = EtcdWatch;
 
-    async fn get(&self, key: &str) -> Result<Got, KvError> {
-        let key = beginning(key);
+    async fn get(&self, key: &str) -> Result<GetResult, KvError> {
+        let key = range_start(key);
         let got = self.range(RangeRequest { key, ..RangeRequest::default() }).await;
-        let RangeResponse { header, kvs, .. } = got.map_err(AskError::from)?;
+        let RangeResponse { header, kvs, .. } = got.map_err(RequestError::from)?;
         let entry = kvs.into_iter().next().map(entry);
-        Ok(Got { entry, revision: revision(header.as_ref()) })
+        Ok(GetResult { entry, revision: revision(header.as_ref()) })
     }
 
     async fn txn(&self, txn: Txn) -> Result<(bool, Vec<Outcome>, u64), KvError> {
@@ -320,19 +334,19 @@ impl KvStore for Etcd {
         most: usize,
     ) -> Result<Listing, KvError> {
         // The smallest key greater than `key`.
-        let behind = |key: &[u8]| Bytes::from([key, &[0]].concat());
+        let key_after = |key: &[u8]| Bytes::from([key, &[0]].concat());
         let mut key = match after {
-            Some(after) if after >= prefix => behind(after.as_bytes()),
-            _ => beginning(prefix),
+            Some(after) if after >= prefix => key_after(after.as_bytes()),
+            _ => range_start(prefix),
         };
         let (limit, range_end) =
-            (most.clamp(1, limits::PAGE_MAX) as u64, end_of(prefix.as_bytes()));
+            (most.clamp(1, limits::PAGE_MAX) as u64, prefix_end(prefix.as_bytes()));
         loop {
             let range_end = range_end.clone();
             let range = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
             let RangeResponse { header, kvs, more } =
-                self.range(range).await.map_err(AskError::from)?;
-            let last = kvs.last().map(|last| behind(&last.key));
+                self.range(range).await.map_err(RequestError::from)?;
+            let last = kvs.last().map(|last| key_after(&last.key));
             let entries = kvs.into_iter().filter_map(|kv| Some((text(&kv.key)?, entry(kv))));
             let entries: Vec<_> = entries.collect();
             match last {
@@ -351,7 +365,7 @@ impl KvStore for Etcd {
             Some(after) => after,
             None => self.get(prefix).await?.revision,
         };
-        Ok(EtcdWatch::new(self, beginning(prefix), end_of(prefix.as_bytes()), after))
+        Ok(EtcdWatch::new(self, range_start(prefix), prefix_end(prefix.as_bytes()), after))
     }
 }
 
@@ -361,8 +375,8 @@ mod tests {
 
     #[test]
     fn the_keys_of_a_prefix_end_where_the_next_prefix_begins() {
-        assert_eq!(end_of(b"a/"), "a0");
-        assert_eq!(end_of(&[b'a', 0xff, 0xff]), "b");
-        assert_eq!(end_of(b""), &[0][..]);
+        assert_eq!(prefix_end(b"a/"), "a0");
+        assert_eq!(prefix_end(&[b'a', 0xff, 0xff]), "b");
+        assert_eq!(prefix_end(b""), &[0][..]);
     }
 }

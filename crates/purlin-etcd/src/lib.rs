@@ -17,7 +17,7 @@
 //! // Works with any backend.
 //! async fn close_books(locks: &impl LockService) -> Result<(), LockError> {
 //!     let guard = locks.lock("books", LockOptions::default()).await?;
-//!     guard.fenced_write("books/closed", "2031").await?;
+//!     guard.fenced_write_boxed("books/closed", "2031").await?;
 //!     Ok(())
 //! }
 //!

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use purlin_core::{Advice, Outcome};
 use purlin_services::{
-    error::{AskError, ServiceError},
+    error::{RequestError, ServiceError},
     follow::{Follow, FollowStream},
     kv::{Change, Compacted, KvError, Versioned},
 };
@@ -20,7 +20,7 @@ use tonic::Streaming;
 
 use crate::{
     Etcd,
-    connection::{ETCD_SAYS, PAUSE},
+    connection::{ERROR_PREFIX, RETRY_DELAY},
     kv::{revision, text},
     wire::{Event, WatchCreateRequest, WatchRequest, WatchResponse},
 };
@@ -43,8 +43,8 @@ impl Progress {
     }
 
     /// Processes a response and returns the new events of all complete revisions.
-    fn on_answer(&mut self, answer: WatchResponse) -> Vec<Event> {
-        let WatchResponse { header, created, events, fragment, .. } = answer;
+    fn on_response(&mut self, reply: WatchResponse) -> Vec<Event> {
+        let WatchResponse { header, created, events, fragment, .. } = reply;
         let is_notice = events.is_empty() && self.unfinished.is_empty() && !created && !fragment;
         if is_notice {
             // A progress notification. Without it, a watch on idle keys could resume from a
@@ -72,8 +72,8 @@ fn revision_of(event: &Event) -> u64 {
 }
 
 /// An ordered, gap-free stream of events for a key range.
-pub(crate) struct Feed {
-    on: Etcd,
+pub(crate) struct EventStream {
+    etcd: Etcd,
     key: Bytes,
     range_end: Bytes,
     progress: Progress,
@@ -83,7 +83,7 @@ pub(crate) struct Feed {
     was_refused: bool,
 }
 
-impl fmt::Debug for Feed {
+impl fmt::Debug for EventStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Feed")
             .field("key", &self.key)
@@ -92,17 +92,17 @@ impl fmt::Debug for Feed {
     }
 }
 
-impl Feed {
+impl EventStream {
     /// Watches the keys from `key` up to `range_end`, or only `key` if `range_end` is empty.
-    pub(crate) fn new(on: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
+    pub(crate) fn new(etcd: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
         let progress = Progress { after, ..Progress::default() };
-        Self { on: on.clone(), key, range_end, progress, open: None, was_refused: false }
+        Self { etcd: etcd.clone(), key, range_end, progress, open: None, was_refused: false }
     }
 
     /// Returns the events of one or more complete revisions. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Vec<Event>, KvError> {
         loop {
-            let (link, answers) = match &mut self.open {
+            let (link, replies) = match &mut self.open {
                 Some(open) => open,
                 None => {
                     let create = WatchCreateRequest {
@@ -113,11 +113,11 @@ impl Feed {
                         fragment: true,
                     };
                     let create = WatchRequest { create_request: Some(create) };
-                    let opened = self.on.connections.watch(create).await;
-                    self.open.insert(opened.map_err(AskError::from)?)
+                    let opened = self.etcd.connections.watch(create).await;
+                    self.open.insert(opened.map_err(RequestError::from)?)
                 }
             };
-            match answers.message().await {
+            match replies.message().await {
                 Ok(Some(WatchResponse { compact_revision, .. })) if compact_revision > 0 => {
                     self.open = None;
                     return Err(Compacted { compacted: compact_revision - 1 }.into());
@@ -128,29 +128,31 @@ impl Feed {
                     // An expired token looks like a missing permission, so retry once on a new
                     // connection with a new token.
                     if !std::mem::replace(&mut self.was_refused, true) {
-                        self.on.connections.give_up(link);
+                        self.etcd.connections.disconnect(link);
                         continue;
                     }
                     // Go prints an error as `rpc error: code = ... desc = etcdserver: ...`.
-                    let why =
-                        why.split_once(ETCD_SAYS).map_or(&*why, |(_, words)| words).to_owned();
+                    let why = why
+                        .split_once(ERROR_PREFIX)
+                        .map_or(&*why, |(_, error_text)| error_text)
+                        .to_owned();
                     let (outcome, advice) = (Outcome::NotDone, Advice::GiveUp);
                     let error = ServiceError { service: "etcd", why, outcome, advice };
-                    return Err(AskError::from(error).into());
+                    return Err(RequestError::from(error).into());
                 }
-                Ok(Some(answer)) => {
+                Ok(Some(reply)) => {
                     self.was_refused = false;
-                    let events = self.progress.on_answer(answer);
+                    let events = self.progress.on_response(reply);
                     if !events.is_empty() {
                         return Ok(events);
                     }
                 }
                 ended @ (Ok(None) | Err(_)) => {
-                    tracing::debug!(?ended, "a watch goes on on another connection");
+                    tracing::debug!(?ended, "resuming a watch on another connection");
                     let link = *link;
                     self.open = None;
-                    self.on.connections.give_up(link);
-                    sleep(PAUSE).await;
+                    self.etcd.connections.disconnect(link);
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -166,8 +168,9 @@ pub struct EtcdWatch {
 }
 
 impl EtcdWatch {
-    pub(crate) fn new(on: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
-        let cursor = Cursor { feed: Feed::new(on, key, range_end, after), ready: VecDeque::new() };
+    pub(crate) fn new(etcd: &Etcd, key: Bytes, range_end: Bytes, after: u64) -> Self {
+        let cursor =
+            Cursor { feed: EventStream::new(etcd, key, range_end, after), ready: VecDeque::new() };
         Self { stream: FollowStream::new(cursor) }
     }
 
@@ -200,7 +203,7 @@ impl Stream for EtcdWatch {
 /// The events of a watch, and the changes not yet returned.
 #[derive(Debug)]
 struct Cursor {
-    feed: Feed,
+    feed: EventStream,
     ready: VecDeque<Change>,
 }
 
@@ -232,7 +235,7 @@ mod tests {
     use super::*;
     use crate::wire::{Header, KeyValue};
 
-    fn answer(revisions: &[u64], fragment: bool) -> WatchResponse {
+    fn reply(revisions: &[u64], fragment: bool) -> WatchResponse {
         let event = |revision: &u64| {
             let kv = KeyValue { mod_revision: *revision, ..KeyValue::default() };
             Event { kind: 0, kv: Some(kv) }
@@ -251,36 +254,36 @@ mod tests {
     #[test]
     fn events_that_were_returned_are_not_returned_again() {
         let mut progress = Progress { after: 5, ..Progress::default() };
-        assert_eq!(revisions(&progress.on_answer(answer(&[4, 5, 6, 6, 7], false))), [6, 6, 7]);
-        assert_eq!(revisions(&progress.on_answer(answer(&[6, 7], false))), []);
-        assert_eq!(revisions(&progress.on_answer(answer(&[7, 8], false))), [8]);
+        assert_eq!(revisions(&progress.on_response(reply(&[4, 5, 6, 6, 7], false))), [6, 6, 7]);
+        assert_eq!(revisions(&progress.on_response(reply(&[6, 7], false))), []);
+        assert_eq!(revisions(&progress.on_response(reply(&[7, 8], false))), [8]);
     }
 
     #[test]
     fn a_revision_in_several_parts_is_returned_whole() {
         let mut progress = Progress::default();
-        assert_eq!(revisions(&progress.on_answer(answer(&[1, 2], true))), [1]);
-        assert_eq!(revisions(&progress.on_answer(answer(&[2, 2], true))), []);
-        assert_eq!(revisions(&progress.on_answer(answer(&[2, 3], false))), [2, 2, 2, 2, 3]);
+        assert_eq!(revisions(&progress.on_response(reply(&[1, 2], true))), [1]);
+        assert_eq!(revisions(&progress.on_response(reply(&[2, 2], true))), []);
+        assert_eq!(revisions(&progress.on_response(reply(&[2, 3], false))), [2, 2, 2, 2, 3]);
     }
 
     #[test]
     fn a_connection_that_breaks_inside_a_revision_gives_that_revision_again() {
         let mut progress = Progress::default();
-        progress.on_answer(answer(&[1, 2], true));
+        progress.on_response(reply(&[1, 2], true));
         assert_eq!(progress.restart(), 2);
-        assert_eq!(revisions(&progress.on_answer(answer(&[2, 2], false))), [2, 2]);
+        assert_eq!(revisions(&progress.on_response(reply(&[2, 2], false))), [2, 2]);
     }
 
     #[test]
-    fn a_quiet_watch_begins_again_where_etcd_said_it_was() {
+    fn an_idle_watch_resumes_at_the_last_progress_notification() {
         let mut progress = Progress { after: 5, ..Progress::default() };
         let header = Some(Header { revision: 90 });
         let created =
             WatchResponse { header: header.clone(), created: true, ..WatchResponse::default() };
-        progress.on_answer(created);
+        progress.on_response(created);
         assert_eq!(progress.restart(), 6, "events up to 90 may still come");
-        progress.on_answer(WatchResponse { header, ..WatchResponse::default() });
+        progress.on_response(WatchResponse { header, ..WatchResponse::default() });
         assert_eq!(progress.restart(), 91);
     }
 }

@@ -156,8 +156,8 @@ pub(crate) struct Compare {
     pub(crate) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) key: Bytes,
-    #[prost(oneof = "Than", tags = "4, 5, 6, 7")]
-    pub(crate) than: Option<Than>,
+    #[prost(oneof = "CompareOperand", tags = "4, 5, 6, 7")]
+    pub(crate) than: Option<CompareOperand>,
     #[prost(bytes = "bytes", tag = "64")]
     pub(crate) range_end: Bytes,
 }
@@ -181,7 +181,7 @@ pub(crate) enum CompareTarget {
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
-pub(crate) enum Than {
+pub(crate) enum CompareOperand {
     #[prost(uint64, tag = "4")]
     Version(u64),
     #[prost(uint64, tag = "5")]
@@ -193,12 +193,12 @@ pub(crate) enum Than {
 }
 
 impl Compare {
-    pub(crate) fn new(key: Bytes, result: CompareResult, than: Than) -> Self {
+    pub(crate) fn new(key: Bytes, result: CompareResult, than: CompareOperand) -> Self {
         let target = match than {
-            Than::Version(_) => CompareTarget::Version,
-            Than::Create(_) => CompareTarget::Create,
-            Than::Mod(_) => CompareTarget::Mod,
-            Than::Value(_) => CompareTarget::Value,
+            CompareOperand::Version(_) => CompareTarget::Version,
+            CompareOperand::Create(_) => CompareTarget::Create,
+            CompareOperand::Mod(_) => CompareTarget::Mod,
+            CompareOperand::Value(_) => CompareTarget::Value,
         };
         let (result, target) = (result.into(), target.into());
         Self { result, target, key, than: Some(than), range_end: Bytes::new() }

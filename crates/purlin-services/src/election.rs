@@ -5,7 +5,7 @@ use std::future::Future;
 use bytes::Bytes;
 
 use crate::{
-    error::AskError,
+    error::RequestError,
     follow::Follow,
     lock::{Holding, LockError, LockOptions},
 };
@@ -15,7 +15,7 @@ pub trait ElectionService: Clone + Send + Sync + 'static {
     /// Leadership of an election.
     type Leadership: Holding;
     /// What [`ElectionService::observe`] returns.
-    type Observer: Follow<Item = Option<Leader>, Error = AskError>;
+    type Observer: Follow<Item = Option<Leader>, Error = RequestError>;
 
     /// Joins the election `name` as a candidate and waits until elected.
     ///
@@ -37,8 +37,11 @@ pub trait ElectionService: Clone + Send + Sync + 'static {
     /// Returns the current leader. The read is linearizable.
     ///
     /// # Errors
-    /// [`AskError`].
-    fn leader(&self, name: &str) -> impl Future<Output = Result<Option<Leader>, AskError>> + Send;
+    /// [`RequestError`].
+    fn leader(
+        &self,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<Leader>, RequestError>> + Send;
 
     /// Yields the current leader and then each change. `None` means there is no leader. Of several
     /// changes in quick succession, only the last may be reported.

@@ -6,7 +6,7 @@ use purlin_core::{Advice, NodeName, Outcome};
 /// An error from a coordination request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum AskError {
+pub enum RequestError {
     /// The command was not done, or its outcome is unknown.
     #[error(transparent)]
     Command(#[from] CommandError),
@@ -18,7 +18,7 @@ pub enum AskError {
     Service(#[from] ServiceError),
 }
 
-impl AskError {
+impl RequestError {
     /// Returns whether the operation may have taken effect.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
@@ -115,13 +115,13 @@ pub enum Refused {
 #[non_exhaustive]
 pub enum CommandError {
     /// This node found no leader before the deadline. Nothing was done.
-    #[error("group {group} has no leader that this node knows of")]
+    #[error("group {group} has no leader known to this node")]
     NoLeader {
         /// The name of the group.
         group: String,
     },
     /// The leader cannot reach a majority and refuses commands until it can. Nothing was done.
-    #[error("the leader of group {group} hears no majority of its members")]
+    #[error("the leader of group {group} has no majority: too few voters are reachable")]
     NoQuorum {
         /// The name of the group.
         group: String,
@@ -130,7 +130,7 @@ pub enum CommandError {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// Too many commands are pending. Nothing was done. Reduce the request rate.
-    #[error("too much waits for a majority: {waiting}, limit {max}")]
+    #[error("too many pending commands: {waiting}, limit {max}")]
     Full {
         /// The pending amount: bytes on the leader, this node's commands, or low-priority commands.
         waiting: usize,
@@ -139,7 +139,7 @@ pub enum CommandError {
     },
     /// The leader's disk is full. Nothing was done. Commands are accepted again once space is
     /// freed.
-    #[error("the disk of {node}, which leads, is full")]
+    #[error("the disk of leader {node} is full")]
     NoSpace {
         /// The leader.
         node: NodeName,
@@ -162,8 +162,8 @@ pub enum CommandError {
     },
     /// An earlier command panicked, and the machine waits to be resumed. Nothing was done.
     #[error(
-        "the machine has been halted by the command at {index}: {why}; `purlin raft resume GROUP` goes on \
-         without that command"
+        "the machine was halted by the command at index {index}: {why}; `purlin raft resume \
+         GROUP` skips that command"
     )]
     Halted {
         /// The log index of the command that panicked.
@@ -173,8 +173,8 @@ pub enum CommandError {
     },
     /// This command panicked. It may be partly applied, and is not retried.
     #[error(
-        "the command panicked at {index} and halted the machine: {why}; `purlin raft resume GROUP` goes on \
-         without it"
+        "the command panicked at index {index} and halted the machine: {why}; `purlin raft \
+         resume GROUP` skips it"
     )]
     Poisoned {
         /// The command's log index.
@@ -198,7 +198,7 @@ pub enum CommandError {
     SessionsFull(u64),
     /// The command was sent, but the deadline passed or the leader changed before a reply. It may
     /// have been applied, or may be applied later.
-    #[error("the command was not answered in time; it may have been done")]
+    #[error("the command timed out; it may have been done")]
     Unknown,
     /// The command was applied, but its reply is no longer kept or cannot be decoded.
     #[error("the command was done, but its reply is lost: {0}")]
@@ -246,13 +246,13 @@ impl CommandError {
 #[non_exhaustive]
 pub enum ReadError {
     /// This node found no leader before the deadline.
-    #[error("group {group} has no leader that this node knows of")]
+    #[error("group {group} has no leader known to this node")]
     NoLeader {
         /// The name of the group.
         group: String,
     },
     /// The leader cannot reach a majority, or holds no lease.
-    #[error("the leader of group {group} hears no majority of its members")]
+    #[error("the leader of group {group} has no majority: too few voters are reachable")]
     NoQuorum {
         /// The name of the group.
         group: String,
@@ -266,7 +266,7 @@ pub enum ReadError {
         leader: Option<NodeName>,
     },
     /// This node is not a member of the group, so it has no state to read.
-    #[error("{node} is no member of group {group}")]
+    #[error("{node} is not a member of group {group}")]
     NotMember {
         /// The name of the group.
         group: String,
@@ -274,7 +274,7 @@ pub enum ReadError {
         node: NodeName,
     },
     /// The local state may be older than the requested bound.
-    #[error("what {node} has of group {group} may be older than {bound_ms} ms")]
+    #[error("the state of group {group} on {node} may be older than {bound_ms} ms")]
     TooOld {
         /// The name of the group.
         group: String,

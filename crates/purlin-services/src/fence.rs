@@ -48,7 +48,7 @@ impl Fence {
 
 /// A fencing token older than the newest token seen. The write must be rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("token {token} is older than {newest}, which was seen already")]
+#[error("token {token} is stale: the newest token seen is {newest}")]
 pub struct StaleToken {
     /// The rejected token.
     pub token: u64,

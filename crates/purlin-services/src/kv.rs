@@ -6,14 +6,15 @@ mod txn;
 use std::future::Future;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use purlin_core::Advice;
 
 pub use self::{
-    entry::{Change, Compacted, Entry, Got, Listing, Page, Versioned, Written},
+    entry::{Change, Compacted, Entry, GetResult, Listing, Page, Versioned, Written},
     txn::{Condition, Operation, Outcome, Relation, Txn},
 };
 use crate::{
-    error::{AskError, CommandError, ReadError},
+    error::{CommandError, ReadError, RequestError},
     follow::Follow,
     validate,
 };
@@ -35,7 +36,7 @@ pub trait KvStore: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`KvError::Ask`].
-    fn get(&self, key: &str) -> impl Future<Output = Result<Got, KvError>> + Send;
+    fn get(&self, key: &str) -> impl Future<Output = Result<GetResult, KvError>> + Send;
 
     /// Runs a transaction. Returns whether its conditions held, the results of the branch that ran,
     /// and the store's revision afterwards.
@@ -110,6 +111,31 @@ pub trait KvStore: Clone + Send + Sync + 'static {
         async move { written(self.txn(txn).await?) }
     }
 
+    /// As [`KvStore::put`], but the future's type does not depend on that of `value`.
+    ///
+    /// Use it in a generic `async fn` that is spawned. There, `put` with a string literal
+    /// fails to compile with "implementation of `From` is not general enough".
+    fn put_boxed<'a>(
+        &'a self,
+        key: &'a str,
+        value: impl Into<Bytes>,
+    ) -> BoxFuture<'a, Result<Written, KvError>> {
+        Box::pin(self.put(key, value.into()))
+    }
+
+    /// As [`KvStore::compare_and_set`], but the future's type does not depend on that of `value`.
+    ///
+    /// Use it in a generic `async fn` that is spawned. There, `compare_and_set` with a string
+    /// literal fails to compile with "implementation of `From` is not general enough".
+    fn compare_and_set_boxed<'a>(
+        &'a self,
+        key: &'a str,
+        modified: u64,
+        value: impl Into<Bytes>,
+    ) -> BoxFuture<'a, Result<Written, KvError>> {
+        Box::pin(self.compare_and_set(key, modified, value.into()))
+    }
+
     /// Deletes `key` and returns whether it existed.
     ///
     /// # Errors
@@ -123,7 +149,7 @@ pub trait KvStore: Clone + Send + Sync + 'static {
             match self.txn(txn).await? {
                 (_, outcomes, _) if outcomes == [Outcome::Deleted(true)] => Ok(true),
                 (_, outcomes, _) if outcomes == [Outcome::Deleted(false)] => Ok(false),
-                other => Err(odd(&other)),
+                other => Err(unexpected_reply(&other)),
             }
         }
     }
@@ -134,7 +160,7 @@ pub trait KvStore: Clone + Send + Sync + 'static {
 #[non_exhaustive]
 pub enum KvError {
     /// The key does not have the expected version. Nothing was done.
-    #[error("the key is in version {version}, not in the one asked for")]
+    #[error("version conflict: the key is at version {version}")]
     Conflict {
         /// The key's actual version, or 0 if it is absent.
         version: u64,
@@ -146,7 +172,7 @@ pub enum KvError {
     Compacted(#[from] Compacted),
     /// The request to the group failed or was refused.
     #[error(transparent)]
-    Ask(#[from] AskError),
+    Ask(#[from] RequestError),
 }
 
 impl From<CommandError> for KvError {
@@ -215,10 +241,10 @@ fn written(done: (bool, Vec<Outcome>, u64)) -> Result<Written, KvError> {
             let version = entry.as_ref().map_or(0, |entry| entry.version);
             Err(KvError::Conflict { version, revision: *revision })
         }
-        _ => Err(odd(&done)),
+        _ => Err(unexpected_reply(&done)),
     }
 }
 
-fn odd(done: &(bool, Vec<Outcome>, u64)) -> KvError {
-    CommandError::ReplyLost(format!("{done:?} is no answer to this transaction")).into()
+fn unexpected_reply(done: &(bool, Vec<Outcome>, u64)) -> KvError {
+    CommandError::ReplyLost(format!("unexpected transaction result {done:?}")).into()
 }

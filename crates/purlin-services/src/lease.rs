@@ -22,8 +22,8 @@ pub use crate::deprecated::{Leased, SoleLeases};
 /// A lease that was granted.
 ///
 /// The holder measures the TTL from when it sent the request, on its own
-/// [continuous](purlin_core::Clock::continuous) clock, and stops before the TTL elapses. This is safe because
-/// the service starts counting later.
+/// [continuous](purlin_core::Clock::continuous) clock, and stops before the TTL elapses. This is
+/// safe because the service starts counting later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
     /// The lease's name.

@@ -12,11 +12,11 @@
 //!     services::{Holding, LockService},
 //! };
 //!
-//! /// Closes the books, on one node at a time. A closer that was paused, and comes back when another has
-//! /// begun, writes nothing.
+//! /// Closes the books on one node at a time. A former holder that resumes after a pause cannot
+//! /// write.
 //! async fn close_books(locks: &impl LockService) -> Result<(), LockError> {
 //!     let guard = locks.lock("books", LockOptions::default()).await?;
-//!     guard.fenced_write("books/closed", "2031").await?;
+//!     guard.fenced_write_boxed("books/closed", "2031").await?;
 //!     Ok(())
 //! }
 //! ```
@@ -36,8 +36,7 @@
 
 #[doc(hidden)]
 pub mod cbor_bytes;
-#[doc(hidden)]
-pub mod deprecated;
+mod deprecated;
 pub mod election;
 pub mod error;
 pub mod fence;
@@ -61,4 +60,4 @@ pub use lock::{Holding, LockService};
 pub use log_time::LogTime;
 
 /// The default timeout of a call.
-pub const WITHIN: Duration = Duration::from_secs(5);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);

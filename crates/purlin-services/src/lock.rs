@@ -3,10 +3,11 @@
 use std::{future::Future, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use purlin_core::{Advice, Outcome};
 
 use crate::{
-    error::{AskError, ReadError},
+    error::{ReadError, RequestError},
     kv::Written,
 };
 
@@ -102,6 +103,18 @@ pub trait Holding: Send + Sync + 'static {
         value: impl Into<Bytes> + Send,
     ) -> impl Future<Output = Result<Written, LockError>> + Send;
 
+    /// As [`Holding::fenced_write`], but the future's type does not depend on that of `value`.
+    ///
+    /// Use it in a generic `async fn` that is spawned. There, `fenced_write` with a string literal
+    /// fails to compile with "implementation of `From` is not general enough".
+    fn fenced_write_boxed<'a>(
+        &'a self,
+        key: &'a str,
+        value: impl Into<Bytes>,
+    ) -> BoxFuture<'a, Result<Written, LockError>> {
+        Box::pin(self.fenced_write(key, value.into()))
+    }
+
     /// Unlocks or resigns. Waits up to `within` for the reply. If the release fails, the lease
     /// expires after its time to live.
     fn release(self, within: Duration) -> impl Future<Output = ()> + Send;
@@ -156,7 +169,7 @@ pub enum LockError {
     Lost(#[from] Lost),
     /// The request to the group failed or was refused.
     #[error(transparent)]
-    Ask(#[from] AskError),
+    Ask(#[from] RequestError),
 }
 
 impl From<ReadError> for LockError {
@@ -188,5 +201,5 @@ impl LockError {
 
 /// The lease has ended or may have ended. Another client may now hold what it protected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the lease is in doubt: it could not be renewed in time")]
+#[error("the lease is lost: it has ended or could not be renewed in time")]
 pub struct Lost;

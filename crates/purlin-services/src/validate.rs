@@ -43,7 +43,7 @@ pub fn key(value: &str) -> Result<(), Refused> {
 pub fn ttl(ms: u64) -> Result<(), Refused> {
     let (least, most) = TTL_MS;
     if ms < least {
-        return Err(malformed("ttl_ms", ms, &format!("is below the least, {least}")));
+        return Err(malformed("ttl_ms", ms, &format!("is below the minimum of {least}")));
     }
     at_most("ttl_ms", ms, most)
 }

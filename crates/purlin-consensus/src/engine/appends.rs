@@ -31,30 +31,30 @@ use super::{
 /// How many commands to apply entries may wait for the state machine of a follower.
 pub(super) const BACKLOG_MAX: u64 = 1_024;
 
-type Appended = Result<AppendEntriesResponse<Types>, RaftError<Types>>;
+type AppendResult = Result<AppendEntriesResponse<Types>, RaftError<Types>>;
 
 /// Tracks this member's in-flight writes and acknowledged entries.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
     /// Requests whose entries, or snapshots, may not be on disk yet.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     /// The leader's vote, and the last entry acknowledged to that leader.
     confirmed: Mutex<Option<(Vote, Option<LogId>)>>,
 }
 
 /// Marks a write as in flight until it is dropped.
-pub(super) struct UnderWay<'a>(&'a Appends);
+pub(super) struct InFlight<'a>(&'a Appends);
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::SeqCst);
+        self.0.in_flight.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 impl Appends {
-    pub(super) fn begin(&self) -> UnderWay<'_> {
-        self.under_way.fetch_add(1, Ordering::SeqCst);
-        UnderWay(self)
+    pub(super) fn begin(&self) -> InFlight<'_> {
+        self.in_flight.fetch_add(1, Ordering::SeqCst);
+        InFlight(self)
     }
 
     /// Records that this member has acknowledged all entries up to `last`.
@@ -69,18 +69,18 @@ impl Appends {
     pub(super) fn has(&self, vote: Vote, last: Option<LogId>) -> Option<bool> {
         let has_it =
             self.confirmed.lock().is_some_and(|(known, up_to)| known == vote && last <= up_to);
-        (has_it || self.under_way.load(Ordering::SeqCst) == 0).then_some(has_it)
+        (has_it || self.in_flight.load(Ordering::SeqCst) == 0).then_some(has_it)
     }
 
     /// Whether a heartbeat at `last` covers only acknowledged entries but would wait for a flush.
     fn is_known(&self, vote: Vote, last: Option<LogId>) -> bool {
-        self.under_way.load(Ordering::SeqCst) > 0 && self.has(vote, last) == Some(true)
+        self.in_flight.load(Ordering::SeqCst) > 0 && self.has(vote, last) == Some(true)
     }
 }
 
 impl Engine {
     /// Passes an append request to openraft, and replies as early as is safe.
-    pub(super) async fn append(&self, mut request: AppendEntriesRequest<Types>) -> Appended {
+    pub(super) async fn append(&self, mut request: AppendEntriesRequest<Types>) -> AppendResult {
         let (raft, appends) = (&self.0.raft, &self.0.appends);
         if self.0.applied.backlog() >= BACKLOG_MAX {
             request.leader_commit = None;
@@ -103,7 +103,7 @@ impl Engine {
                 Ok(true) = follows => Ok(AppendEntriesResponse::Success),
             };
         }
-        let _under_way = appends.begin();
+        let _in_flight = appends.begin();
         let answer = raft.append_entries(request).await;
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
             appends.confirm(vote, last);

@@ -12,8 +12,8 @@ use openraft::EntryPayload;
 use purlin_core::NodeName;
 
 use super::types::{
-    CommittedLeaderId, Entry, LeaderId, LogId, Membership, Payload, Place, Proposal, SnapshotMeta,
-    StoredMembership, Vote,
+    CommittedLeaderId, Entry, LeaderId, LogId, MemberNode, Membership, Payload, Proposal,
+    SnapshotMeta, StoredMembership, Vote,
 };
 use crate::hosted::encoded;
 
@@ -49,7 +49,7 @@ struct StoredLogId {
 
 #[derive(Encode, Decode)]
 #[cbor(map)]
-struct StoredPlace {
+struct StoredMember {
     #[n(0)]
     number: u64,
     #[n(1)]
@@ -63,7 +63,7 @@ struct StoredConfig {
     #[n(0)]
     voters: Vec<Vec<u64>>,
     #[n(1)]
-    places: Vec<StoredPlace>,
+    member_nodes: Vec<StoredMember>,
 }
 
 #[derive(Encode, Decode)]
@@ -134,9 +134,12 @@ fn stored_config(members: &Membership) -> StoredConfig {
             .iter()
             .map(|set| set.iter().copied().collect())
             .collect(),
-        places: members
+        member_nodes: members
             .nodes()
-            .map(|(number, place)| StoredPlace { number: *number, name: place.0.to_string() })
+            .map(|(number, member_node)| StoredMember {
+                number: *number,
+                name: member_node.0.to_string(),
+            })
             .collect(),
     }
 }
@@ -144,15 +147,20 @@ fn stored_config(members: &Membership) -> StoredConfig {
 fn config_of(stored: StoredConfig) -> io::Result<Membership> {
     let voters: Vec<BTreeSet<u64>> =
         stored.voters.into_iter().map(|set| set.into_iter().collect()).collect();
-    let places = stored
-        .places
+    let member_nodes = stored
+        .member_nodes
         .into_iter()
-        .map(|place| Ok((place.number, Place(NodeName::recorded(&place.name).map_err(invalid)?))))
+        .map(|member_node| {
+            Ok((
+                member_node.number,
+                MemberNode(NodeName::recorded(&member_node.name).map_err(invalid)?),
+            ))
+        })
         .collect::<io::Result<BTreeMap<_, _>>>()?;
-    if voters.is_empty() && places.is_empty() {
+    if voters.is_empty() && member_nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(voters, places).map_err(invalid)
+    Membership::new(voters, member_nodes).map_err(invalid)
 }
 
 /// Encodes an entry for storage. The index is omitted, because the log stores it.
@@ -172,7 +180,9 @@ pub(super) fn decode_entry(index: u64, bytes: &Bytes) -> io::Result<Entry> {
         (Some(body), None) => Payload::Normal(Proposal(bytes.slice_ref(body))),
         (None, Some(members)) => Payload::Membership(config_of(members)?),
         (None, None) => Payload::Blank,
-        (Some(_), Some(_)) => return Err(invalid(format!("entry {index} has two contents"))),
+        (Some(_), Some(_)) => {
+            return Err(invalid(format!("entry {index} has both a command and a membership")));
+        }
     };
     Ok(Entry { log_id: log_id(stored.term, index), payload })
 }

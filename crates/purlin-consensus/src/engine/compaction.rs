@@ -18,15 +18,15 @@ use super::Engine;
 const PURGED_MIN: u64 = 256;
 
 /// Returns the last index that can be purged, given a snapshot at index `snapshot`.
-fn needless(
+fn purge_target(
     snapshot: Option<u64>,
     purged: Option<u64>,
     keep_behind: u64,
-    is_heavy: bool,
+    exceeds_bytes: bool,
 ) -> Option<u64> {
     let snapshot = snapshot?;
     let first = purged.map_or(0, |purged| purged + 1);
-    let (through, least) = match is_heavy {
+    let (through, least) = match exceeds_bytes {
         true => (snapshot, 1),
         false => (snapshot.checked_sub(keep_behind)?, PURGED_MIN),
     };
@@ -39,7 +39,7 @@ impl Engine {
     pub(crate) async fn compact(&self) {
         let inner = &self.0;
         let bytes = inner.applied.bytes_since_snapshot.load(Ordering::Relaxed);
-        let is_heavy = bytes >= inner.config.snapshot_every_bytes;
+        let exceeds_bytes = bytes >= inner.config.snapshot_every_bytes;
         let (snapshot, purged) = {
             let steps = inner.raft.data_metrics();
             let steps = steps.borrow_watched();
@@ -47,10 +47,12 @@ impl Engine {
         };
         let trigger = inner.raft.trigger();
         // The triggers fail only if the group has stopped.
-        if let Some(through) = needless(snapshot, purged, inner.config.keep_behind, is_heavy) {
+        if let Some(through) =
+            purge_target(snapshot, purged, inner.config.keep_behind, exceeds_bytes)
+        {
             drop(trigger.purge_log(through).await);
         }
-        if is_heavy {
+        if exceeds_bytes {
             drop(trigger.snapshot().await);
         }
     }
@@ -61,13 +63,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_keeps_so_many_entries_behind_a_snapshot_and_of_heavy_ones_none() {
-        assert_eq!(needless(None, None, 0, true), None);
-        assert_eq!(needless(Some(999), None, 1_000, false), None);
-        assert_eq!(needless(Some(1_255), None, 1_000, false), Some(255));
-        assert_eq!(needless(Some(1_254), None, 1_000, false), None, "too few for a flush");
-        assert_eq!(needless(Some(1_400), Some(255), 1_000, false), None);
-        assert_eq!(needless(Some(20), Some(12), 1_000, true), Some(20));
-        assert_eq!(needless(Some(20), Some(20), 1_000, true), None);
+    fn a_purge_keeps_recent_entries_unless_the_byte_limit_is_reached() {
+        assert_eq!(purge_target(None, None, 0, true), None);
+        assert_eq!(purge_target(Some(999), None, 1_000, false), None);
+        assert_eq!(purge_target(Some(1_255), None, 1_000, false), Some(255));
+        assert_eq!(purge_target(Some(1_254), None, 1_000, false), None, "too few for a flush");
+        assert_eq!(purge_target(Some(1_400), Some(255), 1_000, false), None);
+        assert_eq!(purge_target(Some(20), Some(12), 1_000, true), Some(20));
+        assert_eq!(purge_target(Some(20), Some(20), 1_000, true), None);
     }
 }

@@ -4,8 +4,8 @@
 //! Every acknowledged command has then been applied by this leader. The paper confirms this with a
 //! round of heartbeats, which openraft routes through its own task on both sides. But the leader
 //! only needs to know whether a member has voted in a later term. That term is kept in an atomic
-//! ([`Promised`]), which is raised before a vote is persisted or sent. The connection's reader task
-//! reads it directly.
+//! ([`VoteAndLogBounds`]), which is raised before a vote is persisted or sent. The connection's
+//! reader task reads it directly.
 //!
 //! This is safe because an election and a confirmation each need a majority, so some member is in
 //! both. That member confirmed after the read began, and had not voted in a later term by then. No
@@ -37,19 +37,19 @@ use super::{Engine, ReadError, wire};
 
 /// The highest term in which this member has voted, and the furthest its log has reached.
 #[derive(Debug, Default)]
-pub(super) struct Promised {
+pub(super) struct VoteAndLogBounds {
     term: AtomicU64,
     next: AtomicU64,
 }
 
-impl Promised {
+impl VoteAndLogBounds {
     /// A vote for `term` is about to be given, or was found on disk.
     pub(super) fn raise(&self, term: u64) {
         self.term.fetch_max(term, Ordering::SeqCst);
     }
 
     /// The entries before `next` are about to be written, or were found on disk.
-    pub(super) fn hold_until(&self, next: u64) {
+    pub(super) fn raise_next_index(&self, next: u64) {
         self.next.fetch_max(next, Ordering::SeqCst);
     }
 
@@ -59,7 +59,7 @@ impl Promised {
     }
 
     /// Whether this member has no vote and no entries.
-    pub(super) fn is_nothing(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.follows(0) && self.next() == 0
     }
 
@@ -123,12 +123,12 @@ impl Engine {
                 drop(before.await);
             }
             begins.store(true, Ordering::SeqCst);
-            engine.ask_all(term).await
+            engine.confirm_with_voters(term).await
         };
         Round { term, has_begun, outcome: outcome.boxed().shared() }
     }
 
-    async fn ask_all(&self, term: u64) -> Result<(), ReadError> {
+    async fn confirm_with_voters(&self, term: u64) -> Result<(), ReadError> {
         let inner = &self.0;
         let (configs, others): (Vec<BTreeSet<u64>>, Vec<(u64, NodeName)>) = {
             let metrics = inner.raft.metrics();
@@ -141,32 +141,32 @@ impl Engine {
                 .collect();
             (members.get_joint_config().clone(), others)
         };
-        let mut yes = BTreeSet::new();
-        if inner.promised.follows(term) {
-            yes.insert(inner.id);
+        let mut confirmed = BTreeSet::new();
+        if inner.bounds.follows(term) {
+            confirmed.insert(inner.id);
         }
-        let mut asked: FuturesUnordered<_> = others
+        let mut calls: FuturesUnordered<_> = others
             .into_iter()
             .filter_map(|(id, name)| {
-                let answer = self.ask(id, &name, term)?;
+                let answer = self.confirm_with(id, &name, term)?;
                 Some(answer.map(move |follows| (id, follows)))
             })
             .collect();
-        while !is_majority(&configs, &yes) {
-            match asked.next().await {
-                Some((id, true)) => drop(yes.insert(id)),
+        while !is_majority(&configs, &confirmed) {
+            match calls.next().await {
+                Some((id, true)) => drop(confirmed.insert(id)),
                 Some((_, false)) => {}
                 None => return Err(self.no_lease()),
             }
         }
         // If leadership was transferred or lost during the round, the local state may be stale.
-        match inner.gate.standing() {
-            Some(standing) if standing.term == term => Ok(()),
+        match inner.gate.leader_status() {
+            Some(status) if status.term == term => Ok(()),
             _ => Err(self.not_leader()),
         }
     }
 
-    fn ask(
+    fn confirm_with(
         &self,
         log: u64,
         name: &NodeName,
@@ -191,8 +191,8 @@ impl Engine {
     }
 }
 
-/// Whether `yes` holds a majority of each set of voters.
-fn is_majority(configs: &[BTreeSet<u64>], yes: &BTreeSet<u64>) -> bool {
+/// Whether `confirmed` holds a majority of each set of voters.
+fn is_majority(configs: &[BTreeSet<u64>], confirmed: &BTreeSet<u64>) -> bool {
     !configs.is_empty()
-        && configs.iter().all(|voters| voters.intersection(yes).count() * 2 > voters.len())
+        && configs.iter().all(|voters| voters.intersection(confirmed).count() * 2 > voters.len())
 }

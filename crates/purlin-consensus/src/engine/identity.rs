@@ -41,7 +41,7 @@ use super::{
     ChangeError, Engine,
     log::durable,
     recovery::Epoch,
-    types::{Membership, Place},
+    types::{MemberNode, Membership},
     wire,
 };
 
@@ -49,7 +49,7 @@ use super::{
 const ID: u8 = 2;
 
 /// Metadata key that marks a log whose entries were discarded, so that it is never treated as new.
-const FORGOTTEN: u8 = 6;
+const DISCARDED: u8 = 6;
 
 /// Metadata key that marks the group as ended.
 const ENDED: u8 = 7;
@@ -62,15 +62,15 @@ pub(crate) struct Identity {
     /// Whether the log has never held an entry or a vote.
     pub(crate) is_blank: bool,
     /// The highest committed index that this member knows the requester's log to contain.
-    pub(crate) knows: u64,
+    pub(crate) watermark: u64,
     /// The term and the index of its last entry.
     pub(crate) last: Option<(u64, u64)>,
     pub(crate) epoch: Epoch,
 }
 
-/// Returns the number of `log`. A log without a number durably gets `drawn`.
-pub(super) async fn id_of(log: &GroupLog, drawn: u64) -> io::Result<u64> {
-    let is_repaired = log.meta(REPAIRED).is_some_and(|told| !told.is_empty());
+/// Returns the number of `log`. A log without a number durably gets `random_id`.
+pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
+    let is_repaired = log.meta(REPAIRED).is_some_and(|mark| !mark.is_empty());
     let known = log.meta(ID).filter(|_| !is_repaired);
     let Some(known) = known else {
         if is_repaired {
@@ -78,9 +78,9 @@ pub(super) async fn id_of(log: &GroupLog, drawn: u64) -> io::Result<u64> {
             log.note_meta(REPAIRED, Bytes::new());
         }
         // Persist the number first, because all later votes and acknowledgements depend on it.
-        let bytes = Bytes::copy_from_slice(&drawn.to_le_bytes());
+        let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
         durable(|done| log.put_meta(ID, bytes, done)).await?;
-        return Ok(drawn);
+        return Ok(random_id);
     };
     let bytes: [u8; 8] = known[..].try_into().map_err(|_wrong_length| {
         let text = format!("the number of a log has {} bytes, not 8", known.len());
@@ -90,14 +90,14 @@ pub(super) async fn id_of(log: &GroupLog, drawn: u64) -> io::Result<u64> {
 }
 
 /// Gives `log` a new number, because it has lost state that it acknowledged under the old one.
-pub(crate) async fn renumber(log: &GroupLog, drawn: u64) -> io::Result<()> {
-    let bytes = Bytes::copy_from_slice(&drawn.to_le_bytes());
+pub(crate) async fn renumber(log: &GroupLog, random_id: u64) -> io::Result<()> {
+    let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
     durable(|done| log.put_meta(ID, bytes, done)).await
 }
 
 /// Records that `log` is empty because its entries were discarded.
-pub(crate) async fn mark_forgotten(log: &GroupLog) -> io::Result<()> {
-    durable(|done| log.put_meta(FORGOTTEN, Bytes::from_static(&[1]), done)).await
+pub(crate) async fn mark_discarded(log: &GroupLog) -> io::Result<()> {
+    durable(|done| log.put_meta(DISCARDED, Bytes::from_static(&[1]), done)).await
 }
 
 /// Records that the group has ended. `how` is the encoded record of the ending.
@@ -116,8 +116,8 @@ pub(crate) async fn drop_entries(log: &GroupLog) -> io::Result<()> {
     durable(|done| log.purge_through(last, Bytes::new(), done)).await
 }
 
-pub(super) fn is_forgotten(log: &GroupLog) -> bool {
-    log.meta(FORGOTTEN).is_some()
+pub(super) fn is_discarded(log: &GroupLog) -> bool {
+    log.meta(DISCARDED).is_some()
 }
 
 /// Returns the log numbers of the node `name`. It has two while one log replaces another.
@@ -125,7 +125,7 @@ pub(super) fn ids_of<'a>(
     members: &'a Membership,
     name: &'a NodeName,
 ) -> impl Iterator<Item = u64> + 'a {
-    members.nodes().filter(move |(_, place)| place.0 == *name).map(|(id, _)| *id)
+    members.nodes().filter(move |(_, member_node)| member_node.0 == *name).map(|(id, _)| *id)
 }
 
 /// Fails if the log `id` belongs to a member other than `name`, which means a disk was copied.
@@ -135,7 +135,7 @@ pub(super) fn check_owner(
     id: u64,
 ) -> Result<(), ChangeError> {
     match members.get_node(&id) {
-        Some(Place(owner)) if owner != name => {
+        Some(MemberNode(owner)) if owner != name => {
             Err(ChangeError::Refused(format!("{name} has the log of another member, {owner}")))
         }
         _ => Ok(()),
@@ -149,7 +149,7 @@ impl Engine {
         Identity {
             id: self.0.id,
             is_blank,
-            knows: self.witnessed(log),
+            watermark: self.watermark_of(log),
             last: self.last(),
             epoch: self.epoch(),
         }
@@ -157,13 +157,13 @@ impl Engine {
 
     /// Whether its log holds nothing: no entry, and no vote.
     pub(crate) fn is_blank(&self) -> bool {
-        self.0.promised.is_nothing() && self.0.applied.index() == 0
+        self.0.bounds.is_empty() && self.0.applied.index() == 0
     }
 
     /// Whether the log is empty and not known to have held entries. Only such logs may found a
     /// group.
     pub(crate) fn is_new(&self) -> bool {
-        self.is_blank() && !self.0.has_forgotten
+        self.is_blank() && !self.0.was_discarded
     }
 
     /// The number of this member's log.
@@ -187,7 +187,7 @@ impl Engine {
     }
 
     /// Whether the group lists this log under another node's name.
-    pub(crate) fn is_anothers(&self) -> bool {
+    pub(crate) fn has_foreign_log(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -199,7 +199,7 @@ impl Engine {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
-        members.get_node(&id).is_some_and(|place| place.0 == *name)
+        members.get_node(&id).is_some_and(|member_node| member_node.0 == *name)
     }
 
     /// Whether the local configuration has a member `name`.
@@ -211,13 +211,13 @@ impl Engine {
     }
 
     /// Records a leader's report that this node is not a member. Replication would not reveal that.
-    pub(crate) fn leave_out(&self) {
-        self.0.is_outside.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_removed(&self) {
+        self.0.is_removed.store(true, Ordering::Relaxed);
     }
 
     /// Whether a leader has reported that this node is not a member.
-    pub(crate) fn is_outside(&self) -> bool {
-        self.0.is_outside.load(Ordering::Relaxed)
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.is_removed.load(Ordering::Relaxed)
     }
 
     /// Asks `name` to describe its log. Returns `None` if it does not reply or has no such group.
@@ -226,21 +226,21 @@ impl Engine {
             return Some(self.identity(self.0.id));
         }
         let peer = self.0.rpc.peer(name).ok()?;
-        let said = self.tell_log(&peer, wire::IDENTIFY, within).await?;
-        let said: Identity = postcard::from_bytes(&said).ok()?;
+        let reported = self.call_with_log_id(&peer, wire::IDENTIFY, within).await?;
+        let reported: Identity = postcard::from_bytes(&reported).ok()?;
         // If a recovery has excluded either log, this notifies it.
-        let _is_of_ours = said.is_blank || self.meets(said.epoch, Some(&peer));
-        Some(said)
+        let _is_same_epoch = reported.is_blank || self.check_epoch(reported.epoch, Some(&peer));
+        Some(reported)
     }
 
     /// Asks `name` to open a log for the group, and returns that log's description.
     pub(crate) async fn invite(&self, name: &NodeName, within: Duration) -> Option<Identity> {
         let peer = self.0.rpc.peer(name).ok()?;
-        self.tell_log(&peer, wire::INVITE, within).await?;
+        self.call_with_log_id(&peer, wire::INVITE, within).await?;
         self.identify(name, within).await
     }
 
-    async fn tell_log(
+    async fn call_with_log_id(
         &self,
         peer: &Peer,
         what: Method<(), ()>,
@@ -249,7 +249,7 @@ impl Engine {
         let key = PartitionKey(self.0.group);
         let options = CallOptions { within, key, ..CallOptions::default() };
         let call = self.0.rpc.rpc().call_raw(peer, what.id(), options, |into| {
-            into.encode(&wire::Head { group: self.0.group });
+            into.encode(&wire::Header { group: self.0.group });
             into.encode(&self.0.id);
         });
         call.ok()?.await.ok()
@@ -257,7 +257,7 @@ impl Engine {
 
     /// Replaces the previous log of the member `name` with the log `id`.
     pub(crate) async fn readmit(&self, name: &NodeName, id: u64) -> Result<(), ChangeError> {
-        let term = self.settles().await.map_err(ChangeError::Propose)?;
+        let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
         let members = {
             let metrics = self.0.raft.metrics();
             metrics.borrow_watched().membership_config.membership().clone()
@@ -267,7 +267,7 @@ impl Engine {
         if old.is_empty() {
             return match members.get_node(&id) {
                 Some(_) => Ok(()),
-                None => Err(ChangeError::Refused(format!("{name} is no member"))),
+                None => Err(ChangeError::Refused(format!("{name} is not a member"))),
             };
         }
         let voters = members.get_joint_config().last().cloned().unwrap_or_default();
@@ -276,7 +276,7 @@ impl Engine {
         tracing::warn!(
             group,
             %name, votes,
-            "a member has come back without its log: it gets a new one, and no vote before it has it"
+            "a member returned without its log: it will not vote until it has caught up"
         );
         let added = self.add(term, id, name, votes).await;
         self.changed(added, &members).await?;

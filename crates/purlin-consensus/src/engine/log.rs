@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 
 use super::{
     codec::{decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote},
-    confirm::Promised,
-    machine::Applied,
+    confirm::VoteAndLogBounds,
+    machine::AppliedState,
     types::{Entry, LogId, Types, Vote},
-    witness::Witness,
+    watermarks::Watermarks,
 };
 
 /// Metadata key of the vote.
@@ -34,7 +34,7 @@ const VOTE: u8 = 0;
 const COMMITTED: u8 = 1;
 
 /// Metadata key of the known committed index of each member's log.
-const WITNESS: u8 = 3;
+const WATERMARKS: u8 = 3;
 
 /// Delay before an append is retried when the write queue is full.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
@@ -47,27 +47,27 @@ const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct Log {
     log: GroupLog,
-    promised: Arc<Promised>,
-    witness: Arc<Witness>,
-    applied: Arc<Applied>,
+    bounds: Arc<VoteAndLogBounds>,
+    watermarks: Arc<Watermarks>,
+    applied: Arc<AppliedState>,
 }
 
 impl Log {
     pub(super) fn open(
         log: GroupLog,
-        promised: Arc<Promised>,
-        witness: Arc<Witness>,
-        applied: Arc<Applied>,
+        bounds: Arc<VoteAndLogBounds>,
+        watermarks: Arc<Watermarks>,
+        applied: Arc<AppliedState>,
     ) -> io::Result<Self> {
         if let Some(vote) = log.meta(VOTE) {
             let vote = decode_vote(&vote)?;
-            promised.raise(vote.leader_id.term);
+            bounds.raise(vote.leader_id.term);
         }
-        promised.hold_until(log.bounds().end);
-        if let Some(kept) = log.meta(WITNESS) {
-            witness.restore(&kept);
+        bounds.raise_next_index(log.bounds().end);
+        if let Some(kept) = log.meta(WATERMARKS) {
+            watermarks.restore(&kept);
         }
-        Ok(Self { log, promised, witness, applied })
+        Ok(Self { log, bounds, watermarks, applied })
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -150,8 +150,8 @@ impl RaftLogStorage<Types> for Log {
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last_purged_log_id = self.purged()?;
         let last_log_id = match self.log.bounds() {
-            there if there.is_empty() => last_purged_log_id,
-            there => self.entry(there.end - 1)?.map(|entry| entry.log_id),
+            bounds if bounds.is_empty() => last_purged_log_id,
+            bounds => self.entry(bounds.end - 1)?.map(|entry| entry.log_id),
         };
         Ok(LogState { last_purged_log_id, last_log_id })
     }
@@ -161,8 +161,8 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        // Raise the term before any other member can see the vote. See `Promised`.
-        self.promised.raise(vote.leader_id.term);
+        // Raise the term before any other member can see the vote. See `VoteAndLogBounds`.
+        self.bounds.raise(vote.leader_id.term);
         let bytes = encode_vote(vote);
         durable(|done| self.log.put_meta(VOTE, bytes, done)).await
     }
@@ -171,11 +171,11 @@ impl RaftLogStorage<Types> for Log {
         // Only a hint that keeps a restarted member from serving older state than before. The
         // leader determines the real commit index, so no flush is needed.
         self.log.note_meta(COMMITTED, encode_log_id(committed.as_ref()));
-        if let Some(news) = self.witness.news() {
-            self.log.note_meta(WITNESS, news);
+        if let Some(changed) = self.watermarks.take_changed() {
+            self.log.note_meta(WATERMARKS, changed);
         }
         // openraft calls this just before it queues the entries for the state machine.
-        self.applied.is_told_to_apply();
+        self.applied.record_queued_apply();
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl RaftLogStorage<Types> for Log {
         let entries: Vec<(u64, Bytes)> =
             entries.into_iter().map(|entry| (entry.log_id.index, encode_entry(&entry))).collect();
         if let Some((last, _)) = entries.last() {
-            self.promised.hold_until(last + 1);
+            self.bounds.raise_next_index(last + 1);
         }
         let flushed = Arc::new(Mutex::new(Some(flushed)));
         loop {
@@ -223,7 +223,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
-        self.promised.hold_until(through.index + 1);
+        self.bounds.raise_next_index(through.index + 1);
         let mark = encode_log_id(Some(&through));
         durable(|done| self.log.purge_through(through.index, mark, done)).await
     }
@@ -245,26 +245,28 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_log_claims_no_committed_entry_that_its_disk_refused() {
+    async fn the_commit_index_excludes_entries_that_the_disk_refused() {
         let disk = FaultyDisk::new(1);
         let config = SharedLogConfig { segment_bytes: 16 << 10, ..SharedLogConfig::default() };
         let shared = SharedLog::open(disk.mount(), Path::new("/log"), config);
         let group = shared.expect("an empty log").group(GroupId(1));
-        let applied = Applied::new(1, Box::new(Hosted::<Ledger>::new()));
+        let applied = AppliedState::new(1, Box::new(Hosted::<Ledger>::new()));
         let log = Log::open(group.clone(), Arc::default(), Arc::default(), applied);
-        let mut log = log.expect("it is empty");
+        let mut log = log.expect("the empty log opens");
         let entry =
             |index| encode_entry(&Entry { log_id: log_id(1, index), payload: Payload::Blank });
         let append =
             async |index| durable(|done| group.append(vec![(index, entry(index))], done)).await;
-        append(0).await.expect("there is room");
+        append(0).await.expect("the disk has free space");
         disk.limit(disk.bytes());
         let mut refused = 1;
         while append(refused).await.is_ok() {
             refused += 1;
         }
-        log.save_committed(Some(log_id(1, refused))).await.expect("it is only noted");
-        let committed = log.read_committed().await.expect("it reads");
+        log.save_committed(Some(log_id(1, refused)))
+            .await
+            .expect("saving the commit index needs no flush");
+        let committed = log.read_committed().await.expect("the commit index is readable");
         assert_eq!(committed, Some(log_id(1, refused - 1)));
     }
 }

@@ -20,11 +20,11 @@ use purlin_core::watch;
 
 use super::{
     codec::{decode_meta, encode_meta, term_of},
-    snapshots::{Snapshots, Stored},
+    snapshots::{Snapshots, StoredSnapshot},
     types::{LogId, Proposal, SnapshotMeta, StoredMembership, Types},
 };
 use crate::{
-    erased::{CannotApply, Erased, Position, Status},
+    erased::{CannotApply, ErasedMachine, Position, Status},
     hosted,
 };
 
@@ -32,17 +32,17 @@ use crate::{
 const BATCH_MAX: usize = 256;
 
 /// How long a status query waits for the lock, so that a hung machine does not block it.
-const STATUS_WITHIN: Duration = Duration::from_millis(20);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(20);
 /// A task blocks its thread this long on a busy machine, then sleeps for `BUSY_PAUSE`.
 const BUSY_FOR: Duration = Duration::from_millis(1);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The applied state of a group's machine.
-pub(crate) struct Applied {
+pub(crate) struct AppliedState {
     pub(super) group: u64,
     state: RwLock<State>,
     /// Held by the one task that may block its thread on `state`.
-    looking: tokio::sync::Mutex<()>,
+    blocking_reader: tokio::sync::Mutex<()>,
     /// The last applied entry, readable without locking `state`.
     last: Mutex<Option<LogId>>,
     /// The last applied index, for tasks that wait for an index.
@@ -56,15 +56,15 @@ pub(crate) struct Applied {
     /// Why this member has stopped applying entries, if it has.
     stuck: RwLock<Option<String>>,
     /// Whether the group has ended.
-    over: watch::Sender<bool>,
+    ended: watch::Sender<bool>,
     /// Notified when the outbox may have new effects for the leader to run.
     issued: tokio::sync::Notify,
     /// The machine's kind and its cached status.
-    seen: Mutex<(&'static str, Status)>,
+    cached_status: Mutex<(&'static str, Status)>,
 }
 
 pub(crate) struct State {
-    pub(crate) machine: Box<dyn Erased>,
+    pub(crate) machine: Box<dyn ErasedMachine>,
     pub(super) last: Option<LogId>,
     members: StoredMembership,
 }
@@ -76,28 +76,28 @@ impl State {
     }
 
     /// Returns the last applied index and the result of `read`.
-    pub(super) fn show<R>(&self, read: impl FnOnce(&dyn Erased) -> R) -> (u64, R) {
+    pub(super) fn read_with<R>(&self, read: impl FnOnce(&dyn ErasedMachine) -> R) -> (u64, R) {
         (self.position().map_or(0, |(_, index)| index), read(&*self.machine))
     }
 }
 
-impl Applied {
-    pub(super) fn new(group: u64, machine: Box<dyn Erased>) -> Arc<Self> {
-        let seen = Mutex::new((machine.kind(), machine.status()));
+impl AppliedState {
+    pub(super) fn new(group: u64, machine: Box<dyn ErasedMachine>) -> Arc<Self> {
+        let cached_status = Mutex::new((machine.kind(), machine.status()));
         let state = State { machine, last: None, members: StoredMembership::default() };
         Arc::new(Self {
             group,
             state: RwLock::new(state),
-            looking: tokio::sync::Mutex::default(),
+            blocking_reader: tokio::sync::Mutex::default(),
             last: Mutex::new(None),
             index: watch::Sender::new(0),
             installed: AtomicU64::new(0),
             bytes_since_snapshot: AtomicU64::new(0),
             backlog: Mutex::new(0),
             stuck: RwLock::new(None),
-            over: watch::Sender::new(false),
+            ended: watch::Sender::new(false),
             issued: tokio::sync::Notify::new(),
-            seen,
+            cached_status,
         })
     }
 
@@ -106,13 +106,14 @@ impl Applied {
         self.state.read()
     }
 
-    /// As [`Applied::read`], for async tasks. A hung machine does not block one thread per reader.
-    pub(crate) async fn look(&self) -> parking_lot::RwLockReadGuard<'_, State> {
+    /// As [`AppliedState::read`], for async tasks. A hung machine does not block one thread per
+    /// reader.
+    pub(crate) async fn read_async(&self) -> parking_lot::RwLockReadGuard<'_, State> {
         if let Some(state) = self.state.try_read() {
             return state;
         }
         // Only one task at a time blocks its thread, or readers could block all runtime threads.
-        let _alone = self.looking.lock().await;
+        let _guard = self.blocking_reader.lock().await;
         loop {
             if let Some(state) = self.state.try_read_for(BUSY_FOR) {
                 return state;
@@ -124,12 +125,12 @@ impl Applied {
     /// Returns the machine's kind and status. The status is the cached one if the machine stays
     /// busy.
     pub(crate) fn status(&self) -> (&'static str, Status) {
-        let state = self.state.try_read_for(STATUS_WITHIN);
-        let mut seen = self.seen.lock();
+        let state = self.state.try_read_for(STATUS_TIMEOUT);
+        let mut cached_status = self.cached_status.lock();
         if let Some(state) = state {
-            seen.1 = state.machine.status();
+            cached_status.1 = state.machine.status();
         }
-        seen.clone()
+        cached_status.clone()
     }
 
     /// Returns the last applied entry. Any later read of the state includes it.
@@ -138,13 +139,13 @@ impl Applied {
     }
 
     /// Publishes that all entries up to `last` are applied.
-    fn reaches(&self, last: Option<LogId>) {
+    fn publish_applied(&self, last: Option<LogId>) {
         *self.last.lock() = last;
         self.index.send_replace(last.map_or(0, |id| id.index));
     }
 
     /// Records that openraft is about to queue an apply command.
-    pub(super) fn is_told_to_apply(&self) {
+    pub(super) fn record_queued_apply(&self) {
         *self.backlog.lock() += 1;
     }
 
@@ -164,8 +165,8 @@ impl Applied {
     }
 
     /// Records that this member has stopped applying entries. It still replicates and votes.
-    fn stick(&self, why: String) {
-        tracing::error!(group = self.group, why, "this member applies nothing more");
+    fn mark_stuck(&self, why: String) {
+        tracing::error!(group = self.group, why, "this member stopped applying entries");
         *self.stuck.write() = Some(why);
     }
 
@@ -179,13 +180,13 @@ impl Applied {
             return Ok(());
         }
         let (kind, supported) = {
-            let seen = self.seen.lock();
-            (seen.0, seen.1.supported)
+            let cached_status = self.cached_status.lock();
+            (cached_status.0, cached_status.1.supported)
         };
         let unknown = hosted::unknown_snapshot(bytes, kind, supported);
         unknown.map_or(Ok(()), |unknown| {
             let why = format!("{unknown}: start a newer release here");
-            self.stick(why.clone());
+            self.mark_stuck(why.clone());
             Err(why)
         })
     }
@@ -202,10 +203,10 @@ impl Applied {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub(crate) async fn over(&self) {
-        let mut changes = self.over.subscribe();
+    pub(crate) async fn ended(&self) {
+        let mut changes = self.ended.subscribe();
         // Cannot fail, because `self` owns the sender.
-        drop(changes.wait_for(|over| *over).await);
+        drop(changes.wait_for(|ended| *ended).await);
     }
 
     /// Waits until entry `index` has been applied.
@@ -221,12 +222,12 @@ impl Applied {
 
 /// Implements openraft's state machine trait.
 pub(super) struct Machine {
-    applied: Arc<Applied>,
+    applied: Arc<AppliedState>,
     snapshots: Snapshots,
 }
 
 impl Machine {
-    pub(super) fn new(applied: Arc<Applied>, snapshots: Snapshots) -> Self {
+    pub(super) fn new(applied: Arc<AppliedState>, snapshots: Snapshots) -> Self {
         Self { applied, snapshots }
     }
 
@@ -235,7 +236,7 @@ impl Machine {
         let mut answers = Vec::with_capacity(batch.len());
         let mut has_issued = false;
         let mut bytes = 0;
-        let mut is_over = *self.applied.over.borrow();
+        let mut has_ended = *self.applied.ended.borrow();
         let mut state = self.applied.state.write();
         let mut result = Ok(());
         for (entry, responder) in batch {
@@ -247,7 +248,7 @@ impl Machine {
                     Bytes::new()
                 }
                 // The group has ended and no member keeps this command, so it gets no reply.
-                EntryPayload::Normal(_) if is_over => {
+                EntryPayload::Normal(_) if has_ended => {
                     state.last = Some(id);
                     continue;
                 }
@@ -258,7 +259,7 @@ impl Machine {
                     match state.machine.apply(at, &body) {
                         Ok(applied) => {
                             has_issued |= !applied.effects.is_empty();
-                            is_over |= applied.is_last;
+                            has_ended |= applied.is_last;
                             applied.answer
                         }
                         Err(error) => {
@@ -276,7 +277,7 @@ impl Machine {
         let last = state.last;
         drop(state);
         self.applied.bytes_since_snapshot.fetch_add(bytes, Ordering::Relaxed);
-        self.applied.reaches(last);
+        self.applied.publish_applied(last);
         if has_issued {
             self.applied.issued.notify_one();
         }
@@ -284,8 +285,8 @@ impl Machine {
         for (responder, answer) in answers {
             responder.send(answer);
         }
-        if is_over {
-            self.applied.over.send_replace(true);
+        if has_ended {
+            self.applied.ended.send_replace(true);
         }
         result
     }
@@ -318,7 +319,7 @@ impl RaftStateMachine<Types> for Machine {
                 continue;
             }
             if let Err(error) = self.apply_batch(std::mem::take(&mut batch)) {
-                self.applied.stick(error.to_string());
+                self.applied.mark_stuck(error.to_string());
                 // Block instead of returning an error, which would also stop replication and
                 // voting. The operator must restart the node with a newer release.
                 std::future::pending::<()>().await;
@@ -335,7 +336,7 @@ impl RaftStateMachine<Types> for Machine {
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
         let meta = SnapshotMeta { last_log_id: state.last, last_membership: state.members.clone() };
         let mut bytes = Vec::new();
-        let taken = match *self.applied.over.borrow() {
+        let taken = match *self.applied.ended.borrow() {
             // A snapshot would hide the end of the group from a restarted member.
             true => Err(io::Error::other("the group has ended")),
             // Writing to memory fails only for an oversized record. `build_snapshot` logs that.
@@ -357,9 +358,9 @@ impl RaftStateMachine<Types> for Machine {
         }
         self.applied.installed.fetch_add(1, Ordering::Relaxed);
         self.applied.bytes_since_snapshot.store(0, Ordering::Relaxed);
-        self.applied.reaches(meta.last_log_id);
+        self.applied.publish_applied(meta.last_log_id);
         self.applied.issued.notify_one();
-        self.snapshots.keep(Stored { meta: encode_meta(meta), bytes: snapshot }).await
+        self.snapshots.keep(StoredSnapshot { meta: encode_meta(meta), bytes: snapshot }).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -370,7 +371,7 @@ impl RaftStateMachine<Types> for Machine {
 }
 
 pub(super) type Snapshot =
-    openraft::Snapshot<super::types::CommittedLeaderId, u64, super::types::Place, Bytes>;
+    openraft::Snapshot<super::types::CommittedLeaderId, u64, super::types::MemberNode, Bytes>;
 
 /// A snapshot that is being written.
 pub(super) struct Builder {
@@ -387,7 +388,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let taken = std::mem::replace(&mut self.taken, Ok(Bytes::new()));
         let kept = async {
             let snapshot = taken?;
-            let stored = Stored { meta: encode_meta(&self.meta), bytes: snapshot.clone() };
+            let stored = StoredSnapshot { meta: encode_meta(&self.meta), bytes: snapshot.clone() };
             self.snapshots.keep(stored).await?;
             io::Result::Ok(Snapshot { meta: self.meta.clone(), snapshot })
         };
@@ -395,7 +396,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             // An error would stop the group on this node, although its log is intact. openraft
             // ignores an empty snapshot and tries again after the usual number of entries.
             let group = self.group;
-            tracing::error!(group, %error, "no snapshot could be taken: the log goes on growing");
+            tracing::error!(group, %error, "snapshot failed: the log keeps growing");
             Snapshot { meta: SnapshotMeta::default(), snapshot: Bytes::new() }
         }))
     }
@@ -411,9 +412,9 @@ mod tests {
     use crate::hosted::{Hosted, tests::Ledger};
 
     #[tokio::test]
-    async fn a_snapshot_that_cannot_be_taken_is_none_and_leaves_no_half_on_the_disk() {
+    async fn a_failed_snapshot_leaves_no_partial_file() {
         let disk = FaultyDisk::new(1);
-        disk.create_dir(Path::new("/s")).expect("there is room");
+        disk.create_dir(Path::new("/s")).expect("the disk has free space");
         let snapshots = Snapshots::new(disk.mount(), Path::new("/s"), 1);
         let last = Some(log_id(1, 5));
         let build = async |taken| {
@@ -431,16 +432,16 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_a_later_version_is_refused_at_its_first_piece_and_shows_why() {
+    fn a_snapshot_of_a_later_version_is_refused_at_its_first_chunk() {
         let machine = Hosted::<Ledger>::new();
         let mut snapshot = Vec::new();
-        machine.snapshot(&mut snapshot).expect("memory takes it");
-        let applied = Applied::new(1, Box::new(machine));
+        machine.snapshot(&mut snapshot).expect("writing to memory succeeds");
+        let applied = AppliedState::new(1, Box::new(machine));
         assert_eq!(applied.can_use(0, &snapshot), Ok(()));
         // Simulates a release older than the snapshot.
-        applied.seen.lock().1.supported = 0;
-        assert_eq!(applied.can_use(0, &[]), Ok(()), "a question how far it got");
-        let why = applied.can_use(0, &snapshot).expect_err("it is of version 1");
+        applied.cached_status.lock().1.supported = 0;
+        assert_eq!(applied.can_use(0, &[]), Ok(()), "an empty chunk only queries the offset");
+        let why = applied.can_use(0, &snapshot).expect_err("version 1 is unsupported");
         assert_eq!(applied.stuck(), Some(why));
     }
 }

@@ -18,11 +18,11 @@ use super::{
     Engine, ProposeError,
     codec::term_of,
     identity,
-    types::{CommittedLeaderId, LogId, Membership, Place, Types},
+    types::{CommittedLeaderId, LogId, MemberNode, Membership, Types},
 };
 
 /// How long to wait for a new member to report its log number.
-const IDENTIFY_WITHIN: Duration = Duration::from_secs(2);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one step of a membership change.
 type Step = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
@@ -42,7 +42,7 @@ impl Engine {
         voters: &BTreeSet<NodeName>,
         learners: &BTreeSet<NodeName>,
     ) -> Result<(), ChangeError> {
-        let term = self.settles().await.map_err(ChangeError::Propose)?;
+        let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
         let members = {
             let metrics = self.0.raft.metrics();
             metrics.borrow_watched().membership_config.membership().clone()
@@ -76,8 +76,8 @@ impl Engine {
     ///
     /// # Source
     /// Ongaro, "bug in single-server membership changes", raft-dev, 2015.
-    pub(super) async fn settles(&self) -> Result<u64, ProposeError> {
-        let (term, applied) = (self.leads().await?, self.applied());
+    pub(super) async fn own_term_applied(&self) -> Result<u64, ProposeError> {
+        let (term, applied) = (self.leader_term().await?, self.applied());
         let settled = async {
             loop {
                 let seen = applied.index();
@@ -92,7 +92,7 @@ impl Engine {
     }
 
     /// Changes members as the leader of `term`; in any other term it does nothing.
-    pub(super) async fn step(&self, term: u64, change: ChangeMembers<u64, Place>) -> Step {
+    pub(super) async fn step(&self, term: u64, change: ChangeMembers<u64, MemberNode>) -> Step {
         // A demoted voter stays as a learner until it is removed.
         let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
         let committed_leader_id = CommittedLeaderId::new(term);
@@ -102,7 +102,7 @@ impl Engine {
 
     /// Adds the log `id` of `name` as a learner. If `catches_up`, waits until it is nearly current.
     pub(super) async fn add(&self, term: u64, id: u64, name: &NodeName, catches_up: bool) -> Step {
-        let nodes = BTreeMap::from([(id, Place(name.clone()))]);
+        let nodes = BTreeMap::from([(id, MemberNode(name.clone()))]);
         let added = self.step(term, ChangeMembers::AddNodes(nodes)).await?;
         if catches_up && id != self.0.id {
             self.caught_up(id, added.log_id).await;
@@ -148,12 +148,12 @@ impl Engine {
             let id = match known[..] {
                 [one] => one,
                 _ => {
-                    let mut identity = self.identify(name, IDENTIFY_WITHIN).await;
+                    let mut identity = self.identify(name, IDENTIFY_TIMEOUT).await;
                     if identity.is_none() {
-                        identity = self.invite(name, IDENTIFY_WITHIN).await;
+                        identity = self.invite(name, IDENTIFY_TIMEOUT).await;
                     }
                     let Some(identity) = identity else {
-                        let why = format!("{name} does not answer, or does not use the group");
+                        let why = format!("{name} did not reply or has not opened the group");
                         return Err(ChangeError::Refused(why));
                     };
                     identity.id
@@ -176,16 +176,16 @@ impl Engine {
         // If openraft has stopped, the outcome is unknown.
         let members = |state: &RaftState<Types>| Arc::clone(state.membership_state.effective());
         let now = self.0.raft.with_raft_state(members).await;
-        let is_as_it_was = now.is_ok_and(|now| now.membership() == before);
+        let is_unchanged = now.is_ok_and(|now| now.membership() == before);
         Err(match error {
-            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) if is_as_it_was => {
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) if is_unchanged => {
                 ChangeError::Refused(error.to_string())
             }
             // The leader has changed since the membership change began.
-            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) if is_as_it_was => {
+            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) if is_unchanged => {
                 ChangeError::Propose(ProposeError::NotLeader(self.leader()))
             }
-            RaftError::APIError(error) if is_as_it_was => ChangeError::Propose(self.refusal(error)),
+            RaftError::APIError(error) if is_unchanged => ChangeError::Propose(self.refusal(error)),
             RaftError::APIError(_) | RaftError::Fatal(_) => {
                 ChangeError::Propose(ProposeError::Lost)
             }

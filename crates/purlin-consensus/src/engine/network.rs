@@ -44,14 +44,14 @@ use tokio::sync::Notify;
 
 use super::{
     codec::encode_meta,
-    gate::Gate,
-    machine::{Applied, Snapshot},
-    recovery::History,
-    runtime::VOTE_STRETCH,
-    types::{LogId, Place, Types, Vote},
+    gate::LeaderGate,
+    machine::{AppliedState, Snapshot},
+    recovery::RecoveryState,
+    runtime::VOTE_TIMEOUT_FACTOR,
+    types::{LogId, MemberNode, Types, Vote},
     wire::{
-        APPEND, Address, Garbled, Piece, Received, SNAPSHOT, TRANSFER, VOTE, put_append,
-        put_ballot, put_piece, put_transfer, take_appended, take_voted,
+        APPEND, Address, Chunk, ChunkReply, DecodeError, SNAPSHOT, TRANSFER, VOTE, put_append,
+        put_chunk, put_transfer, put_vote_request, take_append_response, take_vote_response,
     },
 };
 
@@ -61,64 +61,64 @@ const PIPELINE_MAX: usize = 64;
 
 /// How long a commit index update waits to piggyback on entries. Under load this saves one message
 /// per update. The value equals the timer resolution.
-const NEWS_WAIT: Duration = Duration::from_millis(1);
+const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(1);
 
 /// Initial and maximum backoff after a failed append.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// Maximum backoff while the member is down. The backoff is reset when it returns.
 const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum size of a snapshot chunk. Other messages on the channel are sent between chunks.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Timeout for sending one snapshot chunk.
-const PIECE_WITHIN: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates the links to the members of one group.
 pub(super) struct Network {
     pub(super) group: u64,
     pub(super) rpc: MembersRpc,
-    pub(super) gate: Arc<Gate>,
-    pub(super) applied: Arc<Applied>,
-    pub(super) history: Arc<Mutex<History>>,
+    pub(super) gate: Arc<LeaderGate>,
+    pub(super) applied: Arc<AppliedState>,
+    pub(super) recovery_state: Arc<Mutex<RecoveryState>>,
     /// Bytes of snapshots sent.
     pub(super) snapshot_bytes: Arc<AtomicU64>,
     /// Notified whenever this member sends a pre-vote request.
-    pub(super) stands: Arc<Notify>,
+    pub(super) pre_vote_sent: Arc<Notify>,
     /// Notified when another member is waiting for the commit index.
-    pub(super) hurry: Arc<Notify>,
+    pub(super) commit_wanted: Arc<Notify>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
-    async fn new_client(&mut self, target: u64, node: &Place) -> Link {
+    async fn new_client(&mut self, target: u64, node: &MemberNode) -> Link {
         self.link(target, node, ChannelId::RPC)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Place) -> Link {
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Link {
         self.link(target, node, ChannelId::CONTROL)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &Place) -> Link {
+    async fn new_snapshot_client(&mut self, target: u64, node: &MemberNode) -> Link {
         self.link(target, node, ChannelId::BULK)
     }
 }
 
 impl Network {
-    fn link(&self, log: u64, node: &Place, channel: ChannelId) -> Link {
+    fn link(&self, log: u64, node: &MemberNode, channel: ChannelId) -> Link {
         Link {
             group: self.group,
             log,
-            history: Arc::clone(&self.history),
+            recovery_state: Arc::clone(&self.recovery_state),
             to: node.0.clone(),
             channel,
             rpc: self.rpc.clone(),
             gate: Arc::clone(&self.gate),
             applied: Arc::clone(&self.applied),
             snapshot_bytes: Arc::clone(&self.snapshot_bytes),
-            stands: Arc::clone(&self.stands),
-            hurry: Arc::clone(&self.hurry),
+            pre_vote_sent: Arc::clone(&self.pre_vote_sent),
+            commit_wanted: Arc::clone(&self.commit_wanted),
         }
     }
 }
@@ -129,20 +129,20 @@ pub(super) struct Link {
     group: u64,
     /// The number of the target member's log.
     log: u64,
-    history: Arc<Mutex<History>>,
+    recovery_state: Arc<Mutex<RecoveryState>>,
     to: NodeName,
     channel: ChannelId,
     rpc: MembersRpc,
-    gate: Arc<Gate>,
-    applied: Arc<Applied>,
+    gate: Arc<LeaderGate>,
+    applied: Arc<AppliedState>,
     snapshot_bytes: Arc<AtomicU64>,
-    stands: Arc<Notify>,
-    hurry: Arc<Notify>,
+    pre_vote_sent: Arc<Notify>,
+    commit_wanted: Arc<Notify>,
 }
 
 impl Link {
     fn address(&self) -> Address {
-        Address { group: self.group, log: self.log, epoch: self.history.lock().epoch }
+        Address { group: self.group, log: self.log, epoch: self.recovery_state.lock().epoch }
     }
 
     fn call(
@@ -169,21 +169,21 @@ impl Link {
     ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<>
     {
         // Announce only applied entries as committed. A later request has the rest: see
-        // `with_news`.
+        // `coalesce_commit_updates`.
         request.leader_commit = request.leader_commit.min(self.applied.last());
         let prev = request.prev_log_id;
         let last = last_of(&request);
         if !self.gate.may_send() {
-            let silent = Unreachable::from_string("without a quorum this leader keeps silent");
-            return Either::Left(std::future::ready(Err(silent.into())));
+            let paused = Unreachable::from_string("sending is paused: the leader has no quorum");
+            return Either::Left(std::future::ready(Err(paused.into())));
         }
         let (term, log, gate) = (request.vote.leader_id.term, self.log, Arc::clone(&self.gate));
-        let asked = gate.now();
+        let sent_at = gate.now();
         match self.call(APPEND, within, |into| put_append(into, self.address(), &request)) {
             Ok(call) => Either::Right(call.map(move |reply| {
-                let answer = answer_of(reply, prev, last);
+                let answer = decode_append_reply(reply, prev, last);
                 if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = answer {
-                    gate.answered(term, log, asked);
+                    gate.record_ack(term, log, sent_at);
                 }
                 answer
             })),
@@ -194,29 +194,29 @@ impl Link {
 
 /// Drops a request that only updates the commit index if the next request follows soon enough.
 /// Replies are cumulative, so openraft does not miss the dropped request's reply.
-fn with_news<S>(
+fn coalesce_commit_updates<S>(
     input: S,
-    hurry: Arc<Notify>,
-    applied: Arc<Applied>,
+    commit_wanted: Arc<Notify>,
+    applied: Arc<AppliedState>,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
 {
     // An empty first request probes where the logs match, so it is never dropped.
-    let state = (input.fuse(), None, hurry, applied);
-    futures_util::stream::unfold(state, async move |(mut input, sent, hurry, applied)| {
+    let state = (input.fuse(), None, commit_wanted, applied);
+    futures_util::stream::unfold(state, async move |(mut input, sent, commit_wanted, applied)| {
         let mut request = input.next().await?;
-        let is_news = |request: &AppendEntriesRequest<Types>| {
+        let is_commit_update = |request: &AppendEntriesRequest<Types>| {
             request.entries.is_empty() && sent == Some(request.prev_log_id)
         };
-        if is_news(&request) {
-            let mut waited = std::pin::pin!(tokio::time::sleep(NEWS_WAIT));
-            while is_news(&request) {
+        if is_commit_update(&request) {
+            let mut waited = std::pin::pin!(tokio::time::sleep(COMMIT_UPDATE_DELAY));
+            while is_commit_update(&request) {
                 let committed = request.leader_commit.map_or(0, |id| id.index);
                 let is_time = async {
                     tokio::select! {
                         biased;
-                        () = hurry.notified() => {}
+                        () = commit_wanted.notified() => {}
                         () = &mut waited => {}
                     }
                     applied.reached(committed).await;
@@ -232,7 +232,7 @@ where
             }
         }
         let sent = Some(last_of(&request));
-        Some((request, (input, sent, hurry, applied)))
+        Some((request, (input, sent, commit_wanted, applied)))
     })
 }
 
@@ -241,13 +241,13 @@ fn last_of(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
     request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id))
 }
 
-fn answer_of(
+fn decode_append_reply(
     reply: Result<Vec<u8>, purlin_net::rpc::CallError>,
     prev: Option<LogId>,
     last: Option<LogId>,
 ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
     let reply = reply.map_err(|error| failed(&error.into()))?;
-    let response = take_appended(&reply).map_err(|error| garbled(&error))?;
+    let response = take_append_response(&reply).map_err(|error| decode_error(&error))?;
     Ok(response.into_stream_result(prev, last))
 }
 
@@ -265,7 +265,7 @@ fn unreachable(error: &MemberCallError) -> RPCError<Types> {
     Unreachable::new(error).into()
 }
 
-fn garbled(error: &Garbled) -> RPCError<Types> {
+fn decode_error(error: &DecodeError) -> RPCError<Types> {
     NetworkError::new(error).into()
 }
 
@@ -288,16 +288,20 @@ impl NetStreamAppend<Types> for Link {
             _ => option.hard_ttl().max(Duration::from_secs(1)),
         };
         let link = self.clone();
-        let answers = with_news(input, Arc::clone(&self.hurry), Arc::clone(&self.applied))
-            .map(move |request| link.append(request, within))
-            .buffered(PIPELINE_MAX)
-            .scan(false, |has_ended, answer| {
-                // End the stream at the first error, which invalidates all later requests.
-                if std::mem::replace(has_ended, !matches!(answer, Ok(Ok(_)))) {
-                    return std::future::ready(None);
-                }
-                std::future::ready(Some(answer))
-            });
+        let answers = coalesce_commit_updates(
+            input,
+            Arc::clone(&self.commit_wanted),
+            Arc::clone(&self.applied),
+        )
+        .map(move |request| link.append(request, within))
+        .buffered(PIPELINE_MAX)
+        .scan(false, |has_ended, answer| {
+            // End the stream at the first error, which invalidates all later requests.
+            if std::mem::replace(has_ended, !matches!(answer, Ok(Ok(_)))) {
+                return std::future::ready(None);
+            }
+            std::future::ready(Some(answer))
+        });
         let answers: BoxStream<'s, _> = Box::pin(answers);
         Box::pin(std::future::ready(Ok(answers)))
     }
@@ -309,7 +313,7 @@ impl NetVote<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ballot(&request, option, false).await
+        self.request_vote(&request, option, false).await
     }
 
     async fn pre_vote(
@@ -317,49 +321,49 @@ impl NetVote<Types> for Link {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ballot(&request, option, true).await
+        self.request_vote(&request, option, true).await
     }
 }
 
 impl Link {
-    async fn ballot(
+    async fn request_vote(
         &self,
         request: &VoteRequest<Types>,
         option: RPCOption,
-        is_trial: bool,
+        is_pre_vote: bool,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        if is_trial {
-            self.stands.notify_waiters();
+        if is_pre_vote {
+            self.pre_vote_sent.notify_waiters();
         }
         let link = Self { channel: ChannelId::CONTROL, ..self.clone() };
         let reply = link
-            .call(VOTE, option.hard_ttl() * VOTE_STRETCH, |into| {
-                put_ballot(into, self.address(), request, is_trial)
+            .call(VOTE, option.hard_ttl() * VOTE_TIMEOUT_FACTOR, |into| {
+                put_vote_request(into, self.address(), request, is_pre_vote)
             })
             .map_err(|error| unreachable(&error))?
             .await
             .map_err(|error| failed(&error.into()))?;
-        take_voted(&reply).map_err(|error| garbled(&error))
+        take_vote_response(&reply).map_err(|error| decode_error(&error))
     }
 
-    async fn send_piece(
+    async fn send_chunk(
         &self,
         vote: &Vote,
         meta: &Bytes,
         bytes: &Bytes,
         range: Range<usize>,
-    ) -> Result<Received, RPCError<Types>> {
+    ) -> Result<ChunkReply, RPCError<Types>> {
         let part = &bytes[range.clone()];
-        let piece = Piece::new(vote, meta, bytes.len() as u64, range.start as u64, part);
+        let chunk = Chunk::new(vote, meta, bytes.len() as u64, range.start as u64, part);
         let reply = self
-            .call(SNAPSHOT, PIECE_WITHIN, |into| {
-                put_piece(into, self.address(), &piece, part);
+            .call(SNAPSHOT, CHUNK_TIMEOUT, |into| {
+                put_chunk(into, self.address(), &chunk, part);
             })
             .map_err(|error| unreachable(&error))?
             .await
             .map_err(|error| failed(&error.into()))?;
         self.snapshot_bytes.fetch_add(range.len() as u64, Ordering::Relaxed);
-        postcard::from_bytes(&reply).map_err(|error| garbled(&error.into()))
+        postcard::from_bytes(&reply).map_err(|error| decode_error(&error.into()))
     }
 }
 
@@ -377,21 +381,21 @@ impl NetSnapshot<Types> for Link {
         let bytes = snapshot.snapshot;
         let mut cancel = std::pin::pin!(cancel);
         // A large transfer may have been interrupted, so an empty first chunk asks for the offset.
-        let mut range = if bytes.len() > PIECE_BYTES { 0..0 } else { 0..bytes.len() };
+        let mut range = if bytes.len() > CHUNK_BYTES { 0..0 } else { 0..bytes.len() };
         loop {
-            let sent = self.send_piece(&vote, &meta, &bytes, range);
+            let sent = self.send_chunk(&vote, &meta, &bytes, range);
             let received = tokio::select! {
                 biased;
                 closed = &mut cancel => return Err(closed.into()),
                 received = sent => received?,
             };
             match received {
-                Received::Installed => return Ok(SnapshotResponse::new(vote)),
-                Received::Higher(higher) => return Ok(SnapshotResponse::new(higher.vote())),
+                ChunkReply::Installed => return Ok(SnapshotResponse::new(vote)),
+                ChunkReply::Higher(higher) => return Ok(SnapshotResponse::new(higher.vote())),
                 // The member has `next` bytes, possibly from an interrupted transfer.
-                Received::Next(next) => {
+                ChunkReply::Next(next) => {
                     let from = usize::try_from(next).unwrap_or(usize::MAX).min(bytes.len());
-                    range = from..bytes.len().min(from + PIECE_BYTES);
+                    range = from..bytes.len().min(from + CHUNK_BYTES);
                 }
             }
         }
@@ -418,8 +422,8 @@ impl NetTransferLeader<Types> for Link {
 impl NetBackoff<Types> for Link {
     fn backoff(&self) -> Option<Backoff> {
         let (rpc, to) = (self.rpc.clone(), self.to.clone());
-        let delays = std::iter::successors(Some(PAUSE.0), move |delay| {
-            let most = if rpc.peer(&to).is_ok() { PAUSE.1 } else { DOWN_PAUSE_MAX };
+        let delays = std::iter::successors(Some(BACKOFF.0), move |delay| {
+            let most = if rpc.peer(&to).is_ok() { BACKOFF.1 } else { DOWN_PAUSE_MAX };
             Some((*delay * 2).min(most))
         });
         Some(Backoff::new(delays))

@@ -21,27 +21,27 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct Progress(Mutex<Option<(Instant, u64)>>);
 
 impl Progress {
-    fn look(&self, now: Instant, committed: u64, applied: u64) {
-        let mut owed = self.0.lock();
-        if owed.is_none_or(|(_, entry)| applied >= entry) {
-            *owed = (applied < committed).then_some((now, committed));
+    fn sample_progress(&self, now: Instant, committed: u64, applied: u64) {
+        let mut unapplied = self.0.lock();
+        if unapplied.is_none_or(|(_, entry)| applied >= entry) {
+            *unapplied = (applied < committed).then_some((now, committed));
         }
     }
 
-    fn owes(&self) -> bool {
+    fn has_unapplied(&self) -> bool {
         self.0.lock().is_some()
     }
 
     fn overdue(&self, now: Instant) -> Option<Duration> {
         let since = (*self.0.lock())?.0;
-        Some(now.saturating_duration_since(since)).filter(|owed| *owed >= OVERDUE_AFTER)
+        Some(now.saturating_duration_since(since)).filter(|unapplied| *unapplied >= OVERDUE_AFTER)
     }
 }
 
 /// Signals when entries are appended, committed or applied.
-pub(crate) struct Steps(runtime::ValueReceiver<openraft::metrics::RaftDataMetrics<Types>>);
+pub(crate) struct LogChanges(runtime::ValueReceiver<openraft::metrics::RaftDataMetrics<Types>>);
 
-impl Steps {
+impl LogChanges {
     /// Waits for the next change. Returns `false` when the group has ended.
     ///
     /// # Cancel safety
@@ -56,19 +56,19 @@ impl Steps {
 }
 
 impl Engine {
-    pub(crate) fn steps(&self) -> Steps {
-        Steps(self.0.raft.data_metrics())
+    pub(crate) fn log_changes(&self) -> LogChanges {
+        LogChanges(self.0.raft.data_metrics())
     }
 
     /// Samples this member's progress. Returns whether committed entries are unapplied.
-    pub(crate) fn look(&self) -> bool {
+    pub(crate) fn sample_progress(&self) -> bool {
         let committed = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.cluster_committed.max(metrics.local_committed).map_or(0, |id| id.index)
         };
-        self.0.progress.look(Instant::now(), committed, self.0.applied.index());
-        self.0.progress.owes()
+        self.0.progress.sample_progress(Instant::now(), committed, self.0.applied.index());
+        self.0.progress.has_unapplied()
     }
 
     /// Returns how long a committed entry has been unapplied, if that is `OVERDUE_AFTER` or more.
@@ -82,18 +82,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_busy_owes_nothing_for_long_and_who_stands_still_does() {
+    fn only_a_stalled_member_is_overdue() {
         let (start, progress) = (Instant::now(), Progress::default());
         let at = |secs| start + Duration::from_secs(secs);
         for second in 0..60 {
-            progress.look(at(second), 1_000 * (second + 2), 1_000 * second);
+            progress.sample_progress(at(second), 1_000 * (second + 2), 1_000 * second);
             assert_eq!(progress.overdue(at(second)), None);
         }
         for second in 60..70 {
-            progress.look(at(second), 100_000, 59_000);
+            progress.sample_progress(at(second), 100_000, 59_000);
         }
         assert!(progress.overdue(at(70)).is_some());
-        progress.look(at(71), 100_000, 100_000);
-        assert_eq!((progress.overdue(at(99)), progress.owes()), (None, false));
+        progress.sample_progress(at(71), 100_000, 100_000);
+        assert_eq!((progress.overdue(at(99)), progress.has_unapplied()), (None, false));
     }
 }

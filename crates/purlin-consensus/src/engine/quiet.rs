@@ -24,10 +24,10 @@ use super::{
     Engine,
     types::{LogId, Membership, Types},
 };
-use crate::quiet::{Groups, Offer, Watch};
+use crate::quiet::{GroupsDigest, LeaderLiveness, Offer};
 
 /// Number of consecutive idle checks before a group goes quiet.
-const UNUSED: u32 = 5;
+const IDLE_CHECKS: u32 = 5;
 
 /// Whether a group is quiet on this node, and under which leader.
 #[derive(Debug)]
@@ -35,21 +35,21 @@ pub(super) struct Quiet {
     /// Mirrors [`Quiet::state`] for lock-free reads.
     is_quiet: AtomicBool,
     /// Number of idle checks since the group was last used.
-    unused: AtomicU32,
+    idle_checks: AtomicU32,
     state: Mutex<State>,
-    watch: Arc<Mutex<Watch>>,
+    watch: Arc<Mutex<LeaderLiveness>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
-    Speaks,
-    Leads { followers: BTreeSet<NodeName> },
-    Follows { leader: NodeName, since: Instant },
+    Awake,
+    QuietLeader { followers: BTreeSet<NodeName> },
+    QuietFollower { leader: NodeName, since: Instant },
 }
 
 /// How to handle a vote request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ballot {
+pub(super) enum VoteDecision {
     /// Pass the request to openraft.
     Open,
     /// Refuse the vote, because the leader is alive or is about to prove that it is.
@@ -57,12 +57,12 @@ pub(super) enum Ballot {
 }
 
 impl Quiet {
-    pub(super) fn new(watch: Arc<Mutex<Watch>>) -> Self {
+    pub(super) fn new(watch: Arc<Mutex<LeaderLiveness>>) -> Self {
         Self {
             is_quiet: AtomicBool::new(false),
             // Start as idle, so that a thousand newly opened groups can go quiet immediately.
-            unused: AtomicU32::new(UNUSED),
-            state: Mutex::new(State::Speaks),
+            idle_checks: AtomicU32::new(IDLE_CHECKS),
+            state: Mutex::new(State::Awake),
             watch,
         }
     }
@@ -84,20 +84,22 @@ impl Engine {
         if !self.is_quiet() {
             return None;
         }
-        let is_so = match &*self.0.quiet.state.lock() {
-            State::Speaks => false,
-            State::Leads { followers } => *leader == self.0.me && followers.contains(follower),
-            State::Follows { leader: known, .. } => known == leader && *follower == self.0.me,
+        let is_match = match &*self.0.quiet.state.lock() {
+            State::Awake => false,
+            State::QuietLeader { followers } => {
+                *leader == self.0.me && followers.contains(follower)
+            }
+            State::QuietFollower { leader: known, .. } => known == leader && *follower == self.0.me,
         };
-        is_so.then_some(self.0.group)
+        is_match.then_some(self.0.group)
     }
 
     /// Adds the group to each follower's set in `of`, if it is quiet and this node is its leader.
-    pub(crate) fn count_quiet(&self, of: &mut BTreeMap<NodeName, Groups>) {
+    pub(crate) fn count_quiet(&self, of: &mut BTreeMap<NodeName, GroupsDigest>) {
         if !self.is_quiet() {
             return;
         }
-        if let State::Leads { followers } = &*self.0.quiet.state.lock() {
+        if let State::QuietLeader { followers } = &*self.0.quiet.state.lock() {
             for follower in followers {
                 match of.get_mut(follower) {
                     Some(groups) => groups.add(self.0.group),
@@ -109,42 +111,44 @@ impl Engine {
 
     /// Makes the group quiet if this node is the leader and the group was idle for the last few
     /// calls. Returns the offer and the followers to send it to. Unless all accept, the caller must
-    /// call [speak](Engine::speak). Wakes an already quiet group if its reachable followers have
+    /// call [wake](Engine::wake). Wakes an already quiet group if its reachable followers have
     /// changed.
-    pub(crate) fn fall_silent(
+    pub(crate) fn try_go_quiet(
         &self,
-        is_there: impl Fn(&NodeName) -> bool,
+        is_reachable: impl Fn(&NodeName) -> bool,
     ) -> Option<(Offer, BTreeSet<NodeName>)> {
         let (quiet, gate) = (&self.0.quiet, &self.0.gate);
-        let possible = self.possible_silence(is_there);
+        let possible = self.quiet_offer(is_reachable);
         if self.is_quiet() {
-            let is_as_it_was = match &*quiet.state.lock() {
-                State::Leads { followers } => possible.is_some_and(|(_, now)| now == *followers),
-                State::Speaks | State::Follows { .. } => true,
+            let is_unchanged = match &*quiet.state.lock() {
+                State::QuietLeader { followers } => {
+                    possible.is_some_and(|(_, now)| now == *followers)
+                }
+                State::Awake | State::QuietFollower { .. } => true,
             };
-            if !is_as_it_was {
-                self.speak();
+            if !is_unchanged {
+                self.wake();
             }
             return None;
         }
-        let unused = quiet.unused.fetch_add(1, Ordering::SeqCst);
-        let (offer, followers) = possible.filter(|_| unused >= UNUSED)?;
-        gate.standing().filter(|standing| gate.has_quorum(*standing))?;
-        self.fall(State::Leads { followers: followers.clone() });
+        let idle_checks = quiet.idle_checks.fetch_add(1, Ordering::SeqCst);
+        let (offer, followers) = possible.filter(|_| idle_checks >= IDLE_CHECKS)?;
+        gate.leader_status().filter(|status| gate.has_quorum(*status))?;
+        self.set_quiet(State::QuietLeader { followers: followers.clone() });
         // A concurrent request found the group still awake and did not wake it.
-        if quiet.unused.load(Ordering::SeqCst) < UNUSED {
-            self.speak();
+        if quiet.idle_checks.load(Ordering::SeqCst) < IDLE_CHECKS {
+            self.wake();
             return None;
         }
         Some((offer, followers))
     }
 
     /// Returns the offer to go quiet and its recipients, if this leader can make one.
-    fn possible_silence(
+    fn quiet_offer(
         &self,
-        is_there: impl Fn(&NodeName) -> bool,
+        is_reachable: impl Fn(&NodeName) -> bool,
     ) -> Option<(Offer, BTreeSet<NodeName>)> {
-        let standing = self.0.gate.standing().filter(|_| self.0.applied.stuck().is_none())?;
+        let status = self.0.gate.leader_status().filter(|_| self.0.applied.stuck().is_none())?;
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index?;
@@ -158,13 +162,13 @@ impl Engine {
         if !(is_last(metrics.local_committed) && is_last(metrics.last_applied) && is_settled) {
             return None;
         }
-        let followers = followers(members, metrics.id, is_there, has_all)?;
-        Some((Offer { group: self.0.group, term: standing.term, last }, followers))
+        let followers = followers(members, metrics.id, is_reachable, has_all)?;
+        Some((Offer { group: self.0.group, term: status.term, last }, followers))
     }
 
     /// Accepts an offer to go quiet if this member follows `leader` at the offered term and index.
-    pub(crate) fn agrees(&self, leader: &NodeName, offer: &Offer) -> bool {
-        let is_so = {
+    pub(crate) fn accept_offer(&self, leader: &NodeName, offer: &Offer) -> bool {
+        let is_match = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
             metrics.running_state.is_ok()
@@ -174,14 +178,14 @@ impl Engine {
                 && metrics.last_log_index == Some(offer.last)
                 && metrics.last_applied.is_some_and(|id| id.index == offer.last)
         };
-        let is_so = is_so && self.leader().as_ref() == Some(leader);
-        if is_so {
-            self.fall(State::Follows { leader: leader.clone(), since: Instant::now() });
+        let is_match = is_match && self.leader().as_ref() == Some(leader);
+        if is_match {
+            self.set_quiet(State::QuietFollower { leader: leader.clone(), since: Instant::now() });
         }
-        is_so
+        is_match
     }
 
-    fn fall(&self, state: State) {
+    fn set_quiet(&self, state: State) {
         let mut now = self.0.quiet.state.lock();
         *now = state;
         self.0.quiet.is_quiet.store(true, Ordering::SeqCst);
@@ -189,49 +193,49 @@ impl Engine {
     }
 
     /// Wakes the group if it is quiet.
-    pub(crate) fn speak(&self) {
+    pub(crate) fn wake(&self) {
         let quiet = &self.0.quiet;
         if !quiet.is_quiet() {
             return;
         }
         let mut state = quiet.state.lock();
-        *state = State::Speaks;
+        *state = State::Awake;
         // The lack of replies while quiet must not count as quorum loss.
-        self.0.gate.speaks_from_now();
+        self.0.gate.record_wake();
         quiet.is_quiet.store(false, Ordering::SeqCst);
         self.0.raft.runtime_config().tick(true);
     }
 
     /// Marks the group as used. If it is quiet, wakes it and sends a heartbeat immediately.
-    pub(crate) async fn used(&self) {
-        self.0.quiet.unused.store(0, Ordering::SeqCst);
+    pub(crate) async fn mark_used(&self) {
+        self.0.quiet.idle_checks.store(0, Ordering::SeqCst);
         if self.is_quiet() {
-            self.speak();
+            self.wake();
             // Fails only if the group has stopped, which the caller detects next.
             drop(self.0.raft.trigger().heartbeat().await);
         }
     }
 
-    /// As [`Engine::used`], for synchronous callers. Does nothing unless the group is quiet.
-    pub(super) fn used_soon(&self) {
+    /// As [`Engine::mark_used`], for synchronous callers. Does nothing unless the group is quiet.
+    pub(super) fn wake_in_background(&self) {
         if self.is_quiet() {
             let engine = self.clone();
-            tokio::spawn(async move { engine.used().await });
+            tokio::spawn(async move { engine.mark_used().await });
         }
     }
 
     /// Waits until a majority replies to a leader that has just woken. Returns `false` if this node
     /// is not such a leader, or if one lease period passes.
-    pub(super) async fn is_answered(&self) -> bool {
+    pub(super) async fn regains_quorum(&self) -> bool {
         let gate = &self.0.gate;
-        let Some(within) = gate.awaits_for() else { return false };
+        let Some(within) = gate.wake_grace_left() else { return false };
         let mut changes = self.0.raft.metrics();
         let answered = async {
             loop {
                 drop(changes.borrow_and_update());
-                match gate.standing() {
+                match gate.leader_status() {
                     None => return false,
-                    Some(standing) if gate.has_quorum(standing) => return true,
+                    Some(status) if gate.has_quorum(status) => return true,
                     Some(_) => {}
                 }
                 if changes.changed().await.is_err() {
@@ -243,47 +247,47 @@ impl Engine {
     }
 
     /// Whether a message from the leader should wake the group.
-    pub(super) fn ends_silence(&self, request: &AppendEntriesRequest<Types>) -> bool {
+    pub(super) fn should_wake(&self, request: &AppendEntriesRequest<Types>) -> bool {
         if !self.is_quiet() {
             return false;
         }
         // A heartbeat within this time may have been sent before the group went quiet.
         let late: Duration = self.0.config.heartbeat * 2;
         let is_late = match &*self.0.quiet.state.lock() {
-            State::Follows { since, .. } => since.elapsed() < late,
-            State::Speaks | State::Leads { .. } => false,
+            State::QuietFollower { since, .. } => since.elapsed() < late,
+            State::Awake | State::QuietLeader { .. } => false,
         };
         !(is_late && request.entries.is_empty())
     }
 
-    /// Decides whether to consider a vote request from the log `stands`. While a quiet leader's
+    /// Decides whether to consider a vote request from the log `candidate`. While a quiet leader's
     /// node is alive, its followers refuse other candidates as if they received heartbeats. The
     /// leader also wakes to assert itself, unless the candidate is a former voter unaware of its
     /// removal.
-    pub(super) fn ballot(&self, stands: u64) -> Ballot {
+    pub(super) fn vote_decision(&self, candidate: u64) -> VoteDecision {
         if !self.is_quiet() {
             // A leader that has just woken has no replies yet, so openraft would grant the vote.
             let gate = &self.0.gate;
-            let is_awaited = gate.awaits_for().is_some() && gate.standing().is_some();
-            return if is_awaited { Ballot::Refused } else { Ballot::Open };
+            let is_awaited = gate.wake_grace_left().is_some() && gate.leader_status().is_some();
+            return if is_awaited { VoteDecision::Refused } else { VoteDecision::Open };
         }
         let state = self.0.quiet.state.lock().clone();
         match state {
-            State::Speaks => Ballot::Open,
-            State::Leads { .. } => {
-                if self.votes(stands) {
-                    self.used_soon();
+            State::Awake => VoteDecision::Open,
+            State::QuietLeader { .. } => {
+                if self.votes(candidate) {
+                    self.wake_in_background();
                 }
-                Ballot::Refused
+                VoteDecision::Refused
             }
-            State::Follows { leader, .. } => {
+            State::QuietFollower { leader, .. } => {
                 // A leader that requests votes has lost leadership, even though its node is alive.
-                let leads = !self.is_log_of(stands, &leader);
-                if leads && self.0.quiet.watch.lock().hears(Instant::now(), &leader) {
-                    return Ballot::Refused;
+                let leads = !self.is_log_of(candidate, &leader);
+                if leads && self.0.quiet.watch.lock().is_alive(Instant::now(), &leader) {
+                    return VoteDecision::Refused;
                 }
-                self.speak();
-                Ballot::Open
+                self.wake();
+                VoteDecision::Open
             }
         }
     }
@@ -294,31 +298,33 @@ impl Engine {
 fn followers(
     members: &Membership,
     me: u64,
-    is_there: impl Fn(&NodeName) -> bool,
+    is_reachable: impl Fn(&NodeName) -> bool,
     has_all: impl Fn(u64) -> bool,
 ) -> Option<BTreeSet<NodeName>> {
-    let there = members.nodes().filter(|(log, place)| **log != me && is_there(&place.0));
-    there.map(|(log, place)| has_all(*log).then(|| place.0.clone())).collect()
+    let reachable =
+        members.nodes().filter(|(log, member_node)| **log != me && is_reachable(&member_node.0));
+    reachable.map(|(log, member_node)| has_all(*log).then(|| member_node.0.clone())).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::types::Place, *};
+    use super::{super::types::MemberNode, *};
 
     #[test]
-    fn a_leader_is_silent_with_all_who_are_there_and_only_when_they_have_its_log() {
+    fn a_leader_goes_quiet_only_when_all_reachable_members_have_its_log() {
         let names = ["n1", "n2", "n3", "n4"].map(|name| NodeName::parse(name).unwrap());
-        let places: BTreeMap<u64, Place> = (1..).zip(names.clone().map(Place)).collect();
+        let member_nodes: BTreeMap<u64, MemberNode> =
+            (1..).zip(names.clone().map(MemberNode)).collect();
         // The fourth member is a learner.
-        let members = Membership::new(vec![[1, 2, 3].into()], places).unwrap();
-        let silent = |away: &[usize], behind: &[u64]| {
-            let is_there = |name: &NodeName| !away.iter().any(|n| names[*n - 1] == *name);
-            followers(&members, 1, is_there, |log| !behind.contains(&log))
+        let members = Membership::new(vec![[1, 2, 3].into()], member_nodes).unwrap();
+        let quiet_with = |away: &[usize], behind: &[u64]| {
+            let is_reachable = |name: &NodeName| !away.iter().any(|n| names[*n - 1] == *name);
+            followers(&members, 1, is_reachable, |log| !behind.contains(&log))
         };
         let with = |others: &[usize]| Some(others.iter().map(|n| names[*n - 1].clone()).collect());
-        assert_eq!(silent(&[], &[]), with(&[2, 3, 4]));
-        assert_eq!(silent(&[], &[4]), None);
-        assert_eq!(silent(&[3, 4], &[3, 4]), with(&[2]));
-        assert_eq!(silent(&[3], &[2, 3]), None);
+        assert_eq!(quiet_with(&[], &[]), with(&[2, 3, 4]));
+        assert_eq!(quiet_with(&[], &[4]), None);
+        assert_eq!(quiet_with(&[3, 4], &[3, 4]), with(&[2]));
+        assert_eq!(quiet_with(&[3], &[2, 3]), None);
     }
 }

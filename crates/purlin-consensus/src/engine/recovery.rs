@@ -7,7 +7,7 @@
 //!
 //! # Epochs
 //! The lost members might return and form their own majority. Every message therefore carries an
-//! epoch, which counts the group's recoveries. A log that sees a later epoch is *given up*: it
+//! epoch, which counts the group's recoveries. A log that sees a later epoch is *excluded*: it
 //! stops immediately and permanently, and keeps its data until an operator discards it. An old
 //! majority that is partitioned from all recovered members keeps running, which is why the loss
 //! must be permanent.
@@ -30,14 +30,14 @@ use super::{
     Engine, ProposeError,
     codec::{log_id, term_of},
     log::durable,
-    types::{Entry, LeaderId, LogId, Membership, Payload, Place, Vote},
+    types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Vote},
     wire,
 };
 
 /// Metadata key of the epoch.
 const EPOCH: u8 = 4;
 /// Metadata key that marks this log as excluded by a recovery.
-const GIVEN_UP: u8 = 5;
+const EXCLUDED: u8 = 5;
 
 /// Identifies the recovery of the group that a log belongs to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,46 +64,46 @@ impl Epoch {
 
 /// The epoch of a log, and whether a recovery has excluded it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct History {
+pub(super) struct RecoveryState {
     pub(super) epoch: Epoch,
-    pub(super) is_given_up: bool,
+    pub(super) is_excluded: bool,
 }
 
-impl History {
+impl RecoveryState {
     pub(super) fn of(log: &GroupLog) -> io::Result<Self> {
         let Some(kept) = log.meta(EPOCH) else {
-            return Ok(Self { epoch: Epoch::default(), is_given_up: log.meta(GIVEN_UP).is_some() });
+            return Ok(Self { epoch: Epoch::default(), is_excluded: log.meta(EXCLUDED).is_some() });
         };
         let epoch = Epoch::decode(&kept).ok_or_else(|| {
             let text = format!("the epoch of a log has {} bytes, not 12", kept.len());
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
-        Ok(Self { epoch, is_given_up: log.meta(GIVEN_UP).is_some() })
+        Ok(Self { epoch, is_excluded: log.meta(EXCLUDED).is_some() })
     }
 
     /// What to do about a message from a log of `epoch`.
-    fn judge(self, epoch: Epoch, is_blank: bool) -> Meeting {
+    fn action_for(self, epoch: Epoch, is_blank: bool) -> EpochAction {
         match epoch.recoveries.cmp(&self.epoch.recoveries) {
-            _ if self.is_given_up => Meeting::Refuse,
-            std::cmp::Ordering::Equal if epoch == self.epoch => Meeting::Talk,
+            _ if self.is_excluded => EpochAction::Refuse,
+            std::cmp::Ordering::Equal if epoch == self.epoch => EpochAction::Accept,
             // Two members were recovered independently, and neither takes precedence.
-            std::cmp::Ordering::Equal => Meeting::Refuse,
-            std::cmp::Ordering::Greater if is_blank => Meeting::Adopt,
-            std::cmp::Ordering::Greater => Meeting::GiveUp,
-            std::cmp::Ordering::Less => Meeting::Tell,
+            std::cmp::Ordering::Equal => EpochAction::Refuse,
+            std::cmp::Ordering::Greater if is_blank => EpochAction::Adopt,
+            std::cmp::Ordering::Greater => EpochAction::Exclude,
+            std::cmp::Ordering::Less => EpochAction::NotifySender,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meeting {
-    Talk,
+enum EpochAction {
+    Accept,
     /// This log is empty and adopts the sender's epoch.
     Adopt,
     /// A recovery has excluded this log.
-    GiveUp,
+    Exclude,
     /// A recovery has excluded the sender's log, and the sender must be notified.
-    Tell,
+    NotifySender,
     Refuse,
 }
 
@@ -131,68 +131,68 @@ impl Engine {
     }
 
     pub(super) fn epoch(&self) -> Epoch {
-        self.0.history.lock().epoch
+        self.0.recovery_state.lock().epoch
     }
 
     /// Whether the group was recovered without this log.
-    pub(crate) fn is_given_up(&self) -> bool {
-        self.0.history.lock().is_given_up
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.0.recovery_state.lock().is_excluded
     }
 
     /// Whether a log of `epoch` belongs to the same history. If a recovery has excluded this log,
     /// stops it. If it has excluded the other log, notifies `peer`.
-    pub(super) fn meets(&self, epoch: Epoch, peer: Option<&Peer>) -> bool {
-        let known = *self.0.history.lock();
-        if epoch == known.epoch && !known.is_given_up {
+    pub(super) fn check_epoch(&self, epoch: Epoch, peer: Option<&Peer>) -> bool {
+        let known = *self.0.recovery_state.lock();
+        if epoch == known.epoch && !known.is_excluded {
             return true;
         }
         let is_blank = self.is_blank();
-        let mut history = self.0.history.lock();
-        match history.judge(epoch, is_blank) {
-            Meeting::Talk => true,
-            Meeting::Adopt => {
-                history.epoch = epoch;
+        let mut recovery_state = self.0.recovery_state.lock();
+        match recovery_state.action_for(epoch, is_blank) {
+            EpochAction::Accept => true,
+            EpochAction::Adopt => {
+                recovery_state.epoch = epoch;
                 // The next vote flushes the epoch, so no vote is durable without it.
                 if let Some(log) = &*self.0.log.lock() {
                     log.note_meta(EPOCH, epoch.encode());
                 }
                 true
             }
-            Meeting::GiveUp => {
-                history.is_given_up = true;
-                drop(history);
-                self.give_up();
+            EpochAction::Exclude => {
+                recovery_state.is_excluded = true;
+                drop(recovery_state);
+                self.exclude();
                 false
             }
-            Meeting::Tell => {
-                let epoch = history.epoch;
-                drop(history);
+            EpochAction::NotifySender => {
+                let epoch = recovery_state.epoch;
+                drop(recovery_state);
                 if let Some(peer) = peer {
-                    self.tell_epoch(epoch, peer);
+                    self.send_epoch(epoch, peer);
                 }
                 false
             }
-            Meeting::Refuse => false,
+            EpochAction::Refuse => false,
         }
     }
 
-    fn tell_epoch(&self, epoch: Epoch, peer: &Peer) {
+    fn send_epoch(&self, epoch: Epoch, peer: &Peer) {
         // If this is lost, the peer's next message triggers it again.
         drop(self.0.rpc.rpc().call_raw(peer, wire::EPOCH.id(), CallOptions::default(), |into| {
-            into.encode(&wire::Head { group: self.0.group });
+            into.encode(&wire::Header { group: self.0.group });
             into.encode(&epoch);
         }));
     }
 
-    fn give_up(&self) {
+    fn exclude(&self) {
         let group = self.0.group;
-        tracing::error!(group, "the group was recovered without this node's log, which stops here");
+        tracing::error!(group, "stopping the group: it was recovered without this node's log");
         self.0.gate.close();
         self.0.raft.runtime_config().elect(false);
         if let Some(log) = &*self.0.log.lock() {
-            log.put_meta(GIVEN_UP, Bytes::from_static(&[1]), move |kept| {
+            log.put_meta(EXCLUDED, Bytes::from_static(&[1]), move |kept| {
                 if let Err(error) = kept {
-                    tracing::warn!(group, %error, "that it stops is not on disk; it will be told again");
+                    tracing::warn!(group, %error, "could not persist that this log is excluded");
                 }
             });
         }
@@ -200,19 +200,19 @@ impl Engine {
 
     /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
     pub(crate) async fn recover(&self, mark: u64) -> Result<(), ProposeError> {
-        self.speak();
+        self.wake();
         let inner = &self.0;
         let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
         let epoch = Epoch { recoveries: self.epoch().recoveries + 1, mark };
         let kept = durable(|done| log.put_meta(EPOCH, epoch.encode(), done)).await;
-        kept.map_err(|_refused| match inner.log_room.has_failed() {
+        kept.map_err(|_refused| match inner.disk_space.has_failed() {
             // After a failed flush, the contents of the disk are unknown.
             true => ProposeError::Lost,
             false => ProposeError::NoSpace,
         })?;
         drop(log);
         let is_blank = self.is_blank();
-        inner.history.lock().epoch = epoch;
+        inner.recovery_state.lock().epoch = epoch;
         if is_blank {
             let begun = self.begin(&BTreeMap::from([(inner.me.clone(), inner.id)])).await;
             return begun.map_err(|_stopped| ProposeError::Lost);
@@ -224,9 +224,9 @@ impl Engine {
             let last = steps.borrow_watched().last_log;
             (term.max(last.as_ref().map_or(0, term_of)) + 1, last)
         };
-        let places = BTreeMap::from([(inner.id, Place(inner.me.clone()))]);
-        let members =
-            Membership::new(vec![[inner.id].into()], places).expect("one member, with its place");
+        let member_nodes = BTreeMap::from([(inner.id, MemberNode(inner.me.clone()))]);
+        let members = Membership::new(vec![[inner.id].into()], member_nodes)
+            .expect("the only voter has a node entry");
         let next = last.map_or(0, |id| id.index + 1);
         let entry = Entry { log_id: log_id(term, next), payload: Payload::Membership(members) };
         let vote = Vote { leader_id: LeaderId { term, voted_for: mark }, committed: true };
@@ -242,7 +242,7 @@ impl Engine {
             // stored and excludes the other logs, so the outcome is unknown.
             Ok(_) | Err(_) => return Err(ProposeError::Lost),
         }
-        self.stand().await;
+        self.campaign().await;
         Ok(())
     }
 }
@@ -252,17 +252,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_of_an_earlier_epoch_is_given_up_and_never_talked_to_again() {
+    fn a_log_of_an_earlier_epoch_is_excluded_permanently() {
         let epoch = |recoveries, mark| Epoch { recoveries, mark };
-        let of = |epoch| History { epoch, is_given_up: false };
+        let of = |epoch| RecoveryState { epoch, is_excluded: false };
         let (old, new) = (epoch(0, 0), epoch(1, 7));
-        assert_eq!(of(old).judge(old, false), Meeting::Talk);
-        assert_eq!(of(old).judge(new, false), Meeting::GiveUp);
-        assert_eq!(of(old).judge(new, true), Meeting::Adopt);
-        assert_eq!(of(new).judge(old, false), Meeting::Tell);
-        assert_eq!(of(new).judge(epoch(1, 8), false), Meeting::Refuse);
-        let given_up = History { epoch: old, is_given_up: true };
-        assert_eq!(given_up.judge(old, false), Meeting::Refuse);
+        assert_eq!(of(old).action_for(old, false), EpochAction::Accept);
+        assert_eq!(of(old).action_for(new, false), EpochAction::Exclude);
+        assert_eq!(of(old).action_for(new, true), EpochAction::Adopt);
+        assert_eq!(of(new).action_for(old, false), EpochAction::NotifySender);
+        assert_eq!(of(new).action_for(epoch(1, 8), false), EpochAction::Refuse);
+        let given_up = RecoveryState { epoch: old, is_excluded: true };
+        assert_eq!(given_up.action_for(old, false), EpochAction::Refuse);
         assert_eq!(Epoch::decode(&new.encode()), Some(new));
     }
 }

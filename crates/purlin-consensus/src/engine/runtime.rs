@@ -28,7 +28,7 @@ tokio::task_local! {
 /// The factor by which openraft's timeouts, which apply to vote requests, are extended. openraft
 /// would wait only for the minimum election timeout. On a busy node all votes take longer, and a
 /// late vote is still valid if its term matches.
-pub(super) const VOTE_STRETCH: u32 = 16;
+pub(super) const VOTE_TIMEOUT_FACTOR: u32 = 16;
 
 /// Runs `future`, and the tasks it spawns, with randomness derived from `seed`.
 pub(super) fn seeded<F: Future>(seed: u64, future: F) -> TaskLocalFuture<Cell<u64>, F> {
@@ -97,7 +97,7 @@ impl AsyncRuntime for Runtime {
         future: F,
     ) -> Self::Timeout<R, F> {
         // Outside openraft's own tasks a caller is waiting, so the timeout is not extended.
-        let stretch = SEED.try_with(|_| VOTE_STRETCH).unwrap_or(1);
+        let stretch = SEED.try_with(|_| VOTE_TIMEOUT_FACTOR).unwrap_or(1);
         tokio::time::timeout(duration * stretch, future)
     }
 

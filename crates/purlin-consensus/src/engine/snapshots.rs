@@ -22,15 +22,15 @@ const HEAD_BYTES: usize = 8 + 4 + 4;
 
 /// A snapshot and its metadata, as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredSnapshot {
     pub(crate) meta: Bytes,
     pub(crate) bytes: Bytes,
 }
 
 /// The result of checking a group's snapshot files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Checked {
-    Fine,
+pub(crate) enum SnapshotCheck {
+    Intact,
     /// The newest snapshot is damaged or missing. The group replays its log from an older state.
     Older,
     /// No snapshot is usable, and the log is incomplete without one.
@@ -45,9 +45,9 @@ pub(crate) struct Snapshots {
     /// The path of the previous snapshot.
     older: PathBuf,
     /// The current snapshot's metadata, or `None` until the file is first read or written.
-    kept: Arc<Mutex<Option<Bytes>>>,
+    current_meta: Arc<Mutex<Option<Bytes>>>,
     /// The snapshot read by `check`, cached for the next call to `newest`.
-    read: Arc<Mutex<Option<Stored>>>,
+    read: Arc<Mutex<Option<StoredSnapshot>>>,
     /// The metadata of the snapshot in the temporary file.
     staged: Arc<Mutex<Option<Bytes>>>,
     /// One writer at a time.
@@ -63,7 +63,7 @@ impl Snapshots {
             disk,
             path,
             older,
-            kept: Arc::default(),
+            current_meta: Arc::default(),
             read: Arc::default(),
             staged: Arc::default(),
             writing: Arc::default(),
@@ -72,32 +72,32 @@ impl Snapshots {
 
     /// Writes `stored` to the temporary file for [`Snapshots::keep`]. This detects a full disk
     /// before openraft depends on the snapshot.
-    pub(super) async fn stage(&self, stored: &Stored) -> io::Result<()> {
-        let _alone = self.writing.lock().await;
-        if self.kept.lock().as_ref() == Some(&stored.meta) {
+    pub(super) async fn stage(&self, stored: &StoredSnapshot) -> io::Result<()> {
+        let _guard = self.writing.lock().await;
+        if self.current_meta.lock().as_ref() == Some(&stored.meta) {
             return Ok(());
         }
         self.staged.lock().take();
         let whole = stored.clone();
-        self.run(move |disk, path| write_beside(disk, path, &whole)).await?;
+        self.run(move |disk, path| write_temp(disk, path, &whole)).await?;
         *self.staged.lock() = Some(stored.meta.clone());
         Ok(())
     }
 
     /// Removes a staged snapshot that was not kept.
     pub(super) async fn unstage(&self) {
-        let _alone = self.writing.lock().await;
+        let _guard = self.writing.lock().await;
         if self.staged.lock().take().is_some() {
             // If this fails, the next snapshot overwrites the file.
-            drop(self.run(|disk, path| disk.remove(&beside(path))).await);
+            drop(self.run(|disk, path| disk.remove(&temp_path(path))).await);
         }
     }
 
     /// Durably replaces the snapshot with `stored`. Skips the write if it is already current or
     /// staged.
-    pub(super) async fn keep(&self, stored: Stored) -> io::Result<()> {
-        let _alone = self.writing.lock().await;
-        if self.kept.lock().as_ref() == Some(&stored.meta) {
+    pub(super) async fn keep(&self, stored: StoredSnapshot) -> io::Result<()> {
+        let _guard = self.writing.lock().await;
+        if self.current_meta.lock().as_ref() == Some(&stored.meta) {
             return Ok(());
         }
         let meta = stored.meta.clone();
@@ -105,7 +105,7 @@ impl Snapshots {
         let is_staged = self.staged.lock().take().as_ref() == Some(&meta);
         self.run(move |disk, path| {
             if !is_staged {
-                write_beside(disk, path, &stored)?;
+                write_temp(disk, path, &stored)?;
             }
             // A crash between the two renames leaves the older snapshot, which `check` finds.
             match disk.rename(path, &older) {
@@ -113,23 +113,23 @@ impl Snapshots {
                 _ => {}
             }
             disk.reached(Step::SnapshotMoved);
-            disk.rename(&beside(path), path)?;
+            disk.rename(&temp_path(path), path)?;
             path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))?;
             disk.reached(Step::SnapshotKept);
             Ok(())
         })
         .await?;
-        *self.kept.lock() = Some(meta);
+        *self.current_meta.lock() = Some(meta);
         Ok(())
     }
 
     /// Removes the current, previous and temporary snapshot files.
     pub(crate) async fn forget(&self) -> io::Result<()> {
-        let _alone = self.writing.lock().await;
-        self.kept.lock().take();
+        let _guard = self.writing.lock().await;
+        self.current_meta.lock().take();
         let older = self.older.clone();
         self.run(move |disk, path| {
-            for path in [path, &older, &beside(path)] {
+            for path in [path, &older, &temp_path(path)] {
                 match disk.remove(path) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
@@ -142,8 +142,8 @@ impl Snapshots {
 
     /// Checks that the snapshot is usable with a log that starts at index `first`. If it is damaged
     /// or missing, promotes the previous snapshot, provided that one is usable.
-    pub(crate) async fn check(&self, first: u64) -> io::Result<Checked> {
-        let _alone = self.writing.lock().await;
+    pub(crate) async fn check(&self, first: u64) -> io::Result<SnapshotCheck> {
+        let _guard = self.writing.lock().await;
         let older = self.older.clone();
         let (checked, read) = self.run(move |disk, path| choose(disk, path, &older, first)).await?;
         *self.read.lock() = read;
@@ -154,9 +154,9 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] when the file is damaged.
-    pub(super) async fn newest(&self) -> io::Result<Option<Stored>> {
+    pub(super) async fn newest(&self) -> io::Result<Option<StoredSnapshot>> {
         if let Some(read) = self.read.lock().take() {
-            *self.kept.lock() = Some(read.meta.clone());
+            *self.current_meta.lock() = Some(read.meta.clone());
             return Ok(Some(read));
         }
         let read = self.run(|disk, path| disk::read(disk, path)).await?;
@@ -168,7 +168,7 @@ impl Snapshots {
             );
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
-        *self.kept.lock() = Some(stored.meta.clone());
+        *self.current_meta.lock() = Some(stored.meta.clone());
         Ok(Some(stored))
     }
 
@@ -193,15 +193,15 @@ impl Snapshots {
 }
 
 /// Where the next snapshot is written.
-fn beside(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     path.with_extension("new")
 }
 
-fn write_beside(disk: &dyn Disk, path: &Path, stored: &Stored) -> io::Result<()> {
-    let beside = beside(path);
-    write(disk, &beside, &encode(stored)).inspect_err(|_| {
+fn write_temp(disk: &dyn Disk, path: &Path, stored: &StoredSnapshot) -> io::Result<()> {
+    let temp_path = temp_path(path);
+    write(disk, &temp_path, &encode(stored)).inspect_err(|_| {
         // Remove the partial file, because the log needs the space. The write error is returned.
-        drop(disk.remove(&beside));
+        drop(disk.remove(&temp_path));
     })
 }
 
@@ -220,37 +220,37 @@ fn choose(
     path: &Path,
     older: &Path,
     first: u64,
-) -> io::Result<(Checked, Option<Stored>)> {
-    let usable = |stored: &Stored| {
+) -> io::Result<(SnapshotCheck, Option<StoredSnapshot>)> {
+    let usable = |stored: &StoredSnapshot| {
         let meta = decode_meta(&stored.meta).ok();
         meta.is_some_and(|meta| meta.last_log_id.map_or(0, |id| id.index + 1) >= first)
     };
     // Remove any partial file left by a crash.
-    drop(disk.remove(&beside(path)));
+    drop(disk.remove(&temp_path(path)));
     let newest = disk::read(disk, path)?;
     if newest.is_none() && first == 0 {
-        return Ok((Checked::Fine, None));
+        return Ok((SnapshotCheck::Intact, None));
     }
-    let is_there = newest.is_some();
+    let exists = newest.is_some();
     if let Some(stored) = newest.and_then(|file| decode(file.into())).filter(usable) {
-        return Ok((Checked::Fine, Some(stored)));
+        return Ok((SnapshotCheck::Intact, Some(stored)));
     }
     let before = disk::read(disk, older)?.and_then(|file| decode(file.into())).filter(usable);
     if let Some(stored) = before {
         disk.rename(older, path)?;
-        return Ok((Checked::Older, Some(stored)));
+        return Ok((SnapshotCheck::Older, Some(stored)));
     }
     if first > 0 {
-        return Ok((Checked::Lost, None));
+        return Ok((SnapshotCheck::Lost, None));
     }
     // The log is complete, so no snapshot is needed.
-    if is_there {
+    if exists {
         disk.remove(path)?;
     }
-    Ok((Checked::Older, None))
+    Ok((SnapshotCheck::Older, None))
 }
 
-fn encode(stored: &Stored) -> Vec<u8> {
+fn encode(stored: &StoredSnapshot) -> Vec<u8> {
     let mut file = Vec::with_capacity(HEAD_BYTES + stored.meta.len() + stored.bytes.len());
     file.extend_from_slice(MAGIC);
     file.extend_from_slice(&[0; 4]);
@@ -263,7 +263,7 @@ fn encode(stored: &Stored) -> Vec<u8> {
     file
 }
 
-fn decode(file: Bytes) -> Option<Stored> {
+fn decode(file: Bytes) -> Option<StoredSnapshot> {
     let head = file.get(..HEAD_BYTES)?;
     let sum = u32::from_le_bytes(head[8..12].try_into().ok()?);
     if &head[..8] != MAGIC || crc32c::crc32c(&file[12..]) != sum {
@@ -272,7 +272,7 @@ fn decode(file: Bytes) -> Option<Stored> {
     let meta_len = usize::try_from(u32::from_le_bytes(head[12..16].try_into().ok()?)).ok()?;
     let rest = file.slice(HEAD_BYTES..);
     (meta_len <= rest.len())
-        .then(|| Stored { meta: rest.slice(..meta_len), bytes: rest.slice(meta_len..) })
+        .then(|| StoredSnapshot { meta: rest.slice(..meta_len), bytes: rest.slice(meta_len..) })
 }
 
 #[cfg(test)]
@@ -288,82 +288,93 @@ mod tests {
     };
 
     /// Stores one snapshot for each index in `through`, in order.
-    async fn kept(disk: &FaultyDisk, through: &[u64]) -> Snapshots {
-        disk.create_dir(Path::new("/s")).expect("there is room");
+    async fn with_snapshots(disk: &FaultyDisk, through: &[u64]) -> Snapshots {
+        disk.create_dir(Path::new("/s")).expect("the disk has free space");
         let snapshots = Snapshots::new(disk.mount(), Path::new("/s"), 1);
         for index in through {
             let last_log_id = Some(log_id(1, *index));
             let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
             let (meta, bytes) = (encode_meta(&meta), Bytes::from(index.to_string()));
-            snapshots.keep(Stored { meta, bytes }).await.expect("there is room");
+            snapshots.keep(StoredSnapshot { meta, bytes }).await.expect("the disk has free space");
         }
         snapshots
     }
 
-    fn damage(disk: &FaultyDisk, name: &str, cut: bool) {
-        let file = disk.open(&Path::new("/s").join(name), false).expect("it is there");
-        let len = file.len().expect("it has one");
-        let hurt = if cut { file.set_len(len - 1) } else { file.write_all_at(&[0xff], len - 1) };
-        hurt.and_then(|()| file.sync_data()).expect("the disk is well");
+    fn damage(disk: &FaultyDisk, name: &str, truncate: bool) {
+        let file = disk.open(&Path::new("/s").join(name), false).expect("the item exists");
+        let len = file.len().expect("the file has a length");
+        let damaged =
+            if truncate { file.set_len(len - 1) } else { file.write_all_at(&[0xff], len - 1) };
+        damaged.and_then(|()| file.sync_data()).expect("the disk is healthy");
     }
 
     #[tokio::test]
-    async fn a_damaged_or_cut_snapshot_falls_back_to_the_older_one_if_the_log_has_the_rest() {
-        for cut in [false, true] {
+    async fn a_damaged_snapshot_falls_back_to_the_previous_one_if_the_log_has_the_rest() {
+        for truncate in [false, true] {
             let disk = FaultyDisk::new(1);
-            let snapshots = kept(&disk, &[10, 20]).await;
-            assert_eq!(snapshots.check(15).await.expect("it is read"), Checked::Fine);
-            damage(&disk, "0000000000000001.snapshot", cut);
+            let snapshots = with_snapshots(&disk, &[10, 20]).await;
+            assert_eq!(
+                snapshots.check(15).await.expect("the files are readable"),
+                SnapshotCheck::Intact
+            );
+            damage(&disk, "0000000000000001.snapshot", truncate);
             // There is a gap between the older snapshot and the start of the log.
-            assert_eq!(snapshots.check(12).await.expect("it is read"), Checked::Lost);
-            assert_eq!(snapshots.check(11).await.expect("it is read"), Checked::Older);
-            let newest = snapshots.newest().await.expect("it checks").expect("it is there");
+            assert_eq!(
+                snapshots.check(12).await.expect("the files are readable"),
+                SnapshotCheck::Lost
+            );
+            assert_eq!(
+                snapshots.check(11).await.expect("the files are readable"),
+                SnapshotCheck::Older
+            );
+            let newest =
+                snapshots.newest().await.expect("the checksum matches").expect("the item exists");
             assert_eq!(newest.bytes, Bytes::from_static(b"10"));
         }
     }
 
     #[tokio::test]
-    async fn what_was_staged_takes_no_more_room_when_it_is_kept_and_none_when_it_is_not() {
+    async fn staging_a_snapshot_costs_no_extra_disk_space() {
         let disk = FaultyDisk::new(1);
-        let snapshots = kept(&disk, &[10]).await;
+        let snapshots = with_snapshots(&disk, &[10]).await;
         let before = disk.bytes();
         let next = |index| {
             let last_log_id = Some(log_id(1, index));
             let meta = SnapshotMeta { last_log_id, ..SnapshotMeta::default() };
-            Stored { meta: encode_meta(&meta), bytes: Bytes::from_static(b"next") }
+            StoredSnapshot { meta: encode_meta(&meta), bytes: Bytes::from_static(b"next") }
         };
         disk.limit(before + 10);
-        snapshots.stage(&next(20)).await.expect_err("there is no room");
+        snapshots.stage(&next(20)).await.expect_err("the disk is full");
         assert_eq!(disk.bytes(), before);
         disk.limit(u64::MAX);
-        snapshots.stage(&next(20)).await.expect("there is room");
+        snapshots.stage(&next(20)).await.expect("the disk has free space");
         snapshots.unstage().await;
         assert_eq!(disk.bytes(), before);
-        snapshots.stage(&next(30)).await.expect("there is room");
+        snapshots.stage(&next(30)).await.expect("the disk has free space");
         disk.limit(disk.bytes());
-        snapshots.keep(next(30)).await.expect("it is there already");
-        assert_eq!(snapshots.newest().await.expect("it checks"), Some(next(30)));
+        snapshots.keep(next(30)).await.expect("the snapshot is already staged");
+        assert_eq!(snapshots.newest().await.expect("the checksum matches"), Some(next(30)));
     }
 
     #[tokio::test]
-    async fn without_a_good_snapshot_a_whole_log_is_enough() {
+    async fn a_complete_log_needs_no_snapshot() {
         let disk = FaultyDisk::new(1);
-        let snapshots = kept(&disk, &[10]).await;
+        let snapshots = with_snapshots(&disk, &[10]).await;
         damage(&disk, "0000000000000001.snapshot", false);
-        assert_eq!(snapshots.check(0).await.expect("it is read"), Checked::Older);
-        assert_eq!(snapshots.newest().await.expect("none is fine"), None);
+        assert_eq!(snapshots.check(0).await.expect("the files are readable"), SnapshotCheck::Older);
+        assert_eq!(snapshots.newest().await.expect("a missing snapshot is not an error"), None);
     }
 
     #[test]
-    fn a_snapshot_is_read_as_it_was_written_and_no_flipped_bit_passes() {
+    fn only_an_undamaged_snapshot_file_is_decoded() {
         let stored =
-            Stored { meta: Bytes::from_static(b"meta"), bytes: Bytes::from_static(b"all") };
+            StoredSnapshot { meta: Bytes::from_static(b"meta"), bytes: Bytes::from_static(b"all") };
         let file = encode(&stored);
         assert_eq!(decode(file.clone().into()), Some(stored));
         for at in 0..file.len() * 8 {
-            let mut hurt = file.clone();
-            hurt[at / 8] ^= 1 << (at % 8);
-            assert_eq!(decode(hurt.into()), None, "bit {at}");
+            let mut damaged = file.clone();
+            damaged[at / 8] ^= 1 << (at % 8);
+            assert_eq!(decode(damaged.into()), None, "bit {at}");
         }
         for len in 0..file.len() {
             assert_eq!(decode(Bytes::copy_from_slice(&file[..len])), None, "{len} bytes");

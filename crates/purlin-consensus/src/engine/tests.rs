@@ -21,8 +21,8 @@ use purlin_store::{
 
 use super::{
     codec::log_id,
-    inbox::Taken,
-    snapshots::Stored,
+    inbox::InstallResult,
+    snapshots::StoredSnapshot,
     types::{Entry, LeaderId, Membership, Payload, SnapshotMeta, StoredMembership},
     *,
 };
@@ -42,18 +42,18 @@ struct Member {
     disk: FaultyDisk,
     cluster: Cluster,
     transport: Transport,
-    watch: Arc<Mutex<Watch>>,
+    watch: Arc<Mutex<LeaderLiveness>>,
 }
 
 fn name(text: &str) -> NodeName {
-    NodeName::parse(text).expect("a plain name")
+    NodeName::parse(text).expect("a valid node name")
 }
 
 /// A membership with two voters: the leader and the member under test.
 fn members() -> Membership {
-    let places = [(LEADER, "a"), (MEMBER, "b")].map(|(id, at)| (id, Place(name(at))));
-    let members = Membership::new(vec![[LEADER, MEMBER].into()], BTreeMap::from(places));
-    members.expect("both have a place")
+    let member_nodes = [(LEADER, "a"), (MEMBER, "b")].map(|(id, at)| (id, MemberNode(name(at))));
+    let members = Membership::new(vec![[LEADER, MEMBER].into()], BTreeMap::from(member_nodes));
+    members.expect("both voters have a node entry")
 }
 
 fn vote(term: u64, by: u64) -> Vote {
@@ -94,13 +94,13 @@ impl Member {
         let none = std::iter::empty::<String>();
         let schedule = Schedule::default();
         let seeds = StaticSeeds::parse(none, schedule, Arc::clone(&clock), Rng::from_os());
-        let seeds = Box::new(seeds.expect("there are none"));
+        let seeds = Box::new(seeds.expect("an empty seed list is valid"));
         let meta = ClusterConfig::new(Meta::new(transport.advertise()));
         let cluster = Cluster::start(meta, transport.clone(), seeds, Rng::from_os());
-        let cluster = cluster.expect("a cluster of its own");
+        let cluster = cluster.expect("a single-node cluster starts");
         let disk = FaultyDisk::new(1);
         let mounted = disk.mount();
-        mounted.create_dir(Path::new("/snapshots")).expect("there is room");
+        mounted.create_dir(Path::new("/snapshots")).expect("the disk has free space");
         let log =
             SharedLog::open(Arc::clone(&mounted), Path::new("/log"), SharedLogConfig::default());
         let config = EngineConfig {
@@ -113,8 +113,8 @@ impl Member {
             proposed_bytes_max: 1 << 20,
             snapshot_bytes_max: 1 << 20,
         };
-        let watch = Arc::new(Mutex::new(Watch::new(PATIENCE)));
-        let ground = Ground {
+        let watch = Arc::new(Mutex::new(LeaderLiveness::new(PATIENCE)));
+        let dependencies = EngineDependencies {
             group: GROUP,
             me: name("b"),
             rpc: MembersRpc::new(cluster.clone(), transport.clone(), rpc),
@@ -126,7 +126,7 @@ impl Member {
             id: MEMBER,
             watch: Arc::clone(&watch),
         };
-        let engine = Engine::open(config, ground).await.expect("it starts");
+        let engine = Engine::open(config, dependencies).await.expect("the engine starts");
         Self { engine, disk, cluster, transport, watch }
     }
 
@@ -141,94 +141,102 @@ impl Member {
 
     async fn succeeds(&self, request: AppendEntriesRequest<Types>) {
         let answer = tokio::time::timeout(PATIENCE, self.engine.append(request)).await;
-        let answer = answer.expect("it answers").expect("it runs");
+        let answer = answer.expect("the member replies").expect("the engine is running");
         assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
     }
 
     /// Whether the member grants `LEADER` a vote in `term`, requested as a leadership transfer.
     async fn votes(&self, term: u64, last: u64) -> bool {
         let vote = Vote { leader_id: LeaderId { term, voted_for: LEADER }, committed: false };
-        let mut ballot = VoteRequest::<Types>::new(vote, Some(log_id(1, last)));
-        ballot.leadership_transfer = true;
-        self.engine.0.raft.vote(ballot).await.expect("it runs").vote_granted
+        let mut vote_request = VoteRequest::<Types>::new(vote, Some(log_id(1, last)));
+        vote_request.leadership_transfer = true;
+        self.engine.0.raft.vote(vote_request).await.expect("the engine is running").vote_granted
     }
 
     async fn stop(&self) {
-        tokio::time::timeout(PATIENCE, self.engine.stop()).await.expect("it stops");
+        tokio::time::timeout(PATIENCE, self.engine.stop()).await.expect("the engine stops");
         self.cluster.stop().await;
         self.transport.close();
     }
 }
 
 /// Blocks a member's state machine until it is dropped.
-struct Hangs(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
+struct MachineBlocker(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
 
-impl Hangs {
-    fn begin(applied: &Arc<Applied>) -> Self {
+impl MachineBlocker {
+    fn begin(applied: &Arc<AppliedState>) -> Self {
         let (end, ends) = mpsc::channel::<()>();
         let (begin, begins) = mpsc::channel();
         let applied = Arc::clone(applied);
         let holds = thread::spawn(move || {
             let _state = applied.read();
-            begin.send(()).expect("somebody waits for it");
+            begin.send(()).expect("the caller is waiting");
             // Returns an error once the sender is dropped.
             ends.recv().ok();
         });
-        begins.recv().expect("it has the state");
+        begins.recv().expect("the thread has locked the state");
         Self(Some((end, holds)))
     }
 }
 
-impl Drop for Hangs {
+impl Drop for MachineBlocker {
     fn drop(&mut self) {
         if let Some((end, holds)) = self.0.take() {
             drop(end);
-            holds.join().expect("it does not panic");
+            holds.join().expect("the task does not panic");
         }
     }
 }
 
 /// A snapshot of an empty machine, as of entry `last` of term 1.
-async fn snapshot(last: u64) -> Stored {
+async fn snapshot(last: u64) -> StoredSnapshot {
     let disk = FaultyDisk::new(2);
-    disk.create_dir(Path::new("/s")).expect("there is room");
-    let applied = Applied::new(GROUP, Box::new(Hosted::<Ledger>::new()));
+    disk.create_dir(Path::new("/s")).expect("the disk has free space");
+    let applied = AppliedState::new(GROUP, Box::new(Hosted::<Ledger>::new()));
     let kept = Snapshots::new(disk.mount(), Path::new("/s"), GROUP);
     let mut machine = Machine::new(applied, kept);
     let built = machine.get_snapshot_builder().await.build_snapshot().await;
     let last_membership = StoredMembership::new(Some(log_id(1, 0)), members());
     let meta = SnapshotMeta { last_log_id: Some(log_id(1, last)), last_membership };
-    Stored { meta: codec::encode_meta(&meta), bytes: built.expect("there is room").snapshot }
+    StoredSnapshot {
+        meta: codec::encode_meta(&meta),
+        bytes: built.expect("the disk has free space").snapshot,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_snapshot_waits_for_the_one_before_and_no_entry_is_applied_ahead_of_it() {
+async fn snapshots_are_installed_one_at_a_time() {
     let member = Member::following(30).await;
     // The log already covers this snapshot.
-    let known = member.engine.take_snapshot(vote(1, LEADER), snapshot(20).await).await;
-    assert!(matches!(known, Taken::Installed(Ok(_))));
-    assert_eq!(member.engine.snapshots_moved().1, 0);
+    let known = member.engine.install_snapshot(vote(1, LEADER), snapshot(20).await).await;
+    assert!(matches!(known, InstallResult::Installed(Ok(_))));
+    assert_eq!(member.engine.snapshot_counters().1, 0);
     let (first, second) = (snapshot(40).await, snapshot(55).await);
-    let hangs = Hangs::begin(member.engine.applied());
+    let hangs = MachineBlocker::begin(member.engine.applied());
     let engine = member.engine.clone();
-    let first = tokio::spawn(async move { engine.take_snapshot(vote(1, LEADER), first).await });
+    let first = tokio::spawn(async move { engine.install_snapshot(vote(1, LEADER), first).await });
     let has_first = || member.engine.0.appends.has(vote(1, LEADER), Some(log_id(1, 40)));
-    until("it is being installed", || has_first().is_none()).await;
-    let refused = member.engine.take_snapshot(vote(1, LEADER), second).await;
-    let Taken::Busy(second) = refused else { panic!("the second was taken in, too") };
+    until("the snapshot is being installed", || has_first().is_none()).await;
+    let refused = member.engine.install_snapshot(vote(1, LEADER), second).await;
+    let InstallResult::Busy(second) = refused else { panic!("the second snapshot was accepted") };
     drop(hangs);
-    assert!(matches!(first.await.expect("it does not panic"), Taken::Installed(Ok(_))));
-    let installed = member.engine.take_snapshot(vote(1, LEADER), second).await;
-    assert!(matches!(installed, Taken::Installed(Ok(_))));
+    assert!(matches!(
+        first.await.expect("the task does not panic"),
+        InstallResult::Installed(Ok(_))
+    ));
+    let installed = member.engine.install_snapshot(vote(1, LEADER), second).await;
+    assert!(matches!(installed, InstallResult::Installed(Ok(_))));
     member.succeeds(append(Some(55), entries(56, 56), Some(56))).await;
-    tokio::time::timeout(PATIENCE, member.engine.applied().reached(56)).await.expect("it goes on");
+    tokio::time::timeout(PATIENCE, member.engine.applied().reached(56))
+        .await
+        .expect("the next entry is applied");
     member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_machine_that_hangs_keeps_no_member_from_voting_nor_from_being_stopped() {
+async fn a_member_with_a_hung_machine_still_votes() {
     let member = Member::following(0).await;
-    let hangs = Hangs::begin(member.engine.applied());
+    let hangs = MachineBlocker::begin(member.engine.applied());
     let last = 2 * appends::BACKLOG_MAX;
     for index in 1..=last {
         let commit = Some(index - 1);
@@ -236,20 +244,22 @@ async fn a_machine_that_hangs_keeps_no_member_from_voting_nor_from_being_stopped
     }
     assert!(member.engine.applied().backlog() <= appends::BACKLOG_MAX);
     let voted = tokio::time::timeout(PATIENCE, member.votes(2, last)).await;
-    assert!(voted.expect("it answers"));
+    assert!(voted.expect("the member replies"));
     member.stop().await;
     drop(hangs);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
     let member = Member::following(5).await;
+    tokio::time::pause();
     member.disk.slow_down(Duration::from_secs(1));
     let mut written = pin!(member.engine.append(append(Some(5), entries(6, 6), None)));
     assert!(written.as_mut().now_or_never().is_none());
     let within = Duration::from_millis(500);
     let heartbeat = |prev| member.engine.append(append(Some(prev), Vec::new(), None));
-    let answered = tokio::time::timeout(within, heartbeat(5)).await.expect("it is answered");
+    let answered =
+        tokio::time::timeout(within, heartbeat(5)).await.expect("the heartbeat gets a reply");
     assert!(matches!(answered, Ok(AppendEntriesResponse::Success)), "{answered:?}");
     // An entry is not acknowledged until it is on disk.
     assert!(tokio::time::timeout(within / 10, heartbeat(6)).await.is_err());
@@ -257,7 +267,7 @@ async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
     // A heartbeat from a deposed leader is not acknowledged either.
     let mut votes = pin!(member.votes(2, 6));
     assert!(votes.as_mut().now_or_never().is_none());
-    let late = heartbeat(5).await.expect("it runs");
+    let late = heartbeat(5).await.expect("the engine is running");
     assert!(matches!(late, AppendEntriesResponse::HigherVote(_)), "{late:?}");
     assert!(votes.await);
     member.stop().await;
@@ -267,38 +277,40 @@ async fn a_heartbeat_is_answered_while_earlier_entries_are_being_flushed() {
 async fn members_change_only_when_an_entry_of_the_leaders_own_term_is_applied() {
     let member = Member::start().await;
     let engine = member.engine.clone();
-    let hangs = Hangs::begin(engine.applied());
-    engine.begin(&BTreeMap::from([(name("b"), MEMBER)])).await.expect("it begins");
-    until("it leads", || engine.0.gate.standing().is_some()).await;
+    let hangs = MachineBlocker::begin(engine.applied());
+    engine.begin(&BTreeMap::from([(name("b"), MEMBER)])).await.expect("the group is initialized");
+    until("the member is the leader", || engine.0.gate.leader_status().is_some()).await;
     let [b, c] = ["b", "c"].map(name);
     let readmitted = engine.readmit(&b, 9);
     assert!(tokio::time::timeout(Duration::from_millis(300), readmitted).await.is_err());
     assert_eq!(engine.logs(), [MEMBER], "nothing was written");
     drop(hangs);
-    let settled = tokio::time::timeout(PATIENCE, engine.settles()).await;
-    let term = settled.expect("it is applied").expect("it leads");
+    let settled = tokio::time::timeout(PATIENCE, engine.own_term_applied()).await;
+    let term = settled.expect("an entry of the term is applied").expect("the member is the leader");
     // A change requested for another term does nothing.
     let add = |term| engine.add(term, 3, &c, false);
-    add(term + 1).await.expect_err("it does not lead in that term");
+    add(term + 1).await.expect_err("the term is not the leader's");
     assert_eq!(engine.logs(), [MEMBER]);
-    add(term).await.expect("it leads");
+    add(term).await.expect("the member is the leader");
     assert_eq!(engine.logs(), [MEMBER, 3]);
     member.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_member_votes_for_its_leader_that_stands_again_and_for_nobody_else() {
+async fn a_quiet_follower_votes_only_for_its_current_leader() {
     let member = Member::following(1).await;
     member.succeeds(append(Some(1), Vec::new(), Some(1))).await;
     let (engine, leader) = (&member.engine, name("a"));
-    tokio::time::timeout(PATIENCE, engine.applied().reached(1)).await.expect("it applies");
+    tokio::time::timeout(PATIENCE, engine.applied().reached(1))
+        .await
+        .expect("the entry is applied");
     member.watch.lock().begin(Instant::now(), &leader, 7);
     let offer = crate::quiet::Offer { group: GROUP, term: 1, last: 1 };
-    until("it follows up to there", || engine.agrees(&leader, &offer)).await;
+    until("the member accepts the offer", || engine.accept_offer(&leader, &offer)).await;
     // The leader's node is alive.
-    assert_eq!(engine.ballot(MEMBER + 1), quiet::Ballot::Refused);
+    assert_eq!(engine.vote_decision(MEMBER + 1), quiet::VoteDecision::Refused);
     assert!(engine.is_quiet());
-    assert_eq!(engine.ballot(LEADER), quiet::Ballot::Open);
+    assert_eq!(engine.vote_decision(LEADER), quiet::VoteDecision::Open);
     assert!(!engine.is_quiet());
     member.stop().await;
 }

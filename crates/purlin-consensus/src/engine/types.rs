@@ -15,16 +15,16 @@ impl RaftTypeConfig for Types {
     type D = Proposal;
     type R = Bytes;
     type NodeId = u64;
-    type Node = Place;
+    type Node = MemberNode;
     type Term = u64;
     // As in the Raft paper: at most one leader per term, which our checker verifies.
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Proposal, u64, Place>;
+    type Payload = openraft::EntryPayload<Proposal, u64, MemberNode>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = Answer<T>
+        = CallbackResponder<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -38,11 +38,11 @@ pub(super) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 pub(super) type CommittedLeaderId = <LeaderId as openraft::vote::RaftLeaderId>::Committed;
 pub(super) type Vote = openraft::impls::Vote<LeaderId>;
 pub(super) type LogId = openraft::LogId<CommittedLeaderId>;
-pub(super) type Payload = openraft::EntryPayload<Proposal, u64, Place>;
+pub(super) type Payload = openraft::EntryPayload<Proposal, u64, MemberNode>;
 pub(super) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
-pub(super) type Membership = openraft::Membership<u64, Place>;
-pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, Place>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Place>;
+pub(super) type Membership = openraft::Membership<u64, MemberNode>;
+pub(super) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, MemberNode>;
+pub(super) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, MemberNode>;
 
 /// A log entry's payload for the machine, including the leader's timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,18 +56,18 @@ impl fmt::Display for Proposal {
 
 /// The node name of a group member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place(pub(super) NodeName);
+pub(super) struct MemberNode(pub(super) NodeName);
 
 /// Delivers a result through a callback on the completing task, without an extra task hop.
-pub(super) struct Answer<T>(Box<dyn FnOnce(T) + Send>);
+pub(super) struct CallbackResponder<T>(Box<dyn FnOnce(T) + Send>);
 
-impl<T> Answer<T> {
+impl<T> CallbackResponder<T> {
     pub(super) fn new(then: impl FnOnce(T) + Send + 'static) -> Self {
         Self(Box::new(then))
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<Types, T> for Answer<T> {
+impl<T: OptionalSend + 'static> Responder<Types, T> for CallbackResponder<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
     }

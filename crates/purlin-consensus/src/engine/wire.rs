@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     codec::{log_id, term_of},
     recovery::Epoch,
-    types::{Entry, LeaderId, LogId, Membership, Payload, Place, Proposal, Types, Vote},
+    types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Proposal, Types, Vote},
 };
 
 /// Entries, heartbeats and the commit index.
@@ -45,7 +45,7 @@ pub(crate) const EPOCH: Method<(), ()> = Method::new("raft.epoch");
 /// Notifies the receiver that the group has ended.
 pub(crate) const ENDED: Method<(), ()> = Method::new("raft.ended");
 /// Reports the known committed index of each member's log.
-pub(crate) const ACCOUNT: Method<(), ()> = Method::new("raft.account");
+pub(crate) const WATERMARKS: Method<(), ()> = Method::new("raft.account");
 
 /// The type of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub(crate) enum Kind {
     Transfer,
     Snapshot,
     Confirm,
-    Account,
+    Watermarks,
 }
 
 impl Kind {
@@ -66,26 +66,26 @@ impl Kind {
         (Self::Transfer, TRANSFER),
         (Self::Snapshot, SNAPSHOT),
         (Self::Confirm, CONFIRM),
-        (Self::Account, ACCOUNT),
+        (Self::Watermarks, WATERMARKS),
     ];
 }
 
 /// Why a message could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Garbled {
+pub(crate) enum DecodeError {
     #[error("{0}")]
     Postcard(#[from] postcard::Error),
-    #[error("an entry of {wanted} bytes where {left} are left")]
+    #[error("truncated entry: expected {wanted} bytes, found {left}")]
     Short { wanted: u64, left: usize },
     #[error("{0} bytes are left over")]
     Rest(usize),
-    #[error("members that cannot be: {0}")]
+    #[error("invalid member list: {0}")]
     Members(String),
 }
 
 /// The header that starts every message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     /// The number of the target group.
     pub(crate) group: u64,
 }
@@ -144,7 +144,7 @@ enum WireContent {
     Command(u64),
     Members {
         voters: Vec<Vec<u64>>,
-        places: Vec<(u64, NodeName)>,
+        member_nodes: Vec<(u64, NodeName)>,
     },
 }
 
@@ -165,13 +165,13 @@ pub(super) struct Address {
 
 impl Address {
     fn put(self, into: &mut PayloadBuf<'_>) {
-        into.encode(&Head { group: self.group });
+        into.encode(&Header { group: self.group });
         into.encode(&(self.log, self.epoch));
     }
 }
 
 /// Decodes the target log and sender's epoch that follow the header. Also returns the rest.
-pub(super) fn take_address(bytes: &[u8]) -> Result<((u64, Epoch), &[u8]), Garbled> {
+pub(super) fn take_address(bytes: &[u8]) -> Result<((u64, Epoch), &[u8]), DecodeError> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
@@ -202,21 +202,26 @@ pub(super) fn put_append(
                     .iter()
                     .map(|set| set.iter().copied().collect())
                     .collect();
-                let places =
-                    members.nodes().map(|(number, place)| (*number, place.0.clone())).collect();
-                into.encode(&WireEntry { id, content: WireContent::Members { voters, places } });
+                let member_nodes = members
+                    .nodes()
+                    .map(|(number, member_node)| (*number, member_node.0.clone()))
+                    .collect();
+                into.encode(&WireEntry {
+                    id,
+                    content: WireContent::Members { voters, member_nodes },
+                });
             }
         }
     }
 }
 
 /// Decodes the header and returns it with the remaining bytes.
-pub(crate) fn take_head(bytes: &[u8]) -> Result<(Head, &[u8]), Garbled> {
+pub(crate) fn take_header(bytes: &[u8]) -> Result<(Header, &[u8]), DecodeError> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
 /// Decodes what [`put_append`] wrote after the address.
-pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, Garbled> {
+pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, DecodeError> {
     let (head, mut rest): (WireAppend, _) = postcard::take_from_bytes(bytes)?;
     let mut entries = Vec::new();
     for _ in 0..head.entries {
@@ -227,18 +232,20 @@ pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, G
             WireContent::Command(len) => {
                 let body = usize::try_from(len).ok().and_then(|len| rest.split_at_checked(len));
                 let Some((body, behind)) = body else {
-                    return Err(Garbled::Short { wanted: len, left: rest.len() });
+                    return Err(DecodeError::Short { wanted: len, left: rest.len() });
                 };
                 rest = behind;
                 Payload::Normal(Proposal(Bytes::copy_from_slice(body)))
             }
-            WireContent::Members { voters, places } => {
+            WireContent::Members { voters, member_nodes } => {
                 let voters: Vec<_> =
                     voters.into_iter().map(|set| set.into_iter().collect()).collect();
-                let places: BTreeMap<_, _> =
-                    places.into_iter().map(|(number, name)| (number, Place(name))).collect();
-                let members = Membership::new(voters, places)
-                    .map_err(|error| Garbled::Members(error.to_string()))?;
+                let member_nodes: BTreeMap<_, _> = member_nodes
+                    .into_iter()
+                    .map(|(number, name)| (number, MemberNode(name)))
+                    .collect();
+                let members = Membership::new(voters, member_nodes)
+                    .map_err(|error| DecodeError::Members(error.to_string()))?;
                 Payload::Membership(members)
             }
         };
@@ -253,61 +260,66 @@ pub(super) fn take_append(bytes: &[u8]) -> Result<AppendEntriesRequest<Types>, G
     })
 }
 
-fn all_taken(rest: &[u8]) -> Result<(), Garbled> {
+fn all_taken(rest: &[u8]) -> Result<(), DecodeError> {
     match rest.len() {
         0 => Ok(()),
-        left => Err(Garbled::Rest(left)),
+        left => Err(DecodeError::Rest(left)),
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum WireAppended {
+enum WireAppendResponse {
     All,
     Through(Option<WireId>),
     Conflict,
     Higher(WireVote),
 }
 
-pub(super) fn put_appended(into: &mut PayloadBuf<'_>, response: &AppendEntriesResponse<Types>) {
+pub(super) fn put_append_response(
+    into: &mut PayloadBuf<'_>,
+    response: &AppendEntriesResponse<Types>,
+) {
     into.encode(&match response {
-        AppendEntriesResponse::Success => WireAppended::All,
+        AppendEntriesResponse::Success => WireAppendResponse::All,
         AppendEntriesResponse::PartialSuccess(through) => {
-            WireAppended::Through(through.as_ref().map(WireId::from))
+            WireAppendResponse::Through(through.as_ref().map(WireId::from))
         }
-        AppendEntriesResponse::Conflict => WireAppended::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => WireAppended::Higher(vote.into()),
+        AppendEntriesResponse::Conflict => WireAppendResponse::Conflict,
+        AppendEntriesResponse::HigherVote(vote) => WireAppendResponse::Higher(vote.into()),
     });
 }
 
-pub(super) fn take_appended(bytes: &[u8]) -> Result<AppendEntriesResponse<Types>, Garbled> {
+pub(super) fn take_append_response(
+    bytes: &[u8],
+) -> Result<AppendEntriesResponse<Types>, DecodeError> {
     Ok(match postcard::from_bytes(bytes)? {
-        WireAppended::All => AppendEntriesResponse::Success,
-        WireAppended::Through(through) => {
+        WireAppendResponse::All => AppendEntriesResponse::Success,
+        WireAppendResponse::Through(through) => {
             AppendEntriesResponse::PartialSuccess(through.map(LogId::from))
         }
-        WireAppended::Conflict => AppendEntriesResponse::Conflict,
-        WireAppended::Higher(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+        WireAppendResponse::Conflict => AppendEntriesResponse::Conflict,
+        WireAppendResponse::Higher(vote) => AppendEntriesResponse::HigherVote(vote.into()),
     })
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct WireBallot {
+struct WireVoteRequest {
     /// Whether this is a pre-vote, which changes no state.
-    is_trial: bool,
+    is_pre_vote: bool,
     vote: WireVote,
     last: Option<WireId>,
     is_transfer: bool,
 }
 
-pub(super) fn put_ballot(
+pub(super) fn put_vote_request(
     into: &mut PayloadBuf<'_>,
     to: Address,
     request: &VoteRequest<Types>,
-    is_trial: bool,
+    is_pre_vote: bool,
 ) {
     to.put(into);
-    into.encode(&WireBallot {
-        is_trial,
+    into.encode(&WireVoteRequest {
+        is_pre_vote,
         vote: (&request.vote).into(),
         last: request.last_log_id.as_ref().map(WireId::from),
         is_transfer: request.leadership_transfer,
@@ -315,31 +327,32 @@ pub(super) fn put_ballot(
 }
 
 /// Decodes a vote request and whether it is a pre-vote.
-pub(super) fn take_ballot(bytes: &[u8]) -> Result<(VoteRequest<Types>, bool), Garbled> {
-    let (ballot, rest): (WireBallot, _) = postcard::take_from_bytes(bytes)?;
+pub(super) fn take_vote_request(bytes: &[u8]) -> Result<(VoteRequest<Types>, bool), DecodeError> {
+    let (vote_request, rest): (WireVoteRequest, _) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
-    let mut request = VoteRequest::new(ballot.vote.into(), ballot.last.map(LogId::from));
-    request.leadership_transfer = ballot.is_transfer;
-    Ok((request, ballot.is_trial))
+    let mut request =
+        VoteRequest::new(vote_request.vote.into(), vote_request.last.map(LogId::from));
+    request.leadership_transfer = vote_request.is_transfer;
+    Ok((request, vote_request.is_pre_vote))
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct WireVoted {
+struct WireVoteResponse {
     vote: WireVote,
     is_granted: bool,
     last: Option<WireId>,
 }
 
-pub(super) fn put_voted(into: &mut PayloadBuf<'_>, response: &VoteResponse<Types>) {
-    into.encode(&WireVoted {
+pub(super) fn put_vote_response(into: &mut PayloadBuf<'_>, response: &VoteResponse<Types>) {
+    into.encode(&WireVoteResponse {
         vote: (&response.vote).into(),
         is_granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(WireId::from),
     });
 }
 
-pub(super) fn take_voted(bytes: &[u8]) -> Result<VoteResponse<Types>, Garbled> {
-    let voted: WireVoted = postcard::from_bytes(bytes)?;
+pub(super) fn take_vote_response(bytes: &[u8]) -> Result<VoteResponse<Types>, DecodeError> {
+    let voted: WireVoteResponse = postcard::from_bytes(bytes)?;
     Ok(VoteResponse {
         vote: voted.vote.into(),
         vote_granted: voted.is_granted,
@@ -367,7 +380,7 @@ pub(super) fn put_transfer(
     });
 }
 
-pub(super) fn take_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<Types>, Garbled> {
+pub(super) fn take_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<Types>, DecodeError> {
     let (transfer, rest): (WireTransfer, _) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
     let last = transfer.last.map(LogId::from);
@@ -376,7 +389,7 @@ pub(super) fn take_transfer(bytes: &[u8]) -> Result<TransferLeaderRequest<Types>
 
 /// The header of a snapshot chunk. The chunk's bytes follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct Chunk {
     vote: WireVote,
     /// The snapshot's metadata in its stored encoding.
     pub(super) meta: Vec<u8>,
@@ -388,14 +401,14 @@ pub(super) struct Piece {
     sum: u32,
 }
 
-impl Piece {
+impl Chunk {
     pub(super) fn new(vote: &Vote, meta: &[u8], total: u64, offset: u64, bytes: &[u8]) -> Self {
         let sum = crc32c::crc32c(bytes);
         Self { vote: vote.into(), meta: meta.to_vec(), total, offset, sum }
     }
 
     /// Whether `bytes` match the checksum.
-    pub(super) fn is_of(&self, bytes: &[u8]) -> bool {
+    pub(super) fn matches_checksum(&self, bytes: &[u8]) -> bool {
         crc32c::crc32c(bytes) == self.sum
     }
 
@@ -404,20 +417,20 @@ impl Piece {
     }
 }
 
-pub(super) fn put_piece(into: &mut PayloadBuf<'_>, to: Address, piece: &Piece, bytes: &[u8]) {
+pub(super) fn put_chunk(into: &mut PayloadBuf<'_>, to: Address, chunk: &Chunk, bytes: &[u8]) {
     to.put(into);
-    into.encode(piece);
+    into.encode(chunk);
     into.put(bytes);
 }
 
 /// Decodes a chunk's header and returns it with the chunk's bytes.
-pub(super) fn take_piece(bytes: &[u8]) -> Result<(Piece, &[u8]), Garbled> {
+pub(super) fn take_chunk(bytes: &[u8]) -> Result<(Chunk, &[u8]), DecodeError> {
     Ok(postcard::take_from_bytes(bytes)?)
 }
 
 /// The reply to a snapshot chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Received {
+pub(super) enum ChunkReply {
     /// Continue from this offset.
     Next(u64),
     /// The whole snapshot is installed.
@@ -445,19 +458,23 @@ pub(super) fn put_confirm(into: &mut PayloadBuf<'_>, to: Address, term: u64) {
     into.encode(&term);
 }
 
-pub(super) fn take_confirm(bytes: &[u8]) -> Result<u64, Garbled> {
+pub(super) fn take_confirm(bytes: &[u8]) -> Result<u64, DecodeError> {
     let (term, rest) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
     Ok(term)
 }
 
-pub(super) fn put_account(into: &mut PayloadBuf<'_>, to: Address, account: &BTreeMap<u64, u64>) {
+pub(super) fn put_watermarks(
+    into: &mut PayloadBuf<'_>,
+    to: Address,
+    watermark_report: &BTreeMap<u64, u64>,
+) {
     to.put(into);
-    into.encode(account);
+    into.encode(watermark_report);
 }
 
-pub(super) fn take_account(bytes: &[u8]) -> Result<BTreeMap<u64, u64>, Garbled> {
-    let (account, rest) = postcard::take_from_bytes(bytes)?;
+pub(super) fn take_watermarks(bytes: &[u8]) -> Result<BTreeMap<u64, u64>, DecodeError> {
+    let (watermark_report, rest) = postcard::take_from_bytes(bytes)?;
     all_taken(rest)?;
-    Ok(account)
+    Ok(watermark_report)
 }

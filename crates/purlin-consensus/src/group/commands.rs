@@ -8,11 +8,11 @@ use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::Shell;
+use super::GroupState;
 use crate::{
     engine::ProposeError,
     error::CommandError,
-    hosted::{Answer, ClientSession, Request, Slot, encoded},
+    hosted::{ClientSession, Request, Response, Slot, encoded},
     machine::Refused,
 };
 
@@ -20,7 +20,7 @@ use crate::{
 const SESSION_TTL: Duration = Duration::from_secs(300);
 
 /// Initial and maximum backoff for a command that found no leader.
-pub(crate) const PAUSE: (Duration, Duration) =
+pub(crate) const BACKOFF: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(100));
 
 /// Timeout of one attempt, for requests that are safe to repeat.
@@ -28,7 +28,7 @@ pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
 /// How long a command is retried while the leader's disk is full. In that time, leadership moves to
 /// a voter with free space, if there is one.
-const ROOM_WITHIN: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Commands forwarded to the leader.
 pub(crate) const PROPOSE: Method<(), ()> = Method::new("raft.propose");
@@ -38,7 +38,7 @@ pub(crate) const TURN: Method<(), ()> = Method::new("raft.turn");
 
 /// The result of a forwarded command.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Forwarded {
+pub(crate) enum ProposeReply {
     /// The command's log index and the encoded reply.
     Done(u64, Vec<u8>),
     NotLeader(Option<NodeName>),
@@ -51,7 +51,7 @@ pub(crate) enum Forwarded {
     Lost,
 }
 
-impl From<Result<(u64, Bytes), ProposeError>> for Forwarded {
+impl From<Result<(u64, Bytes), ProposeError>> for ProposeReply {
     fn from(result: Result<(u64, Bytes), ProposeError>) -> Self {
         match result {
             Ok((index, answer)) => Self::Done(index, answer.into()),
@@ -67,79 +67,79 @@ impl From<Result<(u64, Bytes), ProposeError>> for Forwarded {
 }
 
 /// Why an attempt ended without an answer.
-enum Attempt {
+enum AttemptError {
     /// Not done. A retry may succeed.
-    Again(CommandError),
+    Retryable(CommandError),
     /// Not done. The command is not retried.
-    Never(CommandError),
+    Final(CommandError),
     /// The outcome is unknown.
     Unknown,
 }
 
 /// Releases a session slot when its command finishes, fails or is cancelled.
-struct Used<'a> {
-    shell: &'a Shell,
+struct SlotGuard<'a> {
+    group_state: &'a GroupState,
     slot: Slot,
 }
 
-impl Drop for Used<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
-        if let Some(slots) = self.shell.slots.lock().as_mut()
+        if let Some(slots) = self.group_state.slots.lock().as_mut()
             && slots.session() == self.slot.session
         {
             slots.answered(self.slot.seq);
         }
-        self.shell.freed.notify_one();
+        self.group_state.freed.notify_one();
     }
 }
 
-impl Shell {
+impl GroupState {
     /// Submits `request` and returns its log index and reply.
     ///
-    /// If `is_known_again` is set, retries when the outcome is unknown.
+    /// If `is_repeatable` is set, retries when the outcome is unknown.
     pub(crate) async fn submit(
         &self,
         request: &[u8],
         deadline: Instant,
-        is_known_again: bool,
-    ) -> Result<(u64, Answer), CommandError> {
-        let mut pause = PAUSE.0;
-        let mut is_in_doubt = false;
-        let give_up_room = Instant::now() + ROOM_WITHIN;
+        is_repeatable: bool,
+    ) -> Result<(u64, Response), CommandError> {
+        let mut pause = BACKOFF.0;
+        let mut is_unknown = false;
+        let disk_full_deadline = Instant::now() + DISK_FULL_RETRY_WINDOW;
         for attempt in 0.. {
-            if self.is_over() {
+            if self.has_ended() {
                 let stopped = self.stopped(&self.me);
-                return Err(if is_in_doubt { CommandError::Unknown } else { stopped });
+                return Err(if is_unknown { CommandError::Unknown } else { stopped });
             }
             if self.has_left() {
-                return Err(if is_in_doubt { CommandError::Unknown } else { self.left() });
+                return Err(if is_unknown { CommandError::Unknown } else { self.left() });
             }
-            let last = match self.attempt(request, attempt, deadline, is_known_again).await {
+            let last = match self.attempt(request, attempt, deadline, is_repeatable).await {
                 Ok((index, answer)) => {
-                    return match Answer::decode(&answer) {
+                    return match Response::decode(&answer) {
                         // The session expired after an attempt that may have been applied.
-                        Ok(Answer::NoSession) if is_in_doubt => Err(CommandError::Unknown),
+                        Ok(Response::NoSession) if is_unknown => Err(CommandError::Unknown),
                         Ok(answer) => Ok((index, answer)),
                         Err(why) => Err(CommandError::ReplyLost(why)),
                     };
                 }
-                Err(Attempt::Unknown) if is_known_again => {
-                    is_in_doubt = true;
+                Err(AttemptError::Unknown) if is_repeatable => {
+                    is_unknown = true;
                     CommandError::Unknown
                 }
-                Err(Attempt::Unknown) => return Err(CommandError::Unknown),
-                Err(Attempt::Again(error)) => error,
+                Err(AttemptError::Unknown) => return Err(CommandError::Unknown),
+                Err(AttemptError::Retryable(error)) => error,
                 // An earlier attempt may still have been applied.
-                Err(Attempt::Never(_)) if is_in_doubt => return Err(CommandError::Unknown),
-                Err(Attempt::Never(error)) => return Err(error),
+                Err(AttemptError::Final(_)) if is_unknown => return Err(CommandError::Unknown),
+                Err(AttemptError::Final(error)) => return Err(error),
             };
             let is_full = matches!(last, CommandError::NoSpace { .. });
-            let ends = if is_full { deadline.min(give_up_room) } else { deadline };
+            let ends = if is_full { deadline.min(disk_full_deadline) } else { deadline };
             if !self.pause_before(&mut pause, ends).await {
-                return Err(if is_in_doubt { CommandError::Unknown } else { last });
+                return Err(if is_unknown { CommandError::Unknown } else { last });
             }
         }
-        unreachable!("the loop above has no end but by return")
+        unreachable!("the retry loop exits only by returning")
     }
 
     /// Resumes the machine after a command halted it.
@@ -154,7 +154,7 @@ impl Shell {
             return false;
         }
         self.pause(*pause).await;
-        *pause = (*pause * 2).min(PAUSE.1);
+        *pause = (*pause * 2).min(BACKOFF.1);
         true
     }
 
@@ -163,7 +163,7 @@ impl Shell {
         let changed = async {
             match self.engine() {
                 Some(engine) => {
-                    let mut changes = engine.leaderships();
+                    let mut changes = engine.watch_leadership();
                     changes.now();
                     if !changes.changed().await {
                         // The group has stopped on this node, so wait for the full delay.
@@ -185,12 +185,12 @@ impl Shell {
         request: &[u8],
         attempt: usize,
         deadline: Instant,
-        is_known_again: bool,
-    ) -> Result<(u64, Bytes), Attempt> {
+        is_repeatable: bool,
+    ) -> Result<(u64, Bytes), AttemptError> {
         let Some((target, followed)) = self.find(attempt, deadline).await else {
-            return Err(Attempt::Again(self.no_leader()));
+            return Err(AttemptError::Retryable(self.no_leader()));
         };
-        let ends = match is_known_again {
+        let ends = match is_repeatable {
             true => deadline.min(Instant::now() + ATTEMPT_MAX),
             false => deadline,
         };
@@ -201,7 +201,7 @@ impl Shell {
                     let proposed = pin!(engine.propose(request));
                     match tokio::time::timeout_at(ends, proposed).await {
                         Ok(result) => result.map_err(|error| self.refused(error, &target)),
-                        Err(_) => Err(Attempt::Unknown),
+                        Err(_) => Err(AttemptError::Unknown),
                     }
                 }
                 _ => self.forward(PROPOSE, &target, request, ends).await,
@@ -212,16 +212,16 @@ impl Shell {
             result = answered => result,
             // The target is no longer the leader, and may be partitioned and never reply. A retry
             // determines the outcome.
-            () = self.somebody_else_leads(&target, followed), if is_known_again => Err(Attempt::Unknown),
+            () = self.leader_replaced(&target, followed), if is_repeatable => Err(AttemptError::Unknown),
         }
     }
 
     /// Waits until this member follows a leader other than `target` and `followed`, its leader when
     /// the request was sent. The two differ if `followed` was stale and another node named
     /// `target`.
-    pub(super) async fn somebody_else_leads(&self, target: &NodeName, followed: Option<NodeName>) {
+    pub(super) async fn leader_replaced(&self, target: &NodeName, followed: Option<NodeName>) {
         let Some(engine) = self.engine() else { return std::future::pending().await };
-        let mut changes = engine.leaderships();
+        let mut changes = engine.watch_leadership();
         loop {
             let now = changes.leader();
             if now != followed && now.is_some_and(|leader| leader != *target) {
@@ -233,51 +233,53 @@ impl Shell {
         }
     }
 
-    fn refused(&self, error: ProposeError, by: &NodeName) -> Attempt {
+    fn refused(&self, error: ProposeError, by: &NodeName) -> AttemptError {
         match error {
             ProposeError::NotLeader(leader) => {
-                self.named(leader);
-                Attempt::Again(self.no_leader())
+                self.set_leader_hint(leader);
+                AttemptError::Retryable(self.no_leader())
             }
-            ProposeError::NoQuorum => Attempt::Again(self.no_quorum()),
-            ProposeError::Refused(refused) => Attempt::Never(refused.into()),
+            ProposeError::NoQuorum => AttemptError::Retryable(self.no_quorum()),
+            ProposeError::Refused(refused) => AttemptError::Final(refused.into()),
             ProposeError::Full { waiting, max } => {
-                Attempt::Never(CommandError::Full { waiting, max })
+                AttemptError::Final(CommandError::Full { waiting, max })
             }
-            ProposeError::NoSpace => Attempt::Again(CommandError::NoSpace { node: by.clone() }),
-            ProposeError::Stopped => Attempt::Again(self.stopped(by)),
-            ProposeError::Lost => Attempt::Unknown,
+            ProposeError::NoSpace => {
+                AttemptError::Retryable(CommandError::NoSpace { node: by.clone() })
+            }
+            ProposeError::Stopped => AttemptError::Retryable(self.stopped(by)),
+            ProposeError::Lost => AttemptError::Unknown,
         }
     }
 
     /// Waits until the leader admits a low-priority command.
-    pub(super) async fn turn(&self, deadline: Instant) -> Result<(), CommandError> {
-        let mut pause = PAUSE.0;
+    pub(super) async fn wait_for_turn(&self, deadline: Instant) -> Result<(), CommandError> {
+        let mut pause = BACKOFF.0;
         for attempt in 0.. {
             if self.has_left() {
                 return Err(self.left());
             }
-            let last = match self.turn_once(attempt, deadline).await {
+            let last = match self.request_turn(attempt, deadline).await {
                 Ok(()) => return Ok(()),
-                Err(Attempt::Never(error)) => return Err(error),
-                Err(Attempt::Again(error)) => error,
+                Err(AttemptError::Final(error)) => return Err(error),
+                Err(AttemptError::Retryable(error)) => error,
                 // Only a turn was requested, so the command itself is not done.
-                Err(Attempt::Unknown) => self.no_leader(),
+                Err(AttemptError::Unknown) => self.no_leader(),
             };
             if !self.pause_before(&mut pause, deadline).await {
                 return Err(last);
             }
         }
-        unreachable!("the loop above has no end but by return")
+        unreachable!("the retry loop exits only by returning")
     }
 
-    async fn turn_once(&self, attempt: usize, deadline: Instant) -> Result<(), Attempt> {
+    async fn request_turn(&self, attempt: usize, deadline: Instant) -> Result<(), AttemptError> {
         let target = self.target(attempt, deadline).await;
-        let Some(target) = target else { return Err(Attempt::Again(self.no_leader())) };
+        let Some(target) = target else { return Err(AttemptError::Retryable(self.no_leader())) };
         match self.engine() {
             Some(engine) if target == self.me => {
-                let turn = tokio::time::timeout_at(deadline, engine.turn()).await;
-                let turn = turn.map_err(|_late| Attempt::Again(self.no_quorum()))?;
+                let turn = tokio::time::timeout_at(deadline, engine.wait_for_turn()).await;
+                let turn = turn.map_err(|_late| AttemptError::Retryable(self.no_quorum()))?;
                 turn.map_err(|error| self.refused(error, &target))
             }
             _ => self.forward(TURN, &target, &[], deadline).await.map(drop),
@@ -290,42 +292,42 @@ impl Shell {
         to: &NodeName,
         request: &[u8],
         deadline: Instant,
-    ) -> Result<(u64, Bytes), Attempt> {
-        let reply = self.ask(method, to, deadline, request).await;
+    ) -> Result<(u64, Bytes), AttemptError> {
+        let reply = self.call(method, to, deadline, request).await;
         let forwarded = match reply {
             Ok(reply) => postcard::from_bytes(&reply),
             Err(error) => {
                 self.hint.lock().take();
                 return Err(match error.outcome() {
-                    Outcome::NotDone => Attempt::Again(self.no_leader()),
-                    Outcome::Unknown => Attempt::Unknown,
+                    Outcome::NotDone => AttemptError::Retryable(self.no_leader()),
+                    Outcome::Unknown => AttemptError::Unknown,
                 });
             }
         };
         let error = match forwarded {
-            Ok(Forwarded::Done(index, answer)) => {
+            Ok(ProposeReply::Done(index, answer)) => {
                 if self.engine.read().is_none() {
                     *self.hint.lock() = Some(to.clone());
                 }
                 return Ok((index, answer.into()));
             }
-            Ok(Forwarded::NotLeader(leader)) => ProposeError::NotLeader(leader),
-            Ok(Forwarded::NoQuorum) => {
+            Ok(ProposeReply::NotLeader(leader)) => ProposeError::NotLeader(leader),
+            Ok(ProposeReply::NoQuorum) => {
                 // The target may be a deposed leader, so ask other nodes next.
-                self.named(None);
+                self.set_leader_hint(None);
                 ProposeError::NoQuorum
             }
-            Ok(Forwarded::Refused(refused)) => match minicbor::decode::<Refused>(&refused) {
+            Ok(ProposeReply::Refused(refused)) => match minicbor::decode::<Refused>(&refused) {
                 Ok(refused) => ProposeError::Refused(refused),
-                Err(_) => return Err(Attempt::Unknown),
+                Err(_) => return Err(AttemptError::Unknown),
             },
-            Ok(Forwarded::Full(waiting, max)) => ProposeError::Full {
+            Ok(ProposeReply::Full(waiting, max)) => ProposeError::Full {
                 waiting: usize::try_from(waiting).unwrap_or(usize::MAX),
                 max: usize::try_from(max).unwrap_or(usize::MAX),
             },
-            Ok(Forwarded::NoSpace) => ProposeError::NoSpace,
-            Ok(Forwarded::Stopped) => ProposeError::Stopped,
-            Ok(Forwarded::Lost) | Err(_) => return Err(Attempt::Unknown),
+            Ok(ProposeReply::NoSpace) => ProposeError::NoSpace,
+            Ok(ProposeReply::Stopped) => ProposeError::Stopped,
+            Ok(ProposeReply::Lost) | Err(_) => return Err(AttemptError::Unknown),
         };
         Err(self.refused(error, to))
     }
@@ -335,14 +337,14 @@ impl Shell {
         &self,
         build: impl Fn(Option<Slot>) -> Bytes,
         deadline: Instant,
-    ) -> Result<(u64, Answer), CommandError> {
+    ) -> Result<(u64, Response), CommandError> {
         loop {
             let slot = self.slot(deadline).await?;
-            let used = Used { shell: self, slot };
+            let used = SlotGuard { group_state: self, slot };
             let result = self.submit(&build(Some(slot)), deadline, true).await;
             match result {
                 // The idle session expired and the command was not done. See `submit`.
-                Ok((_, Answer::NoSession)) => {
+                Ok((_, Response::NoSession)) => {
                     self.forget(slot.session);
                     drop(used);
                     if Instant::now() >= deadline {
@@ -384,7 +386,7 @@ impl Shell {
     async fn open_session(&self, deadline: Instant) -> Result<(), CommandError> {
         // One caller opens the session for all. Its deadline may be later, so bound the wait.
         let alone = tokio::time::timeout_at(deadline, self.session.lock()).await;
-        let Ok(_alone) = alone else { return Err(self.no_leader()) };
+        let Ok(_guard) = alone else { return Err(self.no_leader()) };
         if self.slots.lock().is_some() {
             return Ok(());
         }
@@ -392,12 +394,14 @@ impl Shell {
         let request = Request::Open { ttl_ms }.encode();
         // Safe to retry: a duplicate session expires on its own.
         match self.submit(&request, deadline, true).await {
-            Ok((_, Answer::Opened { session })) => {
+            Ok((_, Response::Opened { session })) => {
                 *self.slots.lock() = Some(ClientSession::new(session));
                 Ok(())
             }
-            Ok((_, Answer::SessionsFull { limit })) => Err(CommandError::SessionsFull(limit)),
-            Ok((_, other)) => Err(CommandError::ReplyLost(format!("{other:?} to an open"))),
+            Ok((_, Response::SessionsFull { limit })) => Err(CommandError::SessionsFull(limit)),
+            Ok((_, other)) => Err(CommandError::ReplyLost(format!(
+                "unexpected response to opening a session: {other:?}"
+            ))),
             // The command itself was not sent.
             Err(CommandError::Unknown) => Err(self.no_leader()),
             Err(error) => Err(error),
@@ -406,12 +410,14 @@ impl Shell {
 }
 
 /// Interprets the reply to a resume request.
-fn resumed(answer: Answer) -> Result<(), CommandError> {
+fn resumed(answer: Response) -> Result<(), CommandError> {
     match answer {
-        Answer::Noted => Ok(()),
+        Response::Noted => Ok(()),
         // The machine panicked again while handling the resume.
-        Answer::Poisoned { index, why } => Err(CommandError::Halted { index, why }),
-        other => Err(CommandError::ReplyLost(format!("{other:?} to a resume"))),
+        Response::Poisoned { index, why } => Err(CommandError::Halted { index, why }),
+        other => {
+            Err(CommandError::ReplyLost(format!("unexpected response to a resume: {other:?}")))
+        }
     }
 }
 
@@ -420,9 +426,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_that_halts_again_does_not_go_on() {
-        assert_eq!(resumed(Answer::Noted), Ok(()));
-        let again = Answer::Poisoned { index: 7, why: "again".to_owned() };
+    fn a_resume_fails_if_the_machine_panics_again() {
+        assert_eq!(resumed(Response::Noted), Ok(()));
+        let again = Response::Poisoned { index: 7, why: "again".to_owned() };
         let halted = CommandError::Halted { index: 7, why: "again".to_owned() };
         assert_eq!(resumed(again), Err(halted));
     }

@@ -12,25 +12,25 @@ use purlin_net::{
 use purlin_ring::Bucket;
 use tokio::time::Instant;
 
-use super::{Indexed, READ_INDEX, Shell};
+use super::{GroupState, READ_INDEX, ReadIndexReply};
 use crate::engine::{Engine, wire};
 
 /// Timeout for asking a member for the leader or for its free disk space.
-pub(crate) const ASK_WITHIN: Duration = Duration::from_millis(300);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Timeout for asking a node whether it can be a member. A late node is replaced as a voter.
-const ABLE_WITHIN: Duration = Duration::from_secs(2);
+const ELIGIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks a node that uses the group whether its disk has free space.
-pub(crate) const ROOM: Method<(), ()> = Method::new("raft.room");
+pub(crate) const DISK_SPACE: Method<(), ()> = Method::new("raft.room");
 
 /// Asks a member for the highest machine version that it supports.
 pub(crate) const SUPPORTED: Method<(), ()> = Method::new("raft.supported");
 
 /// Timeout for asking all members which version they support.
-const SUPPORTED_WITHIN: Duration = Duration::from_secs(2);
+const SUPPORTED_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Shell {
+impl GroupState {
     /// Returns the node to contact in attempt `attempt`.
     ///
     /// A member alternates between its own leader and the leader that other nodes report. A removed
@@ -39,13 +39,13 @@ impl Shell {
     pub(crate) async fn target(&self, attempt: usize, deadline: Instant) -> Option<NodeName> {
         let hint = || self.hint.lock().clone();
         let Some(engine) = self.engine() else {
-            return hint().or_else(|| self.other(&self.voters));
+            return hint().or_else(|| self.next_contact(&self.voters));
         };
         if attempt.is_multiple_of(2) {
             return engine.leader().or_else(hint);
         }
         if hint().is_none() {
-            self.ask_around(&engine, deadline).await;
+            self.discover_leader(&engine, deadline).await;
         }
         hint().or_else(|| engine.leader())
     }
@@ -65,61 +65,63 @@ impl Shell {
 
     /// Asks another node for the leader. A lost query is harmless, whereas a lost command would
     /// have an unknown outcome.
-    async fn ask_around(&self, engine: &Engine, deadline: Instant) {
-        let mut voters = engine.standing().voters;
+    async fn discover_leader(&self, engine: &Engine, deadline: Instant) {
+        let mut voters = engine.status().voters;
         voters.extend(self.voters.iter().cloned());
-        let Some(other) = self.other(&voters) else { return };
+        let Some(other) = self.next_contact(&voters) else { return };
         let answer = tokio::select! {
             biased;
-            answer = self.ask(READ_INDEX, &other, deadline, &[]) => answer,
-            () = self.pause(ASK_WITHIN) => return,
+            answer = self.call(READ_INDEX, &other, deadline, &[]) => answer,
+            () = self.pause(PROBE_TIMEOUT) => return,
         };
-        match answer.ok().and_then(|answer| self.indexed(&answer)) {
-            Some(Indexed::At(_) | Indexed::NoQuorum) => self.named(Some(other)),
-            Some(Indexed::NotLeader(leader)) => self.named(leader),
-            Some(Indexed::Stopped) | None => {}
+        match answer.ok().and_then(|answer| self.decode_index_reply(&answer)) {
+            Some(ReadIndexReply::At(_) | ReadIndexReply::NoQuorum) => {
+                self.set_leader_hint(Some(other))
+            }
+            Some(ReadIndexReply::NotLeader(leader)) => self.set_leader_hint(leader),
+            Some(ReadIndexReply::Stopped) | None => {}
         }
     }
 
     /// Decodes a read index reply. The leader also reports whether this node is a member, and this
     /// records a removal. Older releases omit that field.
-    pub(super) fn indexed(&self, answer: &[u8]) -> Option<Indexed> {
+    pub(super) fn decode_index_reply(&self, answer: &[u8]) -> Option<ReadIndexReply> {
         let (indexed, is_member) = postcard::take_from_bytes(answer).ok()?;
-        if matches!(indexed, Indexed::At(_))
+        if matches!(indexed, ReadIndexReply::At(_))
             && postcard::from_bytes(is_member) == Ok(false)
             && let Some(engine) = self.engine()
         {
-            engine.leave_out();
+            engine.mark_removed();
         }
         Some(indexed)
     }
 
     /// Stores the leader that another node reported.
-    pub(crate) fn named(&self, leader: Option<NodeName>) {
+    pub(crate) fn set_leader_hint(&self, leader: Option<NodeName>) {
         *self.hint.lock() = leader.filter(|leader| *leader != self.me);
     }
 
     /// Whether `name` is a configured voter or the last reported leader.
-    pub(crate) fn asks(&self, name: &NodeName) -> bool {
+    pub(crate) fn is_contact(&self, name: &NodeName) -> bool {
         self.voters.contains(name) || self.hint.lock().as_ref() == Some(name)
     }
 
     /// Picks another node to ask for the leader, rotating through `voters`. Every fourth pick is
     /// some other alive node, because all former voters may have been replaced.
-    fn other(&self, voters: &BTreeSet<NodeName>) -> Option<NodeName> {
+    fn next_contact(&self, voters: &BTreeSet<NodeName>) -> Option<NodeName> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let is_other = |name: &&NodeName| **name != self.me;
         let view = self.rpc.cluster().view();
         let names = view.alive().map(Member::name).filter(is_other);
-        let anybody: Vec<_> = names.filter(|name| !voters.contains(name)).cloned().collect();
+        let non_voters: Vec<_> = names.filter(|name| !voters.contains(name)).cloned().collect();
         let (of, turn) = match turn % 4 {
-            3 if !anybody.is_empty() => (anybody, turn / 4),
+            3 if !non_voters.is_empty() => (non_voters, turn / 4),
             _ => (voters.iter().filter(is_other).cloned().collect(), turn - turn / 4),
         };
         of.get(turn % of.len().max(1)).cloned()
     }
 
-    pub(crate) async fn ask(
+    pub(crate) async fn call(
         &self,
         method: Method<(), ()>,
         to: &NodeName,
@@ -130,7 +132,7 @@ impl Shell {
         let within = deadline.saturating_duration_since(Instant::now());
         let options = CallOptions { within, key: PartitionKey(self.id), ..CallOptions::default() };
         let call = self.rpc.rpc().call_raw(&peer, method.id(), options, |into| {
-            into.encode(&wire::Head { group: self.id });
+            into.encode(&wire::Header { group: self.id });
             into.put(body);
         })?;
         Ok(call.await?)
@@ -139,39 +141,39 @@ impl Shell {
     /// Returns the highest machine version that all members support, or `None` if any fails to
     /// reply. `own` is this node's highest version.
     pub(crate) async fn supported_by_all(&self, own: u32) -> Option<u32> {
-        let standing = self.engine()?.standing();
+        let status = self.engine()?.status();
         let mut all = own;
-        let deadline = Instant::now() + SUPPORTED_WITHIN;
-        for member in standing.voters.union(&standing.learners) {
+        let deadline = Instant::now() + SUPPORTED_TIMEOUT;
+        for member in status.voters.union(&status.learners) {
             if *member == self.me {
                 continue;
             }
-            let reply = self.ask(SUPPORTED, member, deadline, &[]).await.ok()?;
+            let reply = self.call(SUPPORTED, member, deadline, &[]).await.ok()?;
             all = all.min(postcard::from_bytes(&reply).ok()?);
         }
         Some(all)
     }
 
     /// Whether the node `name` confirms in time that it uses the group and has free disk space.
-    pub(crate) async fn has_room(&self, name: &NodeName, within: Duration) -> bool {
+    pub(crate) async fn has_disk_space(&self, name: &NodeName, within: Duration) -> bool {
         if *name == self.me {
-            return self.room.is_there();
+            return self.disk_space.is_there();
         }
-        let reply = self.ask(ROOM, name, Instant::now() + within, &[]).await;
+        let reply = self.call(DISK_SPACE, name, Instant::now() + within, &[]).await;
         reply.is_ok_and(|reply| postcard::from_bytes(&reply).unwrap_or(false))
     }
 
     /// Returns the nodes that match `among` and could be members now.
-    pub(crate) async fn able(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
+    pub(crate) async fn eligible_nodes(&self, among: &Selector) -> Vec<Bucket<NodeName>> {
         let view = self.rpc.cluster().view();
         let fits =
             |member: &&Member| member.is_reachable() && !member.meta.draining && among.fits(member);
         let nodes = view.members.iter().filter(fits);
-        let asked = nodes.map(async |member| {
+        let probes = nodes.map(async |member| {
             let (node, zone) = (member.name().clone(), member.meta.zone.clone());
-            let is_able = self.has_room(&node, ABLE_WITHIN).await;
-            is_able.then_some(Bucket { node, weight: 1, zone })
+            let is_eligible = self.has_disk_space(&node, ELIGIBILITY_TIMEOUT).await;
+            is_eligible.then_some(Bucket { node, weight: 1, zone })
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(probes).await.into_iter().flatten().collect()
     }
 }

@@ -7,7 +7,7 @@ use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{PAUSE, Shell, commands::ATTEMPT_MAX};
+use super::{BACKOFF, GroupState, commands::ATTEMPT_MAX};
 use crate::{
     engine::{Engine, ReadError as EngineReadError},
     error::ReadError,
@@ -17,27 +17,27 @@ use crate::{
 pub(crate) const READ_INDEX: Method<(), ()> = Method::new("raft.read_index");
 
 /// Queries from nodes that have no replica of the machine.
-pub(crate) const QUESTION: Method<(), ()> = Method::new("raft.question");
+pub(crate) const QUERY: Method<(), ()> = Method::new("raft.question");
 
 /// How long a member holds a long poll that has nothing new to report.
-pub(super) const HELD_MAX: Duration = Duration::from_secs(10);
+pub(super) const LONG_POLL_MAX: Duration = Duration::from_secs(10);
 
-/// How often a node with waiting readers checks that it is still a member. `LOOK_WITHIN` is the
-/// timeout of that check.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often a node with waiting readers checks that it is still a member.
+/// `MEMBERSHIP_CHECK_TIMEOUT` is the timeout of that check.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-const LOOK_WITHIN: Duration = Duration::from_secs(1);
+const MEMBERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reply to a read index request.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Indexed {
+pub(crate) enum ReadIndexReply {
     At(u64),
     NotLeader(Option<NodeName>),
     NoQuorum,
     Stopped,
 }
 
-impl From<Result<u64, EngineReadError>> for Indexed {
+impl From<Result<u64, EngineReadError>> for ReadIndexReply {
     fn from(result: Result<u64, EngineReadError>) -> Self {
         match result {
             Ok(index) => Self::At(index),
@@ -50,36 +50,36 @@ impl From<Result<u64, EngineReadError>> for Indexed {
 
 /// When to answer a query.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) enum When {
+pub(crate) enum QueryMode {
     /// Immediately and linearizably, on the leader after it confirms its leadership.
-    Now,
-    /// On a change or after [`HELD_MAX`], on any member that has applied this index.
-    News(u64),
+    Linearizable,
+    /// On a change or after [`LONG_POLL_MAX`], on any member that has applied this index.
+    LongPoll(u64),
 }
 
-impl When {
+impl QueryMode {
     /// Answers a query on this member.
-    pub(crate) async fn answer(self, engine: &Engine, question: &[u8]) -> Answered {
+    pub(crate) async fn answer(self, engine: &Engine, query: &[u8]) -> QueryResponse {
         let (least, ends) = match self {
-            Self::Now => match engine.read_index().await {
+            Self::Linearizable => match engine.read_index().await {
                 Ok(index) => (index, Instant::now()),
-                Err(EngineReadError::NotLeader(leader)) => return Answered::NotLeader(leader),
-                Err(EngineReadError::NoQuorum) => return Answered::NoQuorum,
-                Err(EngineReadError::Stopped) => return Answered::Stopped,
+                Err(EngineReadError::NotLeader(leader)) => return QueryResponse::NotLeader(leader),
+                Err(EngineReadError::NoQuorum) => return QueryResponse::NoQuorum,
+                Err(EngineReadError::Stopped) => return QueryResponse::Stopped,
             },
-            Self::News(behind) => (behind, Instant::now() + HELD_MAX),
+            Self::LongPoll(behind) => (behind, Instant::now() + LONG_POLL_MAX),
         };
         let applied = engine.applied();
         if tokio::time::timeout_at(ends, applied.reached(least)).await.is_err() {
             // This member lags too far, so the caller should try another.
-            return Answered::NotLeader(None);
+            return QueryResponse::NotLeader(None);
         }
         loop {
-            let (index, told) = engine.look_here(|machine| machine.tell(question)).await;
-            match told {
-                None => return Answered::NotUnderstood,
-                Some(told) if told.is_news || Instant::now() >= ends => {
-                    return Answered::At(index, told.answer);
+            let (index, reply) = engine.read_local_async(|machine| machine.tell(query)).await;
+            match reply {
+                None => return QueryResponse::Unsupported,
+                Some(reply) if reply.is_news || Instant::now() >= ends => {
+                    return QueryResponse::At(index, reply.answer);
                 }
                 Some(_) => {}
             }
@@ -92,30 +92,30 @@ impl When {
 
 /// The reply to a query.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Answered {
+pub(crate) enum QueryResponse {
     /// The applied index and the machine's encoded answer.
     At(u64, Vec<u8>),
     NotLeader(Option<NodeName>),
     NoQuorum,
     Stopped,
-    NotUnderstood,
+    Unsupported,
 }
 
-impl Shell {
+impl GroupState {
     /// Whether the group has a leader that a majority follows.
-    pub(crate) async fn answers(&self, deadline: Instant) -> bool {
+    pub(crate) async fn has_quorum(&self, deadline: Instant) -> bool {
         self.read_index(deadline).await.is_ok()
     }
 
     /// The index that a linearizable read must see, asked of the leader.
     async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
-        let mut pause = PAUSE.0;
+        let mut pause = BACKOFF.0;
         for attempt in 0.. {
-            if self.is_over() {
+            if self.has_ended() {
                 return Err(self.not_member());
             }
             if self.has_left() {
-                return Err(self.gone());
+                return Err(self.left_error());
             }
             let last = match self.index_attempt(attempt, deadline).await {
                 Ok(index) => return Ok(index),
@@ -125,7 +125,7 @@ impl Shell {
                 return Err(last);
             }
         }
-        unreachable!("the loop above has no end but by return")
+        unreachable!("the retry loop exits only by returning")
     }
 
     async fn index_attempt(&self, attempt: usize, deadline: Instant) -> Result<u64, ReadError> {
@@ -134,16 +134,16 @@ impl Shell {
         let target = self.find(attempt, deadline).await;
         let Some((target, followed)) = target else { return Err(no_leader()) };
         let ends = deadline.min(Instant::now() + ATTEMPT_MAX);
-        let asked = async {
+        let requested = async {
             match self.engine() {
                 Some(engine) if target == self.me => {
                     match tokio::time::timeout_at(ends, engine.read_index()).await {
                         Ok(result) => Ok(result.into()),
-                        Err(_) => Ok(Indexed::NoQuorum),
+                        Err(_) => Ok(ReadIndexReply::NoQuorum),
                     }
                 }
-                _ => match self.ask(READ_INDEX, &target, ends, &[]).await {
-                    Ok(reply) => self.indexed(&reply).ok_or_else(no_leader),
+                _ => match self.call(READ_INDEX, &target, ends, &[]).await {
+                    Ok(reply) => self.decode_index_reply(&reply).ok_or_else(no_leader),
                     Err(_) => {
                         self.hint.lock().take();
                         Err(no_leader())
@@ -153,41 +153,41 @@ impl Shell {
         };
         let indexed = tokio::select! {
             biased;
-            indexed = asked => indexed?,
+            indexed = requested => indexed?,
             // A deposed leader may be partitioned and never reply.
-            () = self.somebody_else_leads(&target, followed) => return Err(no_leader()),
+            () = self.leader_replaced(&target, followed) => return Err(no_leader()),
         };
         match indexed {
-            Indexed::At(index) => Ok(index),
-            Indexed::NotLeader(leader) => {
-                self.named(leader);
+            ReadIndexReply::At(index) => Ok(index),
+            ReadIndexReply::NotLeader(leader) => {
+                self.set_leader_hint(leader);
                 Err(no_leader())
             }
-            Indexed::NoQuorum => {
+            ReadIndexReply::NoQuorum => {
                 // The target may be a deposed leader, so ask other nodes next.
-                self.named(None);
+                self.set_leader_hint(None);
                 Err(ReadError::NoQuorum { group: group() })
             }
-            Indexed::Stopped => Err(ReadError::Stopped { group: group(), node: target }),
+            ReadIndexReply::Stopped => Err(ReadError::Stopped { group: group(), node: target }),
         }
     }
 
     /// Runs a query on a member. Returns the applied index and the answer.
-    pub(super) async fn question(
+    pub(super) async fn query(
         &self,
-        when: When,
-        question: &[u8],
+        mode: QueryMode,
+        query: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Vec<u8>), ReadError> {
-        let mut pause = PAUSE.0;
+        let mut pause = BACKOFF.0;
         for attempt in 0.. {
-            if self.is_over() {
+            if self.has_ended() {
                 return Err(self.not_member());
             }
             if self.has_left() {
-                return Err(self.gone());
+                return Err(self.left_error());
             }
-            let last = match self.question_once(when, question, attempt, deadline).await {
+            let last = match self.query_once(mode, query, attempt, deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(error @ ReadError::NotMember { .. }) => return Err(error),
                 Err(error) => error,
@@ -196,37 +196,37 @@ impl Shell {
                 return Err(last);
             }
         }
-        unreachable!("the loop above has no end but by return")
+        unreachable!("the retry loop exits only by returning")
     }
 
-    async fn question_once(
+    async fn query_once(
         &self,
-        when: When,
-        question: &[u8],
+        mode: QueryMode,
+        query: &[u8],
         attempt: usize,
         deadline: Instant,
     ) -> Result<(u64, Vec<u8>), ReadError> {
         let group = || self.name.clone();
         let no_leader = || ReadError::NoLeader { group: group() };
-        let held = match when {
-            When::Now => Duration::ZERO,
-            When::News(_) => HELD_MAX,
+        let held = match mode {
+            QueryMode::Linearizable => Duration::ZERO,
+            QueryMode::LongPoll(_) => LONG_POLL_MAX,
         };
         let ends = deadline.min(Instant::now() + held + ATTEMPT_MAX);
         let Some(target) = self.target(attempt, deadline).await else { return Err(no_leader()) };
-        let here = match when {
-            When::Now => self.engine().filter(|_| target == self.me),
-            When::News(_) => self.member().ok(),
+        let here = match mode {
+            QueryMode::Linearizable => self.engine().filter(|_| target == self.me),
+            QueryMode::LongPoll(_) => self.member().ok(),
         };
         let answered = match here {
             Some(engine) => {
-                let answer = self.answer(&engine, when, question);
-                tokio::time::timeout_at(ends, answer).await.unwrap_or(Answered::NoQuorum)
+                let answer = self.answer(&engine, mode, query);
+                tokio::time::timeout_at(ends, answer).await.unwrap_or(QueryResponse::NoQuorum)
             }
             None => {
-                let mut body = postcard::to_stdvec(&when).expect("encoding to memory");
-                body.extend_from_slice(question);
-                let answer = self.ask(QUESTION, &target, ends, &body).await;
+                let mut body = postcard::to_stdvec(&mode).expect("encoding to memory");
+                body.extend_from_slice(query);
+                let answer = self.call(QUERY, &target, ends, &body).await;
                 let answer = answer.ok().and_then(|answer| postcard::from_bytes(&answer).ok());
                 answer.ok_or_else(|| {
                     self.hint.lock().take();
@@ -235,53 +235,58 @@ impl Shell {
             }
         };
         match answered {
-            Answered::At(index, answer) => {
+            QueryResponse::At(index, answer) => {
                 if self.engine.read().is_none() {
-                    self.named(Some(target));
+                    self.set_leader_hint(Some(target));
                 }
                 Ok((index, answer))
             }
-            Answered::NotLeader(leader) => {
-                self.named(leader);
+            QueryResponse::NotLeader(leader) => {
+                self.set_leader_hint(leader);
                 Err(no_leader())
             }
-            Answered::NoQuorum => {
+            QueryResponse::NoQuorum => {
                 // The target may be on the minority side of a partition.
                 self.hint.lock().take();
                 Err(ReadError::NoQuorum { group: group() })
             }
-            Answered::Stopped => {
+            QueryResponse::Stopped => {
                 self.hint.lock().take();
                 Err(ReadError::Stopped { group: group(), node: target })
             }
-            Answered::NotUnderstood => {
+            QueryResponse::Unsupported => {
                 Err(ReadError::NotMember { group: group(), node: self.me.clone() })
             }
         }
     }
 
     /// Answers a query on this member, or redirects the caller if this node is no longer a member.
-    pub(crate) async fn answer(&self, engine: &Engine, when: When, question: &[u8]) -> Answered {
+    pub(crate) async fn answer(
+        &self,
+        engine: &Engine,
+        mode: QueryMode,
+        query: &[u8],
+    ) -> QueryResponse {
         tokio::select! {
             biased;
-            _ = self.left_out() => Answered::NotLeader(None),
-            answered = when.answer(engine, question) => answered,
+            _ = self.membership_ended() => QueryResponse::NotLeader(None),
+            answered = mode.answer(engine, query) => answered,
         }
     }
 
     /// Waits until this node has left the cluster or is not a member of the group. A removed member
     /// is not notified, so this polls the leader.
-    pub(super) async fn left_out(&self) -> ReadError {
+    pub(super) async fn membership_ended(&self) -> ReadError {
         let mut views = self.rpc.cluster().watch();
         let leaves = async {
             while !self.has_left() {
                 views.changed().await;
             }
-            self.gone()
+            self.left_error()
         };
         tokio::select! {
             biased;
-            gone = leaves => gone,
+            left_error = leaves => left_error,
             removed = self.removed() => removed,
         }
     }
@@ -292,30 +297,31 @@ impl Shell {
                 Ok(engine) => engine,
                 Err(not_member) => return not_member,
             };
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
             // A quiet group needs no polling, because its leader tracks its quiet followers.
-            if !engine.is_quiet() && self.is_to_look() {
-                drop(self.read_index(Instant::now() + LOOK_WITHIN).await);
+            if !engine.is_quiet() && self.is_membership_check_due() {
+                drop(self.read_index(Instant::now() + MEMBERSHIP_CHECK_TIMEOUT).await);
             }
         }
     }
 
     /// Whether a membership check is due. All waiting readers share one check.
-    fn is_to_look(&self) -> bool {
-        let mut looked = self.looked.lock();
-        let is_time = looked.is_none_or(|at| at.elapsed() >= LOOK_EVERY);
+    fn is_membership_check_due(&self) -> bool {
+        let mut membership_checked_at = self.membership_checked_at.lock();
+        let is_time =
+            membership_checked_at.is_none_or(|at| at.elapsed() >= MEMBERSHIP_CHECK_INTERVAL);
         if is_time {
-            *looked = Some(Instant::now());
+            *membership_checked_at = Some(Instant::now());
         }
         is_time
     }
 
     /// Returns the engine, or an error if this node is not a member.
     pub(crate) fn member(&self) -> Result<Engine, ReadError> {
-        self.engine().filter(|engine| !engine.is_outside()).ok_or_else(|| self.not_member())
+        self.engine().filter(|engine| !engine.is_removed()).ok_or_else(|| self.not_member())
     }
 
-    fn gone(&self) -> ReadError {
+    fn left_error(&self) -> ReadError {
         ReadError::Left { group: self.name.clone(), node: self.me.clone() }
     }
 
@@ -327,26 +333,26 @@ impl Shell {
     /// was requested, for bounded reads.
     pub(super) async fn caught_up(&self, deadline: Instant) -> Result<u64, ReadError> {
         self.member()?;
-        let asked = self.rpc.clock().continuous();
+        let requested = self.rpc.clock().continuous();
         let index = self.read_index(deadline).await?;
         let reached = self.reached(index);
         tokio::time::timeout_at(deadline, reached).await.map_err(|_late| self.behind(index))??;
         let mut bounded = self.bounded.lock();
-        if bounded.is_none_or(|(at, _)| at < asked) {
-            *bounded = Some((asked, index));
+        if bounded.is_none_or(|(at, _)| at < requested) {
+            *bounded = Some((requested, index));
         }
         Ok(index)
     }
 
     /// Reads the local state once the machine is not busy. Looks up the engine again, because the
     /// group may have been reopened while the caller waited.
-    pub(super) async fn look<R>(
+    pub(super) async fn read_local_by<R>(
         &self,
         deadline: Instant,
-        read: impl FnOnce(&dyn crate::Erased) -> R,
+        read: impl FnOnce(&dyn crate::ErasedMachine) -> R,
     ) -> Result<(u64, R), ReadError> {
         let engine = self.member()?;
-        let seen = tokio::time::timeout_at(deadline, engine.look_here(read)).await;
+        let seen = tokio::time::timeout_at(deadline, engine.read_local_async(read)).await;
         seen.map_err(|_busy| self.behind(engine.applied().index() + 1))
     }
 

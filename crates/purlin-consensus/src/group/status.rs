@@ -9,16 +9,16 @@ use std::{
 use purlin_core::NodeName;
 use tokio::time::Instant;
 
-use super::Shell;
+use super::GroupState;
 use crate::{
     engine::{Follower, Role},
     placement,
 };
 
-/// The window for recent leader changes. At most `LATELY_MAX` timestamps are kept.
-const LATELY: Duration = Duration::from_secs(60);
+/// The window for recent leader changes. At most `RECENT_MAX` timestamps are kept.
+const RECENT_WINDOW: Duration = Duration::from_secs(60);
 
-const LATELY_MAX: usize = 100;
+const RECENT_MAX: usize = 100;
 
 /// A member as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,12 +104,12 @@ impl GroupStatus {
     /// Returns a human-readable reason if the group is unhealthy on this node. It may still be
     /// healthy on other nodes.
     #[must_use]
-    pub fn ailment(&self) -> Option<String> {
+    pub fn health_problem(&self) -> Option<String> {
         let name = &self.name;
         match (&self.stopped, self.overdue) {
-            (Some(why), _) => Some(format!("group {name} has stopped here: {why}")),
+            (Some(why), _) => Some(format!("group {name} has stopped on this node: {why}")),
             (None, Some(overdue)) => Some(format!(
-                "group {name} is behind here: what was committed {} s ago is not applied",
+                "group {name} is behind on this node: an entry committed {} s ago is not applied",
                 overdue.as_secs()
             )),
             (None, None) => None,
@@ -117,60 +117,60 @@ impl GroupStatus {
     }
 }
 
-impl Shell {
+impl GroupState {
     /// Records a leader change.
     pub(crate) fn leader_changed(&self) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
-        let mut lately = self.lately.lock();
-        lately.push_back(Instant::now());
-        if lately.len() > LATELY_MAX {
-            lately.pop_front();
+        let mut recent = self.recent.lock();
+        recent.push_back(Instant::now());
+        if recent.len() > RECENT_MAX {
+            recent.pop_front();
         }
     }
 
     /// Returns the group's status, if this node is a member.
     pub(crate) fn status(&self) -> Option<GroupStatus> {
         let engine = self.engine()?;
-        let standing = engine.standing();
+        let status = engine.status();
         let (machine, hosted) = engine.applied().status();
-        let last = standing.last.unwrap_or(0);
-        let followers = standing
+        let last = status.last.unwrap_or(0);
+        let followers = status
             .followers
             .into_iter()
-            .map(|(node, Follower { matched, heard })| {
+            .map(|(node, Follower { matched, since_reply })| {
                 let lag = last.saturating_sub(matched.unwrap_or(0));
-                FollowerStatus { node, matched, lag, heard }
+                FollowerStatus { node, matched, lag, heard: since_reply }
             })
             .collect();
         let stuck = engine.applied().stuck();
-        let (snapshot_bytes_sent, snapshots_installed) = engine.snapshots_moved();
-        let members = standing.voters.iter().chain(&standing.learners);
+        let (snapshot_bytes_sent, snapshots_installed) = engine.snapshot_counters();
+        let members = status.voters.iter().chain(&status.learners);
         let zones = placement::zones(&self.rpc.cluster().view(), members);
         Some(GroupStatus {
             name: self.name.clone(),
             id: self.id,
             machine,
-            log: standing.log,
-            role: standing.role,
-            term: standing.term,
-            leader: standing.leader,
-            last: standing.last,
-            committed: standing.committed,
-            applied: standing.applied,
-            snapshot: standing.snapshot,
-            purged: standing.purged,
-            voters: standing.voters,
-            learners: standing.learners,
+            log: status.log,
+            role: status.role,
+            term: status.term,
+            leader: status.leader,
+            last: status.last,
+            committed: status.committed,
+            applied: status.applied,
+            snapshot: status.snapshot,
+            purged: status.purged,
+            voters: status.voters,
+            learners: status.learners,
             zones,
-            is_joint: standing.is_joint,
+            is_joint: status.is_joint,
             followers,
-            witnessed: standing.witnessed,
+            witnessed: status.witnessed,
             leader_changes: self.leader_changes.load(Ordering::Relaxed),
             leader_changes_lately: self
-                .lately
+                .recent
                 .lock()
                 .iter()
-                .filter(|at| at.elapsed() < LATELY)
+                .filter(|at| at.elapsed() < RECENT_WINDOW)
                 .count(),
             snapshot_bytes_sent,
             snapshots_installed,
@@ -179,7 +179,7 @@ impl Shell {
             outbox: hosted.outbox,
             halted: hosted.halted,
             overdue: engine.overdue(),
-            stopped: standing.stopped.or(stuck),
+            stopped: status.stopped.or(stuck),
             is_quiet: engine.is_quiet(),
         })
     }

@@ -7,7 +7,7 @@ use purlin_core::Instant;
 use crate::machine::LogTime;
 
 /// The minimum interval between ticks that only record the passing of time.
-const SAY_EVERY_MIN: Duration = Duration::from_secs(1);
+const TICK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Derives the group's time from the leader's monotonic clock.
 ///
@@ -58,6 +58,6 @@ impl LogClock {
 /// quarter of the remaining time, or one second if that is more. This costs a few entries per timer
 /// in an idle group, and none if there is no timer.
 #[must_use]
-pub fn say_after(time: LogTime, timer: LogTime) -> Duration {
-    (time.until(timer) / 4).max(SAY_EVERY_MIN)
+pub fn tick_delay(time: LogTime, timer: LogTime) -> Duration {
+    (time.until(timer) / 4).max(TICK_INTERVAL_MIN)
 }

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use minicbor::{Decode, Encode};
 use purlin_core::{NodeName, WallTime};
 
-use crate::machine::{EffectKey, Ended, LogTime, Process, Refused, Seen};
+use crate::machine::{EffectKey, LogTime, NodeStatus, Process, ProcessExit, Refused};
 
 /// Maximum size of a request, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -120,11 +120,11 @@ pub enum Request {
     #[n(5)]
     NodeSeen {
         /// The monitored node.
-        #[cbor(n(0), with = "crate::hosted::names")]
+        #[cbor(n(0), with = "crate::hosted::cbor_node_name")]
         node: NodeName,
         /// The node's new status.
         #[n(1)]
-        seen: Seen,
+        seen: NodeStatus,
     },
     /// Every member supports this version of the machine.
     #[n(6)]
@@ -158,7 +158,7 @@ pub enum Request {
         process: Process,
         /// How the process ended.
         #[n(1)]
-        how: Ended,
+        how: ProcessExit,
     },
     /// End the group. All later requests are ignored.
     #[n(11)]
@@ -187,7 +187,7 @@ impl Request {
 
 /// The result of a request, which is the same on every member.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Answer {
+pub enum Response {
     /// The command was applied, now or in an earlier attempt; this is its reply, encoded.
     #[n(0)]
     Done {
@@ -269,14 +269,14 @@ pub enum Answer {
     },
 }
 
-impl Answer {
+impl Response {
     /// Encodes the reply for the caller.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         encoded(self).into()
     }
 
-    /// Reads what [`Answer::encode`] wrote.
+    /// Reads what [`Response::encode`] wrote.
     ///
     /// # Errors
     /// A human-readable decoding error.

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use purlin_core::NodeName;
 
 use crate::{
-    erased::Issued,
+    erased::IssuedEffect,
     machine::{Destination, Effect, EffectKey},
 };
 
@@ -17,10 +17,10 @@ pub const OUTBOX_COUNT_MAX: usize = 10_000;
 pub const OUTBOX_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Waiting {
+pub(super) enum StoredEffect {
     #[n(0)]
     ToNode {
-        #[cbor(n(0), with = "crate::hosted::names")]
+        #[cbor(n(0), with = "crate::hosted::cbor_node_name")]
         node: NodeName,
         #[cbor(n(1), with = "purlin_services::cbor_bytes")]
         body: Bytes,
@@ -39,7 +39,7 @@ pub(super) enum Waiting {
     },
 }
 
-impl Waiting {
+impl StoredEffect {
     pub(super) fn send(to: Destination, body: Bytes) -> Self {
         match to {
             Destination::Node(node) => Self::ToNode { node, body },
@@ -69,7 +69,7 @@ impl Waiting {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Outbox {
-    waiting: BTreeMap<EffectKey, Waiting>,
+    waiting: BTreeMap<EffectKey, StoredEffect>,
     bytes: usize,
 }
 
@@ -82,8 +82,8 @@ impl Outbox {
         self.bytes
     }
 
-    pub(super) fn put(&mut self, key: EffectKey, waiting: Waiting) -> Issued {
-        let issued = Issued { key, effect: waiting.effect() };
+    pub(super) fn put(&mut self, key: EffectKey, waiting: StoredEffect) -> IssuedEffect {
+        let issued = IssuedEffect { key, effect: waiting.effect() };
         self.bytes += waiting.bytes();
         self.waiting.insert(key, waiting);
         issued
@@ -94,7 +94,7 @@ impl Outbox {
         let gone: Vec<EffectKey> = self
             .waiting
             .range(..=through)
-            .filter(|(_, waiting)| !matches!(waiting, Waiting::Append { .. }))
+            .filter(|(_, waiting)| !matches!(waiting, StoredEffect::Append { .. }))
             .map(|(key, _)| *key)
             .collect();
         for key in gone {
@@ -105,12 +105,12 @@ impl Outbox {
     /// Takes out the command under `key`; `None` when it was applied already.
     pub(super) fn take_command(&mut self, key: &EffectKey) -> Option<Bytes> {
         match self.waiting.get(key) {
-            Some(Waiting::Append { command }) => {
+            Some(StoredEffect::Append { command }) => {
                 let command = command.clone();
                 self.remove(key);
                 Some(command)
             }
-            Some(Waiting::ToNode { .. } | Waiting::ToTopic { .. }) | None => None,
+            Some(StoredEffect::ToNode { .. } | StoredEffect::ToTopic { .. }) | None => None,
         }
     }
 
@@ -120,13 +120,16 @@ impl Outbox {
         }
     }
 
-    pub(super) fn after(&self, after: Option<EffectKey>, most: usize) -> Vec<Issued> {
+    pub(super) fn after(&self, after: Option<EffectKey>, most: usize) -> Vec<IssuedEffect> {
         let from = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         let behind = self.waiting.range((from, std::ops::Bound::Unbounded));
-        behind.take(most).map(|(key, what)| Issued { key: *key, effect: what.effect() }).collect()
+        behind
+            .take(most)
+            .map(|(key, what)| IssuedEffect { key: *key, effect: what.effect() })
+            .collect()
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (EffectKey, Waiting)> {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (EffectKey, StoredEffect)> {
         self.waiting.iter().map(|(key, waiting)| (*key, waiting.clone()))
     }
 }

@@ -13,14 +13,14 @@ use std::{
 
 use minicbor::{Decode, Encode};
 
-use super::{Answer, Slot};
+use super::{Response, Slot};
 use crate::machine::LogTime;
 
 /// Maximum number of sessions in a group. Opening another is refused.
 pub const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of unacknowledged commands in a session.
 pub const WINDOW: u64 = 1_024;
-/// Maximum bytes of replies kept per session. Beyond it the oldest become [`Answer::Forgotten`],
+/// Maximum bytes of replies kept per session. Beyond it the oldest become [`Response::Forgotten`],
 /// but their commands are still deduplicated.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024;
 /// The minimum and maximum idle timeout of a session.
@@ -36,7 +36,7 @@ pub(super) struct Session {
     acked: u64,
     /// Applied but unacknowledged sequence numbers, each with its reply unless that was evicted.
     #[n(3)]
-    answers: BTreeMap<u64, Option<Answer>>,
+    answers: BTreeMap<u64, Option<Response>>,
     #[n(4)]
     answer_bytes: usize,
 }
@@ -52,7 +52,7 @@ impl Sessions {
         self.open.len()
     }
 
-    pub(super) fn next_end(&self) -> Option<LogTime> {
+    pub(super) fn next_expiry(&self) -> Option<LogTime> {
         self.ends.first().map(|(at, _)| *at)
     }
 
@@ -65,9 +65,9 @@ impl Sessions {
         self.open.insert(id, session);
     }
 
-    pub(super) fn open(&mut self, id: u64, now: LogTime, ttl_ms: u64) -> Answer {
+    pub(super) fn open(&mut self, id: u64, now: LogTime, ttl_ms: u64) -> Response {
         if self.open.len() >= SESSIONS_MAX {
-            return Answer::SessionsFull { limit: SESSIONS_MAX as u64 };
+            return Response::SessionsFull { limit: SESSIONS_MAX as u64 };
         }
         let (least, most) = TTL;
         let ttl = Duration::from_millis(ttl_ms).clamp(least, most);
@@ -75,7 +75,7 @@ impl Sessions {
         let until = now.after(ttl);
         let answers = BTreeMap::new();
         self.insert(id, Session { ttl_ms, until, acked: 0, answers, answer_bytes: 0 });
-        Answer::Opened { session: id }
+        Response::Opened { session: id }
     }
 
     pub(super) fn close(&mut self, id: u64) {
@@ -108,24 +108,24 @@ impl Sessions {
     }
 
     /// Returns the reply to a duplicate or invalid slot, or `None` if the command must be applied.
-    pub(super) fn known(&mut self, slot: &Slot, now: LogTime) -> Option<Answer> {
+    pub(super) fn known(&mut self, slot: &Slot, now: LogTime) -> Option<Response> {
         if !self.keep(slot.session, now) {
-            return Some(Answer::NoSession);
+            return Some(Response::NoSession);
         }
-        let session = self.open.get_mut(&slot.session).expect("kept just now");
+        let session = self.open.get_mut(&slot.session).expect("the session exists: checked above");
         session.acknowledge(slot.acked.min(slot.seq.saturating_sub(1)));
         if slot.seq <= session.acked {
-            return Some(Answer::Acknowledged);
+            return Some(Response::Acknowledged);
         }
         if let Some(answer) = session.answers.get(&slot.seq) {
-            return Some(answer.clone().unwrap_or(Answer::Forgotten));
+            return Some(answer.clone().unwrap_or(Response::Forgotten));
         }
         let last = session.acked.saturating_add(WINDOW);
-        (slot.seq > last).then_some(Answer::OutsideWindow { last })
+        (slot.seq > last).then_some(Response::OutsideWindow { last })
     }
 
     /// Stores a command's reply for retries.
-    pub(super) fn remember(&mut self, slot: &Slot, answer: &Answer) {
+    pub(super) fn remember(&mut self, slot: &Slot, answer: &Response) {
         if let Some(session) = self.open.get_mut(&slot.session) {
             session.remember(slot.seq, answer);
         }
@@ -145,7 +145,7 @@ impl Session {
         }
     }
 
-    fn remember(&mut self, seq: u64, answer: &Answer) {
+    fn remember(&mut self, seq: u64, answer: &Response) {
         self.answer_bytes += bytes_of(answer);
         self.answers.insert(seq, Some(answer.clone()));
         if self.answer_bytes <= ANSWER_BYTES_MAX {
@@ -162,20 +162,20 @@ impl Session {
     }
 }
 
-fn bytes_of(answer: &Answer) -> usize {
+fn bytes_of(answer: &Response) -> usize {
     match answer {
-        Answer::Done { reply } => reply.len(),
-        Answer::Halted { why, .. } | Answer::Poisoned { why, .. } | Answer::Undecodable { why } => {
-            why.len()
-        }
-        Answer::Noted
-        | Answer::Opened { .. }
-        | Answer::NoSession
-        | Answer::Forgotten
-        | Answer::Acknowledged
-        | Answer::OutsideWindow { .. }
-        | Answer::TooNew { .. }
-        | Answer::SessionsFull { .. } => 0,
+        Response::Done { reply } => reply.len(),
+        Response::Halted { why, .. }
+        | Response::Poisoned { why, .. }
+        | Response::Undecodable { why } => why.len(),
+        Response::Noted
+        | Response::Opened { .. }
+        | Response::NoSession
+        | Response::Forgotten
+        | Response::Acknowledged
+        | Response::OutsideWindow { .. }
+        | Response::TooNew { .. }
+        | Response::SessionsFull { .. } => 0,
     }
 }
 
@@ -190,7 +190,7 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
-    /// Creates the client state for the session that [`Answer::Opened`] returned.
+    /// Creates the client state for the session that [`Response::Opened`] returned.
     #[must_use]
     pub fn new(session: u64) -> Self {
         Self { session, next: 1, acked: 0, beyond: BTreeSet::new() }

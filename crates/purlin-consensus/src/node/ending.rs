@@ -25,10 +25,10 @@ use purlin_net::{
 use purlin_store::{SharedLog, shared::GroupId};
 use tokio::time::Instant;
 
-use super::{Inner, ManageError, Raft, group_id, orders::not_managed};
+use super::{Inner, ManageError, Raft, group_id, management::manage_error};
 use crate::{
     engine::{Engine, identity, wire},
-    group::Shell,
+    group::GroupState,
     hosted::Request,
 };
 
@@ -36,18 +36,18 @@ use crate::{
 pub const ENDED_MAX: usize = 10_000;
 
 /// Initial and maximum backoff between attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// The tombstone of an ended group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Epitaph {
+pub(super) struct Tombstone {
     /// When the group ended, on this node's wall clock.
     at: WallTime,
     /// The log numbers of its members.
     logs: Vec<u64>,
 }
 
-impl Epitaph {
+impl Tombstone {
     fn encode(&self) -> Bytes {
         let words = std::iter::once(self.at.as_millis()).chain(self.logs.iter().copied());
         words.flat_map(u64::to_le_bytes).collect()
@@ -61,17 +61,17 @@ impl Epitaph {
 }
 
 /// Loads the tombstones stored in `log`.
-pub(super) fn remembered(log: &SharedLog) -> BTreeMap<u64, Epitaph> {
+pub(super) fn load_tombstones(log: &SharedLog) -> BTreeMap<u64, Tombstone> {
     let of = |id: GroupId| {
         let kept = identity::ended(&log.group(id))?;
-        Some((id.0, Epitaph::decode(&kept)?))
+        Some((id.0, Tombstone::decode(&kept)?))
     };
     log.groups().into_iter().filter_map(of).collect()
 }
 
 /// Removes the oldest tombstone if there are more than `most`.
-fn forget_one(ended: &mut BTreeMap<u64, Epitaph>, most: usize) -> Option<u64> {
-    let first = ended.iter().min_by_key(|(_, epitaph)| epitaph.at).map(|(id, _)| *id);
+fn evict_oldest(ended: &mut BTreeMap<u64, Tombstone>, most: usize) -> Option<u64> {
+    let first = ended.iter().min_by_key(|(_, tombstone)| tombstone.at).map(|(id, _)| *id);
     let first = first.filter(|_| ended.len() > most)?;
     ended.remove(&first);
     Some(first)
@@ -80,47 +80,48 @@ fn forget_one(ended: &mut BTreeMap<u64, Epitaph>, most: usize) -> Option<u64> {
 /// Deletes `group` after its final entry is applied, and notifies the other nodes.
 pub(super) async fn end(of: Weak<Inner>, group: u64, engine: Engine) {
     let logs = engine.logs();
-    let mut pause = PAUSE.0;
+    let mut pause = BACKOFF.0;
     loop {
         // If the node is shutting down, its log still has the final entry for the next start.
         let Some(raft) = of.upgrade().map(Raft) else { return };
-        match raft.bury(group, logs.clone()).await {
+        match raft.delete_ended(group, logs.clone()).await {
             Ok(()) => {
                 // Notify all nodes, because non-members may have handles too.
                 for node in &raft.0.cluster.view().members {
                     if let Ok(peer) = raft.0.rpc.peer(node.name()) {
-                        raft.tell_end(group, &peer);
+                        raft.notify_ended(group, &peer);
                     }
                 }
                 return;
             }
-            Err(error) => tracing::warn!(group, %error, "the group has ended, and cannot go yet"),
+            Err(error) => tracing::warn!(group, %error, "could not delete an ended group yet"),
         }
         drop(raft);
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        pause = (pause * 2).min(BACKOFF.1);
     }
 }
 
 /// Handles a notification that `group` has ended. The body lists its members' log numbers.
-pub(super) fn hear(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, body: &[u8]) {
+pub(super) fn on_ended(raft: Raft, group: u64, mut request: RawRequest<'_, '_>, body: &[u8]) {
     let Some(responder) = request.responder.take() else { return };
     let logs: Vec<u64> = match postcard::from_bytes(body) {
         Ok(logs) => logs,
         Err(error) => return responder.reject(&Rejection::new(error.to_string())),
     };
-    let shell = raft.0.groups.read().get(&group).map(|running| Arc::clone(&running.shell));
-    let is_meant = |shell: Arc<Shell>| match shell.engine() {
+    let group_state =
+        raft.0.groups.read().get(&group).map(|running| Arc::clone(&running.group_state));
+    let is_affected = |group_state: Arc<GroupState>| match group_state.engine() {
         Some(engine) => engine.is_blank() || logs.contains(&engine.id()),
         // A client has no log to compare, so it trusts only the nodes that it contacts for the
         // group. Others may have the tombstone of an earlier group with the same name.
-        None => shell.asks(request.peer.name()),
+        None => group_state.is_contact(request.peer.name()),
     };
-    if shell.is_some_and(is_meant) {
+    if group_state.is_some_and(is_affected) {
         tokio::spawn(async move {
-            if let Err(error) = raft.bury(group, logs).await {
+            if let Err(error) = raft.delete_ended(group, logs).await {
                 // This node's next request to the group triggers another notification.
-                tracing::warn!(group, %error, "the group has ended, and cannot go yet");
+                tracing::warn!(group, %error, "could not delete an ended group yet");
             }
         });
     }
@@ -148,28 +149,28 @@ impl Raft {
     /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn end(&self, name: &str, within: Duration) -> Result<(), ManageError> {
         if self.0.config.lasting.iter().any(|lasting| lasting == name) {
-            let why = format!("group {name} cannot be ended: others stand on it");
+            let why = format!("group {name} cannot be ended: other services depend on it");
             return Err(ManageError::Refused(why));
         }
         let id = group_id(name);
         if self.has_ended(id) {
             return Ok(());
         }
-        let shell = self.shell(name)?;
+        let group_state = self.group_state(name)?;
         let deadline = Instant::now() + within;
         let last = Request::End.encode();
         let agreed = tokio::select! {
             biased;
-            () = shell.over() => Ok(()),
-            agreed = shell.submit(&last, deadline, true) => agreed.map(drop),
+            () = group_state.ended() => Ok(()),
+            agreed = group_state.submit(&last, deadline, true) => agreed.map(drop),
         };
-        agreed.map_err(|error| not_managed(name, error))?;
-        if shell.engine().is_some() {
+        agreed.map_err(|error| manage_error(name, error))?;
+        if group_state.engine().is_some() {
             // The end is committed even if the local cleanup misses the deadline.
-            tokio::time::timeout_at(deadline, shell.over()).await.ok();
+            tokio::time::timeout_at(deadline, group_state.ended()).await.ok();
         } else {
             self.0.groups.write().remove(&id);
-            shell.end();
+            group_state.end();
         }
         Ok(())
     }
@@ -180,43 +181,43 @@ impl Raft {
     }
 
     /// Notifies `peer` that `group` has ended, if this node has its tombstone.
-    pub(super) fn tell_end(&self, group: u64, peer: &Peer) {
-        let Some(epitaph) = self.0.ended.lock().get(&group).cloned() else { return };
+    pub(super) fn notify_ended(&self, group: u64, peer: &Peer) {
+        let Some(tombstone) = self.0.ended.lock().get(&group).cloned() else { return };
         let options = CallOptions::default();
         // If this is lost, the peer's next request triggers it again.
         drop(self.0.rpc.rpc().call_raw(peer, wire::ENDED.id(), options, |into| {
-            into.encode(&wire::Head { group });
-            into.encode(&epitaph.logs);
+            into.encode(&wire::Header { group });
+            into.encode(&tombstone.logs);
         }));
     }
 
     /// Deletes this node's data of an ended group, and stores a tombstone that lists `logs`.
-    async fn bury(&self, id: u64, logs: Vec<u64>) -> io::Result<()> {
-        let _alone = self.0.opening.lock().await;
+    async fn delete_ended(&self, id: u64, logs: Vec<u64>) -> io::Result<()> {
+        let _guard = self.0.opening.lock().await;
         let Some(running) = self.0.groups.read().get(&id).cloned() else { return Ok(()) };
         let Some(log) = self.0.log.lock().clone() else { return Ok(()) };
-        let Some(engine) = running.shell.engine() else {
+        let Some(engine) = running.group_state.engine() else {
             // This node is only a client and stores nothing.
             self.0.groups.write().remove(&id);
-            running.shell.end();
+            running.group_state.end();
             return Ok(());
         };
-        let epitaph = Epitaph { at: self.0.clock.wall(), logs };
+        let tombstone = Tombstone { at: self.0.clock.wall(), logs };
         // Write the tombstone first, so that the next start can finish an interrupted cleanup.
-        identity::mark_ended(&log.group(GroupId(id)), epitaph.encode()).await?;
+        identity::mark_ended(&log.group(GroupId(id)), tombstone.encode()).await?;
         let forgotten = {
             let mut ended = self.0.ended.lock();
-            ended.insert(id, epitaph);
-            forget_one(&mut ended, ENDED_MAX)
+            ended.insert(id, tombstone);
+            evict_oldest(&mut ended, ENDED_MAX)
         };
         if let Some(forgotten) = forgotten {
             // If the removal fails, the next start loads the tombstone again.
             log.remove(GroupId(forgotten), drop);
         }
         self.0.groups.write().remove(&id);
-        running.shell.end();
+        running.group_state.end();
         engine.stop().await;
-        tracing::info!(group = running.shell.name, "the group has ended");
+        tracing::info!(group = running.group_state.name, "the group has ended");
         self.clear(&log, id).await;
         Ok(())
     }
@@ -239,7 +240,7 @@ impl Raft {
             identity::drop_entries(&log.group(GroupId(id))).await
         };
         if let Err(error) = cleared.await {
-            tracing::warn!(group = id, %error, "what is left of an ended group goes at the next start");
+            tracing::warn!(group = id, %error, "cleanup of an ended group is left to the next start");
         }
     }
 }
@@ -249,15 +250,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_too_many_ended_groups_the_first_is_forgotten() {
-        let epitaph =
-            |ms, logs: &[u64]| Epitaph { at: WallTime::from_millis(ms), logs: logs.to_vec() };
-        let of_two = epitaph(7, &[1, u64::MAX]);
-        assert_eq!(Epitaph::decode(&of_two.encode()), Some(of_two.clone()));
-        assert_eq!(Epitaph::decode(&of_two.encode()[1..]), None);
-        let mut ended = BTreeMap::from([(1, of_two), (2, epitaph(5, &[])), (3, epitaph(6, &[]))]);
-        assert_eq!(forget_one(&mut ended, 3), None);
-        assert_eq!(forget_one(&mut ended, 2), Some(2));
+    fn the_oldest_tombstone_is_evicted_first() {
+        let tombstone =
+            |ms, logs: &[u64]| Tombstone { at: WallTime::from_millis(ms), logs: logs.to_vec() };
+        let of_two = tombstone(7, &[1, u64::MAX]);
+        assert_eq!(Tombstone::decode(&of_two.encode()), Some(of_two.clone()));
+        assert_eq!(Tombstone::decode(&of_two.encode()[1..]), None);
+        let mut ended =
+            BTreeMap::from([(1, of_two), (2, tombstone(5, &[])), (3, tombstone(6, &[]))]);
+        assert_eq!(evict_oldest(&mut ended, 3), None);
+        assert_eq!(evict_oldest(&mut ended, 2), Some(2));
         assert_eq!(ended.keys().collect::<Vec<_>>(), [&1, &3]);
     }
 }

@@ -14,8 +14,8 @@ use super::{GROUP_NAME_BYTES_MAX, Timing};
 pub enum StartError {
     /// The timeouts are inconsistent.
     #[error(
-        "heartbeat {:?}, election_min {:?}, election_max {:?}: a heartbeat must be above zero, \
-         election_min at least two of them, and election_max above election_min",
+        "heartbeat {:?}, election_min {:?}, election_max {:?}: heartbeat must be above zero, \
+         election_min at least twice heartbeat, and election_max above election_min",
         .0.heartbeat, .0.election_min, .0.election_max
     )]
     Timing(Timing),
@@ -93,7 +93,7 @@ pub enum ManageError {
         leader: Option<NodeName>,
     },
     /// The leader cannot reach a majority. Nothing was done.
-    #[error("the leader of group {0} hears no majority of its members")]
+    #[error("the leader of group {0} has no majority: too few voters are reachable")]
     NoQuorum(String),
     /// The request was refused for the given reason. Nothing was done.
     #[error("{0}")]
@@ -103,10 +103,10 @@ pub enum ManageError {
     Stopped(String),
     /// The request was in progress at the deadline or a leader change. It may be partly or fully
     /// done.
-    #[error("group {0} has not answered in time; it may be done")]
+    #[error("group {0} did not reply in time; the request may have been done")]
     Unknown(String),
     /// This node has left the group but could not delete the group's data from its disk. Retry.
-    #[error("group {group} is left, and its log is still here: {why}")]
+    #[error("left group {group} but could not delete its log: {why}")]
     Kept {
         /// The name of the group.
         group: String,

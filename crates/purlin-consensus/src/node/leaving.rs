@@ -7,18 +7,20 @@ use purlin_store::shared::GroupId;
 
 use super::{
     ManageError, Raft, group_id,
-    orders::{Managed, Order},
+    management::{ManageReply, ManageRequest},
 };
 use crate::engine::Engine;
 
 /// Removes `name` from the members, if this node is the leader.
-pub(super) async fn let_go(engine: &Engine, name: &NodeName) -> Managed {
-    let standing = engine.standing();
-    let (mut voters, mut learners) = (standing.voters, standing.learners);
+pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageReply {
+    let status = engine.status();
+    let (mut voters, mut learners) = (status.voters, status.learners);
     voters.remove(name);
     learners.remove(name);
     if voters.is_empty() {
-        return Managed::Refused(format!("only {name} votes in this group: end it instead"));
+        return ManageReply::Refused(format!(
+            "{name} is the only voter of this group: end it instead"
+        ));
     }
     engine.change(&voters, &learners).await.into()
 }
@@ -37,26 +39,26 @@ impl Raft {
     /// # Cancel safety
     /// If the future is dropped, the change may be partly done. Call again.
     pub async fn leave(&self, name: &str, within: Duration) -> Result<(), ManageError> {
-        let (shell, id) = (self.shell(name)?, group_id(name));
+        let (group_state, id) = (self.group_state(name)?, group_id(name));
         let stopped = || ManageError::Stopped(name.to_owned());
         let log = self.0.log.lock().clone().ok_or_else(stopped)?;
-        if shell.engine().is_none() && !log.groups().contains(&GroupId(id)) {
+        if group_state.engine().is_none() && !log.groups().contains(&GroupId(id)) {
             return Err(ManageError::NoGroup(name.to_owned()));
         }
-        self.manage(name, Order::Leave { name: self.0.me.clone() }, within).await?;
-        let _alone = self.0.opening.lock().await;
+        self.manage(name, ManageRequest::Leave { name: self.0.me.clone() }, within).await?;
+        let _guard = self.0.opening.lock().await;
         let mut running = self.0.groups.read().get(&id).cloned().ok_or_else(stopped)?;
-        let engine = running.shell.leave();
+        let engine = running.group_state.leave();
         running.founders = None;
         // Stop the background tasks, which would reopen the group.
-        running.attendants = None;
+        running.tasks = None;
         self.0.groups.write().insert(id, running);
         if let Some(engine) = engine {
             engine.stop().await;
         }
-        let dropped = match shell.voters.contains(&self.0.me) {
+        let dropped = match group_state.voters.contains(&self.0.me) {
             // Mark the log as discarded, so that this founder never helps to recreate the group.
-            true => self.throw_log_away(&log, id).await,
+            true => self.discard_log(&log, id).await,
             false => self.drop_log(&log, id).await,
         };
         dropped

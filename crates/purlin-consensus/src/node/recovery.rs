@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::{
     GroupError, ManageError, Raft,
-    orders::{Managed, managed_as},
-    revival::Before,
+    management::{ManageReply, into_result},
+    reopen::ReopenMode,
 };
 use crate::engine::{Engine, Identity, Role};
 
 /// Timeout for checking whether the group still has a quorum, and for querying members' logs.
-const ASK_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for this node to become the leader of the recovered group.
-const LEAD_WITHIN: Duration = Duration::from_secs(30);
+const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a planned or completed recovery keeps and discards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,20 +54,19 @@ impl Recovery {
         if self.is_given_up {
             return vec![
                 format!("group {group} was recovered elsewhere, without the log of {node}"),
-                format!("that log goes up to {last}, and all of it is thrown away"),
-                format!("{node} is no member then, until it is made one"),
+                format!("that log ends at {last} and is discarded entirely"),
+                format!("{node} is then not a member until it is added again"),
             ];
         }
         let committed = self.committed.unwrap_or(0);
         let names = |names: Vec<&NodeName>| {
             names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
         };
-        let mut findings =
-            vec![format!("{node} is the only member then; its log goes up to {last}")];
+        let mut findings = vec![format!("{node} becomes the only member; its log ends at {last}")];
         if self.last.is_some_and(|last| last > committed) {
             findings.push(format!(
-                "entries {} to {} were never known to be committed: they are done now, also where clients \
-                 were told that nobody knows",
+                "entries {} to {} were never known to be committed: they are applied now, \
+                 including commands whose outcome was reported as unknown",
                 committed + 1,
                 self.last.unwrap_or(0)
             ));
@@ -81,18 +80,19 @@ impl Recovery {
         }
         if !self.silent.is_empty() {
             findings.push(format!(
-                "whatever else was answered after entry {committed} may be lost: only {} could tell",
+                "other commands acknowledged after entry {committed} may be lost: only {} may \
+                 have them",
                 names(self.silent.iter().collect())
             ));
             findings.push(
-                "who does not answer must never come back cut off from this node: a majority of them would \
-                 go on by itself"
+                "never restart the unreachable voters partitioned from this node: a majority of \
+                 them would run a second copy of the group"
                     .to_owned(),
             );
         }
         if !self.answering.is_empty() {
             findings.push(format!(
-                "{} must be made members again after it",
+                "{} must be added as members again afterwards",
                 names(self.answering.keys().collect())
             ));
         }
@@ -100,27 +100,30 @@ impl Recovery {
     }
 }
 
-/// Returns the reason, if any, to refuse a recovery from the log `mine`. `said` holds all nodes'
-/// replies, `voters` is the number of voters, and `votes` tests whether a log is a voter.
-fn objection(
+/// Returns the reason, if any, to refuse a recovery from the log `local`. `reported` holds all
+/// nodes' replies, `voters` is the number of voters, and `votes` tests whether a log is a voter.
+fn refusal_reason(
     group: &str,
-    mine: &Identity,
-    said: &BTreeMap<NodeName, Option<Identity>>,
+    local: &Identity,
+    reported: &BTreeMap<NodeName, Option<Identity>>,
     voters: usize,
     votes: impl Fn(u64) -> bool,
 ) -> Option<String> {
     // Ignore logs of an earlier epoch. An interrupted recovery on this node has excluded them.
-    let counts = |said: &Identity| said.epoch.recoveries >= mine.epoch.recoveries;
-    let said = said.iter().filter_map(|(name, said)| Some((name, said.filter(counts)?)));
-    let said: BTreeMap<&NodeName, Identity> = said.collect();
-    if let Some((other, _)) = said.iter().find(|(_, said)| said.last > mine.last) {
+    let counts = |reported: &Identity| reported.epoch.recoveries >= local.epoch.recoveries;
+    let reported =
+        reported.iter().filter_map(|(name, reported)| Some((name, reported.filter(counts)?)));
+    let reported: BTreeMap<&NodeName, Identity> = reported.collect();
+    if let Some((other, _)) = reported.iter().find(|(_, reported)| reported.last > local.last) {
         return Some(format!("{other} has more of the log of group {group}: recover it there"));
     }
-    let there: BTreeSet<u64> = said.values().map(|said| said.id).chain([mine.id]).collect();
-    let there = there.into_iter().filter(|log| votes(*log)).count();
-    (there * 2 > voters).then(|| {
+    let reachable: BTreeSet<u64> =
+        reported.values().map(|reported| reported.id).chain([local.id]).collect();
+    let reachable = reachable.into_iter().filter(|log| votes(*log)).count();
+    (reachable * 2 > voters).then(|| {
         format!(
-            "{there} of {voters} voters of group {group} are there with their logs: they elect a leader"
+            "{reachable} of {voters} voters of group {group} are reachable with their logs and \
+             can elect a leader"
         )
     })
 }
@@ -145,47 +148,47 @@ impl Raft {
     /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
         let engine = self.engine(name)?;
-        if engine.is_given_up() {
-            return self.throw_away(name, &engine, yes_lose).await;
+        if engine.is_excluded() {
+            return self.discard_excluded_log(name, &engine, yes_lose).await;
         }
         let refused = |why: String| Err(ManageError::Refused(why));
-        let shell = self.shell(name)?;
-        if shell.answers(Instant::now() + ASK_WITHIN).await {
+        let group_state = self.group_state(name)?;
+        if group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await {
             return refused(format!("group {name} has a leader and a majority: nothing is lost"));
         }
-        let mut recovery = self.survey(name, &engine).await?;
+        let mut recovery = self.plan_recovery(name, &engine).await?;
         if !yes_lose {
             return Ok(recovery);
         }
         let mark = self.0.rng.lock().next_u64();
         if let Err(error) = engine.recover(mark).await {
-            managed_as(name, Managed::from(error))?;
+            into_result(name, ManageReply::from(error))?;
         }
         let leads = async {
-            while engine.standing().role != Role::Leader {
+            while engine.status().role != Role::Leader {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        if tokio::time::timeout(LEAD_WITHIN, leads).await.is_err() {
+        if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {
             return Err(ManageError::Unknown(name.to_owned()));
         }
-        tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered by hand");
+        tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
         recovery.is_done = true;
         Ok(recovery)
     }
 
-    async fn survey(&self, name: &str, engine: &Engine) -> Result<Recovery, ManageError> {
-        let configured = &self.shell(name)?.voters;
-        let mut voters = engine.standing().voters;
-        let said = self.ask_all(engine, &(&voters | configured), ASK_WITHIN).await;
+    async fn plan_recovery(&self, name: &str, engine: &Engine) -> Result<Recovery, ManageError> {
+        let configured = &self.group_state(name)?.voters;
+        let mut voters = engine.status().voters;
+        let reported = self.identify_all(engine, &(&voters | configured), PROBE_TIMEOUT).await;
         // A reply may have revealed that an earlier recovery excluded this log.
-        let standing = engine.standing();
-        if standing.role == Role::Stopped {
+        let status = engine.status();
+        if status.role == Role::Stopped {
             return Err(ManageError::Stopped(name.to_owned()));
         }
-        let mine = engine.identity(engine.id());
+        let local = engine.identity(engine.id());
         let votes = |log| engine.votes(log);
-        if let Some(why) = objection(name, &mine, &said, voters.len(), votes) {
+        if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes) {
             return Err(ManageError::Refused(why));
         }
         if voters.is_empty() {
@@ -195,8 +198,10 @@ impl Raft {
         voters.remove(&self.0.me);
         let (mut silent, mut answering) = (BTreeSet::new(), BTreeMap::new());
         for voter in voters {
-            match said.get(&voter).copied().flatten() {
-                Some(said) => drop(answering.insert(voter, said.last.map(|(_, index)| index))),
+            match reported.get(&voter).copied().flatten() {
+                Some(reported) => {
+                    answering.insert(voter, reported.last.map(|(_, index)| index));
+                }
                 None => drop(silent.insert(voter)),
             }
         }
@@ -204,25 +209,25 @@ impl Raft {
             group: name.to_owned(),
             node: self.0.me.clone(),
             is_given_up: false,
-            last: standing.last,
-            committed: standing.committed,
-            confirmed: standing.witnessed.values().copied().max().unwrap_or(0),
+            last: status.last,
+            committed: status.committed,
+            confirmed: status.witnessed.values().copied().max().unwrap_or(0),
             silent,
             answering,
             is_done: false,
         })
     }
 
-    async fn throw_away(
+    async fn discard_excluded_log(
         &self,
         name: &str,
         engine: &Engine,
         yes_lose: bool,
     ) -> Result<Recovery, ManageError> {
-        let standing = engine.standing();
+        let status = engine.status();
         if yes_lose {
-            let thrown = self.reopen(engine.group(), Before::ThrownAway).await;
-            thrown.map_err(|error| match error {
+            let discarded = self.reopen(engine.group(), ReopenMode::Discard).await;
+            discarded.map_err(|error| match error {
                 GroupError::Stopped => ManageError::Stopped(name.to_owned()),
                 error => ManageError::Refused(error.to_string()),
             })?;
@@ -231,8 +236,8 @@ impl Raft {
             group: name.to_owned(),
             node: self.0.me.clone(),
             is_given_up: true,
-            last: standing.last,
-            committed: standing.committed,
+            last: status.last,
+            committed: status.committed,
             confirmed: 0,
             silent: BTreeSet::new(),
             answering: BTreeMap::new(),
@@ -252,25 +257,25 @@ mod tests {
         log
     }
 
-    /// Returns the objection to recovering from `mine` when logs 1 to 3 are the voters.
-    fn against(mine: Identity, others: &[Identity]) -> Option<String> {
+    /// Returns the objection to recovering from `local` when logs 1 to 3 are the voters.
+    fn refusal_for(local: Identity, others: &[Identity]) -> Option<String> {
         let name = |log: &Identity| NodeName::parse(&format!("n{}", log.id)).unwrap();
-        let said = others.iter().map(|log| (name(log), Some(*log))).collect();
-        objection("main", &mine, &said, 3, |log| log <= 3)
+        let reported = others.iter().map(|log| (name(log), Some(*log))).collect();
+        refusal_reason("main", &local, &reported, 3, |log| log <= 3)
     }
 
     #[test]
-    fn who_has_less_of_the_log_or_a_majority_beside_it_recovers_nothing() {
-        assert_eq!(against(log(1, 0, Some(5)), &[]), None);
-        let more = against(log(1, 0, Some(5)), &[log(4, 0, Some(6))]);
+    fn a_recovery_is_refused_while_a_longer_log_or_a_majority_is_reachable() {
+        assert_eq!(refusal_for(log(1, 0, Some(5)), &[]), None);
+        let more = refusal_for(log(1, 0, Some(5)), &[log(4, 0, Some(6))]);
         assert!(more.is_some_and(|why| why.starts_with("n4 has more")));
-        let elect = against(log(1, 0, Some(5)), &[log(2, 0, Some(5))]);
+        let elect = refusal_for(log(1, 0, Some(5)), &[log(2, 0, Some(5))]);
         assert!(elect.is_some_and(|why| why.starts_with("2 of 3 voters")));
     }
 
     #[test]
-    fn a_recovery_that_was_cut_short_is_begun_again_although_all_are_there() {
+    fn an_interrupted_recovery_can_be_repeated() {
         let given_up = [log(2, 0, Some(6)), log(3, 0, Some(5))];
-        assert_eq!(against(log(1, 1, Some(5)), &given_up), None);
+        assert_eq!(refusal_for(log(1, 1, Some(5)), &given_up), None);
     }
 }

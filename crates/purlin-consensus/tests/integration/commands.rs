@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
     // Three voters and one client.
-    let world = World::of(4, 3).await;
+    let world = TestCluster::of(4, 3).await;
     let mut sum = 0;
     for by in 1..=20 {
         let n = usize::try_from(by).unwrap() % 4;
@@ -21,14 +21,14 @@ async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
     ));
     // The leader holds a lease and knows its members, and the followers redirect readers. Under
     // load the leader may change, so each check finds the leader anew.
-    until("one of them reads under its lease and sends the others there", || {
+    until("only the leader serves lease reads", || {
         let reads: Vec<_> = world.groups[..3].iter().map(|it| it.leased(sum_of)).collect();
         let leased = reads.iter().filter(|read| matches!(read, Ok(seen) if **seen == sum)).count();
         let sent = |read: &&Result<_, ReadError>| matches!(read, Err(ReadError::NotLeader { .. }));
         leased == 1 && reads.iter().filter(sent).count() == 2
     })
     .await;
-    until("its leader knows its members", || {
+    until("the leader lists its members", || {
         let leaders = (0..3).map(|n| world.status(n)).filter(|it| it.role == Role::Leader);
         leaders.into_iter().any(|it| it.voters == world.voters && it.followers.len() == 2)
     })
@@ -40,8 +40,8 @@ async fn a_command_from_any_node_is_seen_by_every_later_read_on_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_answered_survives_the_death_of_its_leader_and_of_all_of_them() {
-    let mut world = World::of(3, 3).await;
+async fn acknowledged_commands_survive_killing_any_or_all_members() {
+    let mut world = TestCluster::of(3, 3).await;
     let mut sum = 0;
     for by in 1..=50 {
         sum = world.add(0, by).await;
@@ -64,7 +64,7 @@ async fn what_was_answered_survives_the_death_of_its_leader_and_of_all_of_them()
         world.nodes.push(Node::start(&format!("n{}", n + 1), 2, &seeds, dir).await);
     }
     for node in &world.nodes {
-        world.groups.push(node.till(&world.voters).await);
+        world.groups.push(node.adder(&world.voters).await);
     }
     for n in 0..3 {
         assert_eq!(world.sum(n).await, sum + 1, "on n{}", n + 1);
@@ -73,14 +73,14 @@ async fn what_was_answered_survives_the_death_of_its_leader_and_of_all_of_them()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_a_majority_refuses_shows_it_and_the_others_go_on() {
-    let world = World::of(3, 3).await;
+async fn only_the_majority_side_accepts_commands() {
+    let world = TestCluster::of(3, 3).await;
     let leader = world.leader().await;
     let sum = world.add(leader, 5).await;
     let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
-    let cut: Vec<&Node> = others.iter().map(|n| &world.nodes[*n]).collect();
-    world.nodes[leader].cut_from(&cut);
-    until("it shows that it hears nobody", || {
+    let isolated: Vec<&Node> = others.iter().map(|n| &world.nodes[*n]).collect();
+    world.nodes[leader].partition_from(&isolated);
+    until("the leader reports quorum loss", || {
         world.status(leader).role != Role::Leader && world.groups[leader].leased(sum_of).is_err()
     })
     .await;
@@ -101,8 +101,8 @@ async fn a_leader_without_a_majority_refuses_shows_it_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_is_applied_once_however_often_leaders_change_under_it() {
-    let world = World::of(3, 3).await;
+async fn a_command_is_applied_once_across_leader_changes() {
+    let world = TestCluster::of(3, 3).await;
     let adds = 300;
     let clients: Vec<_> = (0..4_u64)
         .map(|client| {
@@ -132,7 +132,7 @@ async fn a_command_is_applied_once_however_often_leaders_change_under_it() {
         client.await.unwrap();
     }
     let mut seen = world.groups[0]
-        .linearizable(PATIENCE, |till| till.seen.clone())
+        .linearizable(PATIENCE, |adder| adder.seen.clone())
         .await
         .unwrap()
         .into_inner();
@@ -141,8 +141,8 @@ async fn a_command_is_applied_once_however_often_leaders_change_under_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_that_yield_are_done_from_any_node_beside_others() {
-    let world = World::of(3, 2).await;
+async fn low_priority_commands_succeed_from_any_node() {
+    let world = TestCluster::of(3, 2).await;
     let add = Add { to: "sum".into(), by: 1 };
     for n in 0..3 {
         let (low, _) =
@@ -153,8 +153,8 @@ async fn commands_that_yield_are_done_from_any_node_beside_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_that_yields_waits_for_none_that_was_given_up_elsewhere() {
-    let world = World::of(2, 2).await;
+async fn abandoned_low_priority_commands_do_not_delay_later_ones() {
+    let world = TestCluster::of(2, 2).await;
     let leader = world.leader().await;
     let (here, elsewhere) = (&world.groups[leader], &world.groups[1 - leader]);
     // Keep the leader constantly busy.
@@ -166,49 +166,57 @@ async fn a_command_that_yields_waits_for_none_that_was_given_up_elsewhere() {
         })
     });
     let writers: Vec<_> = writers.collect();
-    until("it is there", || *here.stale(|till| till.sums.contains_key("slow")).unwrap()).await;
+    until("the item exists", || *here.stale(|adder| adder.sums.contains_key("slow")).unwrap())
+        .await;
     let add = Add { to: "sum".into(), by: 1 };
-    let impatient = (0..100).map(|_| elsewhere.command_low(&add, Duration::from_millis(300)));
+    let impatient = (0..400).map(|_| elsewhere.command_low(&add, Duration::from_millis(300)));
     let given_up = join_all(impatient).await.iter().filter(|done| done.is_err()).count();
-    assert!(given_up > 50, "only {given_up}");
-    elsewhere.command_low(&add, Duration::from_secs(3)).await.unwrap();
+    assert!(given_up > 200, "only {given_up}");
+    // At 100 ms each, abandoned commands that stayed queued would take over 20 s.
+    elsewhere.command_low(&add, Duration::from_secs(18)).await.unwrap();
     writers.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 /// A leader whose machine hangs still sends heartbeats and takes entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_that_accepts_but_does_not_apply_fails_its_health_and_steps_aside() {
-    let world = World::of(3, 3).await;
+async fn a_leader_with_a_hung_machine_transfers_leadership() {
+    let world = TestCluster::of(3, 3).await;
     let sum = world.add(0, 1).await;
     let leader = world.leader().await;
     let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
     assert_eq!(world.sum(leader).await, sum);
-    HANGS.store(*world.groups[leader].stale(|till| till.instance).unwrap(), Ordering::SeqCst);
+    HANGS.store(*world.groups[leader].stale(|adder| adder.instance).unwrap(), Ordering::SeqCst);
     assert_eq!(world.add(others[0], 1).await, sum + 1);
-    until("another leads", || others.iter().any(|n| world.status(*n).role == Role::Leader)).await;
+    until("another member is the leader", || {
+        others.iter().any(|n| world.status(*n).role == Role::Leader)
+    })
+    .await;
     assert_eq!(world.add(others[1], 1).await, sum + 2);
     // A read of the hung machine does not block a thread, and times out.
     let hangs = world.groups[leader].clone();
     let within = Duration::from_millis(20);
     let read = tokio::spawn(async move { hangs.bounded(PATIENCE, within, sum_of).await });
-    let read = tokio::time::timeout(PATIENCE, read).await.expect("it gives up").unwrap();
+    let read = tokio::time::timeout(PATIENCE, read).await.expect("the read times out").unwrap();
     assert!(matches!(read, Err(ReadError::Behind { .. })), "{read:?}");
-    let ailments = || world.nodes[leader].raft.ailments();
-    until("it says so", || ailments().iter().any(|why| why.contains("is behind here"))).await;
-    assert_eq!(world.nodes[others[0]].raft.ailments(), Vec::<String>::new());
+    let health_problems = || world.nodes[leader].raft.health_problems();
+    until("the status reports the problem", || {
+        health_problems().iter().any(|why| why.contains("is behind on this node"))
+    })
+    .await;
+    assert_eq!(world.nodes[others[0]].raft.health_problems(), Vec::<String>::new());
     // Once unblocked, the member catches up and is healthy again.
     HANGS.store(0, Ordering::SeqCst);
-    until("it is well again", || ailments().is_empty()).await;
+    until("the member is healthy again", || health_problems().is_empty()).await;
     assert_eq!(world.sum(leader).await, sum + 2);
 }
 
 /// If a follower were ahead, a client that reads it and then the leader would go back in time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_member_is_ahead_of_its_leader() {
-    let world = World::of(3, 3).await;
+    let world = TestCluster::of(3, 3).await;
     world.add(0, 1).await;
     let leader = world.leader().await;
-    LAGS.store(*world.groups[leader].stale(|till| till.instance).unwrap(), Ordering::SeqCst);
+    LAGS.store(*world.groups[leader].stale(|adder| adder.instance).unwrap(), Ordering::SeqCst);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let writers: Vec<_> = (0..8)
         .map(|n| {
@@ -234,8 +242,8 @@ async fn no_member_is_ahead_of_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_poison_command_stops_no_node_and_can_be_skipped_as_its_error_says() {
-    let world = World::of(3, 3).await;
+async fn a_group_can_be_resumed_after_a_command_panics() {
+    let world = TestCluster::of(3, 3).await;
     let sum = world.add(0, 1).await;
     let poison = Add { to: "poison".into(), by: 1 };
     let refused = world.groups[0].command(&poison, PATIENCE).await.unwrap_err();
@@ -255,14 +263,14 @@ async fn one_poison_command_stops_no_node_and_can_be_skipped_as_its_error_says()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_hands_on_to_the_zone_that_comes_first() {
+async fn leadership_moves_to_the_most_preferred_zone() {
     let leader_zones = vec!["elsewhere".to_owned(), "n3".to_owned(), "n2".to_owned()];
     let config = |dir| RaftConfig {
-        timing: patient(),
+        timing: relaxed_timing(),
         leader_zones: leader_zones.clone(),
         ..RaftConfig::new(dir)
     };
-    let world = World::with(3, 3, config).await;
+    let world = TestCluster::with(3, 3, config).await;
     let raft = &world.nodes[0].raft;
     let first = &world.nodes[0].name;
     until_done("n1 leads", || raft.transfer("main", first, PATIENCE)).await;
@@ -275,7 +283,7 @@ async fn a_node_that_has_stopped_leaves_nothing_in_memory() {
     let disk = FaultyDisk::new(1).mount();
     let held = Arc::downgrade(&disk);
     let node = Node::on(disk, "n1", 1, &[], RaftConfig::new("/raft".into())).await;
-    let group = node.till(&names(["n1"])).await;
+    let group = node.adder(&names(["n1"])).await;
     let add = Add { to: "a".into(), by: 1 };
     group.command(&add, PATIENCE).await.unwrap();
     drop(group);
@@ -284,14 +292,15 @@ async fn a_node_that_has_stopped_leaves_nothing_in_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_nobody_waits_for_keeps_no_stopped_group_in_memory() {
-    let mut world = World::of(2, 2).await;
+async fn an_abandoned_read_keeps_no_stopped_group_in_memory() {
+    let mut world = TestCluster::of(2, 2).await;
     world.add(0, 1).await;
     let leader = world.leader().await;
     let name = world.nodes[leader].name.clone();
-    let machine = world.groups[leader].stale(|till| Arc::downgrade(&till.alive)).unwrap();
+    let machine = world.groups[leader].stale(|adder| Arc::downgrade(&adder.alive)).unwrap();
     // Drop the read while it waits for the other member's confirmation.
-    assert!(world.groups[leader].linearizable(PATIENCE, sum_of).now_or_never().is_none());
+    let read = || world.groups[leader].linearizable(PATIENCE, sum_of).now_or_never();
+    until("a read has to wait", || read().is_none()).await;
     world.kill(&name).await;
     until("the machine is dropped", || machine.strong_count() == 0).await;
 }

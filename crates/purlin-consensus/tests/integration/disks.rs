@@ -3,8 +3,8 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_catches_up() {
-    let mut world = World::of(3, 3).await;
+async fn a_new_member_catches_up_after_the_leader_took_a_snapshot() {
+    let mut world = TestCluster::of(3, 3).await;
     let leader = world.leader().await;
     let gone = (leader + 1) % 3;
     let (gone_name, _, dir) = world.nodes.remove(gone).kill().await;
@@ -27,26 +27,26 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
     voters.remove(&gone_name);
     voters.insert(four.clone());
     // The node must open the group before it can be added.
-    let joins = world.nodes[2].raft.join::<Till>("main", &voters).await.unwrap();
+    let joins = world.nodes[2].raft.join::<Adder>("main", &voters).await.unwrap();
     // Retry, because under load the leader may be briefly missing or may change.
-    let asked = &world.nodes[leader].raft;
+    let raft = &world.nodes[leader].raft;
     let none = BTreeSet::new();
     let changed = async {
-        while asked.set_members("main", &voters, &none, Duration::from_secs(10)).await.is_err() {
+        while raft.set_members("main", &voters, &none, Duration::from_secs(10)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(PATIENCE, changed).await.expect("the members are changed");
     assert_eq!(joins.linearizable(PATIENCE, sum_of).await.unwrap().into_inner(), sum);
-    until("all know the members", || world.status(leader).voters == voters).await;
+    until("the status lists the new voters", || world.status(leader).voters == voters).await;
     // Leadership can be transferred to the new member.
     let moved = async {
         while joins.status().unwrap().role != Role::Leader {
-            drop(asked.transfer("main", &four, Duration::from_secs(2)).await);
+            drop(raft.transfer("main", &four, Duration::from_secs(2)).await);
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, moved).await.expect("the new one leads");
+    tokio::time::timeout(PATIENCE, moved).await.expect("the new member is the leader");
     assert_eq!(world.add(0, 1).await, sum + 1);
     drop(dir);
 }
@@ -54,44 +54,44 @@ async fn a_member_that_was_away_for_long_gets_a_snapshot_and_one_that_is_new_cat
 /// Only the leader and one follower have an acknowledged write. The leader is killed and that
 /// follower loses its disk. It must not form a majority with the previously partitioned member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_lost_its_disk_elects_nobody_until_it_has_the_log_again() {
-    let mut world = World::of(3, 3).await;
+async fn a_voter_that_lost_its_disk_does_not_vote_until_it_has_the_log_again() {
+    let mut world = TestCluster::of(3, 3).await;
     world.add(0, 1).await;
     let leader = world.leader().await;
-    let (loses, cut) = ((leader + 1) % 3, (leader + 2) % 3);
-    world.nodes[cut].cut_from(&[&world.nodes[leader], &world.nodes[loses]]);
+    let (loses, isolated) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.nodes[isolated].partition_from(&[&world.nodes[leader], &world.nodes[loses]]);
     // The leader may have changed, but the partitioned member cannot lead and misses this write.
     let sum = world.add(loses, 10).await;
     let names: Vec<NodeName> = world.nodes.iter().map(|node| node.name.clone()).collect();
-    let cut = names[cut].clone();
-    for name in names.iter().filter(|name| **name != cut) {
+    let isolated = names[isolated].clone();
+    for name in names.iter().filter(|name| **name != isolated) {
         world.kill(name).await;
     }
     world.nodes[0].transport.faults().clear();
     let (leader, loses) = (&names[leader], &names[loses]);
     std::fs::remove_dir_all(world.dir.path().join(loses.as_str())).unwrap();
-    world.start_again(loses).await;
+    world.restart(loses).await;
     let add = Add { to: "sum".into(), by: 100 };
     for group in &world.groups {
         let refused = group.command(&add, Duration::from_secs(2)).await.unwrap_err();
         assert_eq!(refused.outcome(), Outcome::NotDone, "{refused}");
     }
     // Once the member with the log returns, the group resumes and readmits the wiped member.
-    world.start_again(leader).await;
+    world.restart(leader).await;
     assert_eq!(world.sum(0).await, sum);
-    until("it votes again", || votes(&world.status(1))).await;
+    until("the member is a voter again", || votes(&world.status(1))).await;
     world.kill(leader).await;
     assert_eq!(world.add(0, 100).await, sum + 100);
     assert_eq!(world.sum(1).await, sum + 100);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_is_full_refuses_and_goes_on_when_there_is_room() {
+async fn a_leader_refuses_commands_only_while_its_disk_is_full() {
     let disk = FaultyDisk::new(1);
     let mut config = RaftConfig::new("/raft".into());
     config.log.segment_bytes = 64 << 10;
     let node = Node::on(disk.mount(), "n1", 1, &[], config).await;
-    let own = node.raft.group::<Till>("own", &names(["n1"])).await.unwrap();
+    let own = node.raft.group::<Adder>("own", &names(["n1"])).await.unwrap();
     let add = Add { to: "sum".into(), by: 1 };
     own.command(&add, PATIENCE).await.unwrap();
     let mut done = 1;
@@ -117,34 +117,34 @@ async fn a_leader_whose_disk_is_full_refuses_and_goes_on_when_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_is_full_hands_on_to_one_that_has_room() {
-    let (world, disks) = World::on_bad_disks().await;
+async fn a_leader_with_a_full_disk_transfers_to_a_voter_with_free_space() {
+    let (world, disks) = TestCluster::with_faulty_disks().await;
     let full = world.leader().await;
     disks[full].limit(disks[full].bytes());
     let mut sum = 0;
-    let handed_on = async {
+    let transferred = async {
         while world.groups[full].leader().is_none_or(|leader| leader == world.nodes[full].name) {
             sum += 1;
             assert_eq!(world.add(full, 1).await, sum, "no command fails");
         }
     };
-    tokio::time::timeout(PATIENCE, handed_on).await.expect("another leads");
+    tokio::time::timeout(PATIENCE, transferred).await.expect("another member is the leader");
     assert_eq!(world.add((full + 1) % 3, 1).await, sum + 1);
 }
 
 /// A disk restored from a copy has the same log number but lacks acknowledged entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
-    let mut world = World::of(3, 3).await;
+async fn a_voter_with_a_stale_copy_of_its_disk_rejoins_as_a_new_member() {
+    let mut world = TestCluster::of(3, 3).await;
     world.add(0, 1).await;
     let name = world.nodes[(world.leader().await + 1) % 3].name.clone();
     let (dir, copy) = (world.dir.path().join(name.as_str()), world.dir.path().join("copy"));
     world.kill(&name).await;
     copy_dir(&dir, &copy);
-    world.start_again(&name).await;
+    world.restart(&name).await;
     let add = Add { to: "sum".into(), by: 10 };
     let done = world.groups[2].command(&add, PATIENCE).await.unwrap();
-    until("the others know how far it has come", || {
+    until("the other members have its watermark", || {
         (0..2).all(|n| world.status(n).witnessed[&name] >= done.index)
     })
     .await;
@@ -152,8 +152,8 @@ async fn a_voter_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
     world.kill(&name).await;
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&copy, &dir).unwrap();
-    world.start_again(&name).await;
-    until("it votes again, with another log", || {
+    world.restart(&name).await;
+    until("the member votes with a new log number", || {
         let status = world.status(2);
         status.log != log && votes(&status)
     })
@@ -166,8 +166,8 @@ async fn a_voter_with_an_old_copy_of_its_disk_comes_back_as_a_new_member() {
 
 /// The copied disk has another member's log number, so this node would vote and campaign as it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_started_with_the_disk_of_another_comes_back_as_a_new_member() {
-    let mut world = World::of(3, 3).await;
+async fn a_voter_with_another_members_disk_rejoins_as_a_new_member() {
+    let mut world = TestCluster::of(3, 3).await;
     let sum = world.add(0, 1).await;
     let [from, to] = ["n1", "n2"].map(name);
     world.kill(&from).await;
@@ -175,9 +175,9 @@ async fn a_voter_started_with_the_disk_of_another_comes_back_as_a_new_member() {
     let dir = |name: &NodeName| world.dir.path().join(name.as_str());
     std::fs::remove_dir_all(dir(&to)).unwrap();
     copy_dir(&dir(&from), &dir(&to));
-    world.start_again(&from).await;
-    world.start_again(&to).await;
-    until("it votes, with a log of its own", || {
+    world.restart(&from).await;
+    world.restart(&to).await;
+    until("the member votes with its own log number", || {
         let status = world.status(2);
         status.log != world.status(1).log && status.voters.len() == 3 && votes(&status)
     })
@@ -201,8 +201,8 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_whose_disk_fills_up_in_an_append_goes_on_by_itself_when_there_is_room() {
-    let (world, disks) = World::on_bad_disks().await;
+async fn a_follower_resumes_appending_when_disk_space_is_freed() {
+    let (world, disks) = TestCluster::with_faulty_disks().await;
     let leader = world.leader().await;
     let full = (leader + 1) % 3;
     disks[full].limit(disks[full].bytes());
@@ -218,17 +218,17 @@ async fn a_voter_whose_disk_fills_up_in_an_append_goes_on_by_itself_when_there_i
     let waits = world.groups[full].bounded(Duration::ZERO, PATIENCE, sum_of);
     let (read, ()) = tokio::join!(waits, async { disks[full].limit(u64::MAX) });
     assert_eq!(read.unwrap().into_inner(), sum);
-    until("it runs again", || world.status(full).role == Role::Follower).await;
+    until("the follower is running again", || world.status(full).role == Role::Follower).await;
     assert_eq!(world.sum(full).await, sum);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_when_there_is_room() {
-    let (world, disks) = World::on_bad_disks().await;
+async fn a_member_installs_a_refused_snapshot_when_disk_space_is_freed() {
+    let (world, disks) = TestCluster::with_faulty_disks().await;
     let leader = world.leader().await;
     let full = (leader + 1) % 3;
     let others = [leader, (leader + 2) % 3];
-    world.nodes[full].cut_from(&others.map(|n| &world.nodes[n]));
+    world.nodes[full].partition_from(&others.map(|n| &world.nodes[n]));
     let large = Add { to: "x".repeat(100_000), by: 1 };
     world.groups[leader].command(&large, PATIENCE).await.unwrap();
     let mut sum = 0;
@@ -238,14 +238,14 @@ async fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_when_there_is_
     for n in others {
         assert_eq!(world.sum(n).await, sum);
         world.nodes[n].raft.snapshot("main").await.unwrap();
-        until("its log begins behind the snapshot", || world.status(n).purged.is_some()).await;
+        until("the log is purged", || world.status(n).purged.is_some()).await;
     }
     // Leave enough space for votes but not for the snapshot.
     disks[full].limit(disks[full].bytes() + 20_000);
     for node in &world.nodes {
         node.transport.faults().clear();
     }
-    until("it says what it lacks", || {
+    until("the status reports the refused snapshot", || {
         let status = world.status(full);
         assert_ne!(status.role, Role::Stopped, "{:?}", status.stopped);
         status.stopped.is_some_and(|why| why.contains("snapshot"))
@@ -256,56 +256,57 @@ async fn a_member_without_room_for_a_snapshot_says_so_and_gets_it_when_there_is_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_flush_fails_stops_for_good_and_the_others_go_on() {
-    let (world, disks) = World::on_bad_disks().await;
+async fn a_failed_flush_stops_the_group_only_on_that_node() {
+    let (world, disks) = TestCluster::with_faulty_disks().await;
     let leader = world.leader().await;
     let sum = world.add(leader, 1).await;
     disks[leader].fail_syncs(1);
     let other = (leader + 1) % 3;
     // The attempt that hits the failed flush is unknown, and is retried on the new leader.
     assert_eq!(world.add(other, 1).await, sum + 1);
-    until("it says that it has stopped", || world.status(leader).role == Role::Stopped).await;
+    until("the group has stopped on the leader", || world.status(leader).role == Role::Stopped)
+        .await;
     assert_eq!(world.add(other, 1).await, sum + 2);
-    let why = world.nodes[leader].raft.ailments();
+    let why = world.nodes[leader].raft.health_problems();
     assert!(why.iter().any(|why| why.contains("main")), "{why:?}");
-    assert_eq!(world.nodes[other].raft.ailments(), Vec::<String>::new());
+    assert_eq!(world.nodes[other].raft.health_problems(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_of_few_large_commands_is_shortened_by_their_bytes_on_every_member() {
+async fn the_byte_limit_compacts_a_log_of_few_large_commands() {
     let config = |dir| RaftConfig { snapshot_every_bytes: 64 << 10, ..RaftConfig::new(dir) };
-    let world = World::with(3, 3, config).await;
+    let world = TestCluster::with(3, 3, config).await;
     let large = Add { to: "x".repeat(16 << 10), by: 1 };
     let grows = async || {
         world.groups[0].command(&large, PATIENCE).await.unwrap();
         let is_short = |n| world.status(n).purged.is_some();
         if (0..3).all(is_short) { Ok(()) } else { Err(()) }
     };
-    until_done("the beginning of it is gone", grows).await;
+    until_done("every log is purged", grows).await;
     let entries = world.status(0).last.unwrap();
     assert!(entries < RaftConfig::new(PathBuf::new()).snapshot_every, "{entries} were enough");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_snapshot_is_damaged_gets_all_of_it_from_the_others() {
-    let mut world = World::with_short_logs().await;
+async fn a_member_with_a_damaged_snapshot_recovers_from_the_leader() {
+    let mut world = TestCluster::with_short_logs().await;
     let mut sum = 0;
     for _ in 0..300 {
         sum = world.add(0, 1).await;
     }
-    let hurt = (world.leader().await + 1) % 3;
-    let (name, log) = (world.nodes[hurt].name.clone(), world.status(hurt).log);
-    assert_eq!(world.sum(hurt).await, sum);
-    world.nodes[hurt].raft.snapshot("main").await.unwrap();
-    until("its log begins behind the snapshot", || world.status(hurt).purged.is_some()).await;
+    let damaged = (world.leader().await + 1) % 3;
+    let (name, log) = (world.nodes[damaged].name.clone(), world.status(damaged).log);
+    assert_eq!(world.sum(damaged).await, sum);
+    world.nodes[damaged].raft.snapshot("main").await.unwrap();
+    until("the log is purged", || world.status(damaged).purged.is_some()).await;
     world.kill(&name).await;
     let dir = world.dir.path().join(name.as_str()).join("snapshots");
     let files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     assert_eq!(files.len(), 1, "{files:?}");
     let bytes = std::fs::read(&files[0]).unwrap();
     std::fs::write(&files[0], &bytes[..bytes.len() - 1]).unwrap();
-    world.start_again(&name).await;
-    until("it votes again, with another log", || {
+    world.restart(&name).await;
+    until("the member votes with a new log number", || {
         let status = world.status(2);
         status.log != log && votes(&status)
     })

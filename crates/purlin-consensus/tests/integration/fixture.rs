@@ -21,10 +21,10 @@ use purlin_cluster::{
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_consensus::{
-    Effects, Ground, Group, GroupStatus, Machine, Meta, Raft, RaftConfig, Role, Timing,
+    Dependencies, Effects, Group, GroupStatus, Machine, Meta, Raft, RaftConfig, Role, Timing,
     machine::{Destination, EffectKey},
-    node::Courier,
-    snapshot::{Cut, SnapshotReader, SnapshotWriter},
+    node::MessageSink,
+    snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{Clock, NodeName, Rng, SystemClock};
 use purlin_net::{FaultRule, Transport, rpc::Rpc};
@@ -34,15 +34,15 @@ use tempfile::TempDir;
 
 use crate::loopback::{self, PATIENCE, until};
 
-/// The instance ID of the [`Till`] that hangs.
+/// The instance ID of the [`Adder`] that hangs.
 pub(crate) static HANGS: AtomicU64 = AtomicU64::new(0);
 
-/// The instance ID of the [`Till`] that applies commands slowly.
+/// The instance ID of the [`Adder`] that applies commands slowly.
 pub(crate) static LAGS: AtomicU64 = AtomicU64::new(0);
 
 /// A machine that keeps a sum per name and records every added number.
 #[derive(Debug)]
-pub(crate) struct Till {
+pub(crate) struct Adder {
     /// An ID that is unique within this process.
     pub(crate) instance: u64,
     pub(crate) sums: BTreeMap<String, u64>,
@@ -51,7 +51,7 @@ pub(crate) struct Till {
     pub(crate) alive: Arc<()>,
 }
 
-impl Default for Till {
+impl Default for Adder {
     fn default() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let instance = LAST.fetch_add(1, Ordering::SeqCst) + 1;
@@ -67,7 +67,7 @@ pub(crate) struct Add {
     pub(crate) by: u64,
 }
 
-impl Machine for Till {
+impl Machine for Adder {
     const NAME: &'static str = "till";
     const VERSION: u32 = 1;
     type Command = Add;
@@ -92,20 +92,20 @@ impl Machine for Till {
         into.many(self.seen.iter().copied())
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
-        let mut till = Self::default();
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
+        let mut adder = Self::default();
         from.many(|(name, sum): (String, u64)| {
-            till.sums.insert(name, sum);
+            adder.sums.insert(name, sum);
         })?;
-        from.many(|seen| till.seen.push(seen))?;
-        Ok(till)
+        from.many(|seen| adder.seen.push(seen))?;
+        Ok(adder)
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct NoMail;
+pub(crate) struct NullSink;
 
-impl Courier for NoMail {
+impl MessageSink for NullSink {
     fn carry(
         &self,
         _: &str,
@@ -120,7 +120,7 @@ impl Courier for NoMail {
 pub(crate) struct Node {
     pub(crate) name: NodeName,
     pub(crate) dir: PathBuf,
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) transport: Transport,
     pub(crate) cluster: Cluster,
     pub(crate) raft: Raft,
@@ -135,28 +135,33 @@ pub(crate) fn names<const N: usize>(texts: [&str; N]) -> BTreeSet<NodeName> {
 }
 
 impl Node {
-    pub(crate) async fn start(text: &str, life: u64, seeds: &[SocketAddr], dir: &Path) -> Self {
-        Self::with(text, life, seeds, RaftConfig::new(dir.to_owned())).await
+    pub(crate) async fn start(
+        text: &str,
+        incarnation: u64,
+        seeds: &[SocketAddr],
+        dir: &Path,
+    ) -> Self {
+        Self::with(text, incarnation, seeds, RaftConfig::new(dir.to_owned())).await
     }
 
     pub(crate) async fn with(
         text: &str,
-        life: u64,
+        incarnation: u64,
         seeds: &[SocketAddr],
         config: RaftConfig,
     ) -> Self {
-        Self::on(RealDisk::shared(), text, life, seeds, config).await
+        Self::on(RealDisk::shared(), text, incarnation, seeds, config).await
     }
 
     pub(crate) async fn on(
         disk: Arc<dyn Disk>,
         text: &str,
-        life: u64,
+        incarnation: u64,
         seeds: &[SocketAddr],
         config: RaftConfig,
     ) -> Self {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-        let on_loopback = loopback::config(text, life);
+        let on_loopback = loopback::config(text, incarnation);
         let transport =
             Transport::bind(on_loopback, Arc::clone(&clock), Rng::from_os()).await.unwrap();
         let rpc = Rpc::new(&transport);
@@ -172,22 +177,22 @@ impl Node {
                 .unwrap();
         let rpc = MembersRpc::new(cluster.clone(), transport.clone(), rpc);
         let processes = Processes::new(transport.node().clone(), Arc::clone(&clock));
-        let ground = Ground {
+        let dependencies = Dependencies {
             cluster: cluster.clone(),
             rpc,
             clock,
             disk,
-            courier: Arc::new(NoMail),
+            courier: Arc::new(NullSink),
             remote: Remote::start(&transport, &processes),
             rng: Rng::from_os(),
         };
         let dir = config.dir.clone();
-        let raft = Raft::start(config, ground).unwrap();
-        Self { name: name(text), dir, life, transport, cluster, raft }
+        let raft = Raft::start(config, dependencies).unwrap();
+        Self { name: name(text), dir, incarnation, transport, cluster, raft }
     }
 
-    pub(crate) async fn till(&self, voters: &BTreeSet<NodeName>) -> Group<Till> {
-        self.raft.group::<Till>("main", voters).await.unwrap()
+    pub(crate) async fn adder(&self, voters: &BTreeSet<NodeName>) -> Group<Adder> {
+        self.raft.group::<Adder>("main", voters).await.unwrap()
     }
 
     /// Simulates a killed process: the node does not announce its exit and refuses connections.
@@ -195,10 +200,10 @@ impl Node {
         self.cluster.stop().await;
         self.transport.close();
         self.raft.stop().await;
-        (self.name, self.life, self.dir)
+        (self.name, self.incarnation, self.dir)
     }
 
-    pub(crate) fn cut_from(&self, others: &[&Self]) {
+    pub(crate) fn partition_from(&self, others: &[&Self]) {
         for other in others {
             self.transport.faults().add(FaultRule::cut(other.name.clone())).unwrap();
             other.transport.faults().add(FaultRule::cut(self.name.clone())).unwrap();
@@ -206,16 +211,16 @@ impl Node {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) dir: TempDir,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) groups: Vec<Group<Till>>,
+    pub(crate) groups: Vec<Group<Adder>>,
     pub(crate) voters: BTreeSet<NodeName>,
     /// The highest incarnation used so far.
-    pub(crate) lives: u64,
+    pub(crate) last_incarnation: u64,
 }
 
-impl World {
+impl TestCluster {
     pub(crate) async fn of(count: usize, voters: usize) -> Self {
         Self::timed(count, voters, Timing::default()).await
     }
@@ -236,11 +241,11 @@ impl World {
             let seeds: Vec<_> = nodes.iter().take(1).map(|it| it.transport.local_addr()).collect();
             nodes.push(Node::with(&text, 1, &seeds, config(dir.path().join(&text))).await);
         }
-        Self::among(nodes, voters, dir).await
+        Self::from_nodes(nodes, voters, dir).await
     }
 
     /// Starts three voters on disks with fault injection.
-    pub(crate) async fn on_bad_disks() -> (Self, Vec<FaultyDisk>) {
+    pub(crate) async fn with_faulty_disks() -> (Self, Vec<FaultyDisk>) {
         let disks: Vec<_> = (1..=3).map(FaultyDisk::new).collect();
         let mut nodes: Vec<Node> = Vec::new();
         for (n, disk) in disks.iter().enumerate() {
@@ -251,7 +256,7 @@ impl World {
             let name = format!("n{}", n + 1);
             nodes.push(Node::on(disk.mount(), &name, 1, &seeds, config).await);
         }
-        (Self::among(nodes, 3, tempfile::tempdir().unwrap()).await, disks)
+        (Self::from_nodes(nodes, 3, tempfile::tempdir().unwrap()).await, disks)
     }
 
     /// Starts three voters that keep only a few entries before a snapshot.
@@ -264,19 +269,19 @@ impl World {
             let seeds: Vec<_> = nodes.iter().map(|node| node.transport.local_addr()).collect();
             nodes.push(Node::with(name, 1, &seeds, config).await);
         }
-        Self::among(nodes, 3, dir).await
+        Self::from_nodes(nodes, 3, dir).await
     }
 
-    pub(crate) async fn among(nodes: Vec<Node>, voters: usize, dir: TempDir) -> Self {
+    pub(crate) async fn from_nodes(nodes: Vec<Node>, voters: usize, dir: TempDir) -> Self {
         for node in &nodes {
             node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
         }
         let voters: BTreeSet<_> = nodes[..voters].iter().map(|node| node.name.clone()).collect();
         let mut groups = Vec::new();
         for node in &nodes {
-            groups.push(node.till(&voters).await);
+            groups.push(node.adder(&voters).await);
         }
-        Self { dir, nodes, groups, voters, lives: 1 }
+        Self { dir, nodes, groups, voters, last_incarnation: 1 }
     }
 
     pub(crate) fn status(&self, n: usize) -> GroupStatus {
@@ -286,7 +291,7 @@ impl World {
     /// Waits for a leader and returns its position in `nodes`.
     pub(crate) async fn leader(&self) -> usize {
         let mut found = None;
-        until("somebody leads", || {
+        until("a leader is elected", || {
             found = (0..self.nodes.len()).find(|n| {
                 self.groups[*n].status().is_some_and(|status| status.role == Role::Leader)
             });
@@ -303,12 +308,12 @@ impl World {
     }
 
     /// Restarts a node from its directory and appends it to `nodes`.
-    pub(crate) async fn start_again(&mut self, name: &NodeName) {
+    pub(crate) async fn restart(&mut self, name: &NodeName) {
         let seeds: Vec<_> = self.nodes.iter().map(|node| node.transport.local_addr()).collect();
         let dir = self.dir.path().join(name.as_str());
-        self.lives += 1;
-        let node = Node::start(name.as_str(), self.lives, &seeds, &dir).await;
-        self.groups.push(node.till(&self.voters).await);
+        self.last_incarnation += 1;
+        let node = Node::start(name.as_str(), self.last_incarnation, &seeds, &dir).await;
+        self.groups.push(node.adder(&self.voters).await);
         self.nodes.push(node);
     }
 
@@ -322,7 +327,7 @@ impl World {
         let raft = &self.nodes[n].raft;
         // A retry completes a partial change.
         let set = || raft.set_members("main", voters, learners, PATIENCE);
-        until_done("these are the members", set).await;
+        until_done("the members are set", set).await;
     }
 
     pub(crate) async fn all_quiet(&self) {
@@ -343,8 +348,8 @@ impl World {
     }
 }
 
-pub(crate) fn sum_of(till: &Till) -> u64 {
-    till.sums.get("sum").copied().unwrap_or(0)
+pub(crate) fn sum_of(adder: &Adder) -> u64 {
+    adder.sums.get("sum").copied().unwrap_or(0)
 }
 
 /// Whether this member is a voter and no membership change is in progress.
@@ -359,11 +364,11 @@ pub(crate) async fn until_done<E>(what: &str, act: impl AsyncFn() -> Result<(), 
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, done).await.is_ok(), "in vain until {what}");
+    assert!(tokio::time::timeout(PATIENCE, done).await.is_ok(), "timed out waiting until {what}");
 }
 
 /// Timing with which groups go quiet quickly, and a loaded system causes no false timeouts.
-pub(crate) fn patient() -> Timing {
+pub(crate) fn relaxed_timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(50),
         election_min: Duration::from_secs(2),

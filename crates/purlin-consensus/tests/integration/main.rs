@@ -7,7 +7,7 @@ mod fixture;
 #[path = "../../../purlin-net/tests/loopback/mod.rs"]
 mod loopback;
 mod members;
-mod silence;
+mod quiet;
 mod upgrade;
 
 use std::{
@@ -25,7 +25,7 @@ use minicbor::{Decode, Encode};
 use purlin_consensus::{
     CommandError, Effects, Machine, Meta, RaftConfig, ReadError, Role,
     node::GroupError,
-    snapshot::{Cut, SnapshotReader, SnapshotWriter},
+    snapshot::{SnapshotError, SnapshotReader, SnapshotWriter},
 };
 use purlin_core::{NodeName, Outcome};
 use purlin_net::{Direction, FaultRule};

@@ -6,7 +6,7 @@ use super::*;
 
 /// The state of both releases. `adds` is new, and is `None` and not encoded in the old version.
 #[derive(Debug, Clone, Copy, Default, Encode, Decode)]
-struct Kept {
+struct LedgerState {
     #[n(0)]
     sum: u64,
     #[n(1)]
@@ -15,7 +15,7 @@ struct Kept {
 
 /// The old release.
 #[derive(Debug, Default)]
-struct Old(Kept);
+struct Old(LedgerState);
 
 #[derive(Debug, Clone, Encode, Decode)]
 enum OldCommand {
@@ -38,14 +38,14 @@ impl Machine for Old {
         into.record(&self.0)
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         Ok(Self(from.record()?))
     }
 }
 
 /// The new release, which can double the sum and counts additions.
 #[derive(Debug, Default)]
-struct New(Kept);
+struct New(LedgerState);
 
 #[derive(Debug, Clone, Encode, Decode)]
 enum NewCommand {
@@ -89,7 +89,7 @@ impl Machine for New {
         into.record(&self.0)
     }
 
-    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, Cut> {
+    fn restore(from: &mut SnapshotReader<'_>) -> Result<Self, SnapshotError> {
         Ok(Self(from.record()?))
     }
 }
@@ -97,7 +97,7 @@ impl Machine for New {
 /// Waits until all nodes have applied the same index, and asserts that their states are equal.
 async fn equal_states(nodes: &[&Node]) {
     let mut last = Vec::new();
-    until("all have applied the same", || {
+    until("all members have applied the same index", || {
         last = nodes.iter().map(|node| node.raft.digest("main").unwrap()).collect();
         last.iter().all(|(index, _)| *index == last[0].0)
     })
@@ -123,30 +123,30 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
     // A non-member client that stays on the old release and keeps adding.
     let client = nodes.pop().unwrap();
     let old = client.raft.group::<Old>("main", &voters).await.unwrap();
-    let (added, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (added, is_done) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let adding = tokio::spawn({
-        let (old, added, is_over) = (old.clone(), Arc::clone(&added), Arc::clone(&is_over));
+        let (old, added, is_done) = (old.clone(), Arc::clone(&added), Arc::clone(&is_done));
         async move {
-            while !is_over.load(Ordering::SeqCst) {
+            while !is_done.load(Ordering::SeqCst) {
                 let last = old.command(&OldCommand::Add(1), PATIENCE).await.unwrap().reply;
                 assert_eq!(last, added.fetch_add(1, Ordering::SeqCst) + 1);
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
     });
-    let goes_on = async || {
+    let makes_progress = async || {
         let before = added.load(Ordering::SeqCst);
-        until("something was added", || added.load(Ordering::SeqCst) > before + 5).await;
+        until("the client makes progress", || added.load(Ordering::SeqCst) > before + 5).await;
     };
-    goes_on().await;
+    makes_progress().await;
 
     for upgraded in 1..=3 {
-        let (name, life, dir) = nodes.remove(0).kill().await;
+        let (name, incarnation, dir) = nodes.remove(0).kill().await;
         let seed = client.transport.local_addr();
-        let node = Node::start(name.as_str(), life + 1, &[seed], &dir).await;
+        let node = Node::start(name.as_str(), incarnation + 1, &[seed], &dir).await;
         let new = node.raft.group::<New>("main", &voters).await.unwrap();
         nodes.push(node);
-        goes_on().await;
+        makes_progress().await;
         let members: Vec<&Node> = nodes.iter().collect();
         equal_states(&members).await;
         if upgraded < 3 {
@@ -158,8 +158,8 @@ async fn a_machine_changes_its_version_on_all_members_at_once_when_the_last_is_u
             assert_eq!(adds.into_inner(), None);
         } else {
             until("the new version is in force", || new.status().unwrap().version == 2).await;
-            goes_on().await;
-            is_over.store(true, Ordering::SeqCst);
+            makes_progress().await;
+            is_done.store(true, Ordering::SeqCst);
             adding.await.unwrap();
             let sum = added.load(Ordering::SeqCst);
             let doubled = new.command(&NewCommand::Double, PATIENCE).await.unwrap().reply;

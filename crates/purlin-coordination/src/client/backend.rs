@@ -10,14 +10,14 @@ use purlin_services::{
 };
 
 use super::{
-    AskError, Coordinator, Got, Guard, KvError, Leader, Leadership, Listing, LockError,
-    LockOptions, Observer, Watch, Written,
+    Coordinator, GetResult, Guard, KvError, Leader, Leadership, Listing, LockError, LockOptions,
+    Observer, RequestError, Watch, Written,
 };
 
 impl KvStore for Coordinator {
     type Watch = Watch;
 
-    async fn get(&self, key: &str) -> Result<Got, KvError> {
+    async fn get(&self, key: &str) -> Result<GetResult, KvError> {
         self.kv().get(key).await
     }
 
@@ -55,7 +55,7 @@ impl ElectionService for Coordinator {
         self.elections().campaign(name, options).await
     }
 
-    async fn leader(&self, name: &str) -> Result<Option<Leader>, AskError> {
+    async fn leader(&self, name: &str) -> Result<Option<Leader>, RequestError> {
         self.elections().leader(name).await
     }
 
@@ -135,9 +135,9 @@ impl Follow for Watch {
 
 impl Follow for Observer {
     type Item = Option<Leader>;
-    type Error = AskError;
+    type Error = RequestError;
 
-    async fn next(&mut self) -> Result<Option<Leader>, AskError> {
+    async fn next(&mut self) -> Result<Option<Leader>, RequestError> {
         self.next().await.map_err(|error: ReadError| error.into())
     }
 }

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use purlin_consensus::ReadError;
 
-use super::{Coordinator, LockError, Lost, kv::millis, lessor::Ends, odd};
-use crate::machine::{Answer, Command, Coordination, Question, Reply};
+use super::{Coordinator, LockError, Lost, kv::millis, lessor::ReleaseTarget, unexpected_reply};
+use crate::machine::{Command, Coordination, Query, QueryResult, Reply};
 
 /// Blocks each party until all have arrived. Clones refer to the same barrier.
 #[derive(Debug, Clone)]
 pub struct Barrier {
-    on: Coordinator,
+    coordinator: Coordinator,
     name: String,
     parties: u32,
 }
 
 impl Barrier {
-    pub(super) fn new(on: Coordinator, name: &str, parties: u32) -> Self {
-        Self { on, name: name.to_owned(), parties }
+    pub(super) fn new(coordinator: Coordinator, name: &str, parties: u32) -> Self {
+        Self { coordinator, name: name.to_owned(), parties }
     }
 
     /// Arrives at the barrier and waits for all other parties, which may be on any node.
@@ -35,21 +35,21 @@ impl Barrier {
     /// # Cancel safety
     /// Dropping the future leaves the barrier.
     pub async fn wait(&self, ttl: Duration, owner: &str) -> Result<(), LockError> {
-        let asked = self.on.clock().continuous();
+        let requested_at = self.coordinator.clock().continuous();
         let grant = Command::Grant { ttl_ms: millis(ttl), owner: owner.to_owned() };
-        let lease = match self.on.ask(&grant).await? {
+        let lease = match self.coordinator.execute(&grant).await? {
             Reply::Leased { lease, .. } => lease,
-            other => return Err(odd(&other).into()),
+            other => return Err(unexpected_reply(&other).into()),
         };
         // The lease and the arrival end with this call. An open round stays open for the others.
-        let keeper = self.on.keep_lease(lease, asked, ttl, Ends::Lease);
+        let keeper = self.coordinator.keep_lease(lease, requested_at, ttl, ReleaseTarget::Lease);
         let barrier = self.name.clone();
         let arrive = Command::Arrive { barrier, parties: self.parties, lease };
-        let round = match self.on.ask(&arrive).await? {
+        let round = match self.coordinator.execute(&arrive).await? {
             Reply::Arrived { is_open: true, .. } => return Ok(()),
             Reply::Arrived { round, .. } => round,
             Reply::NoLease { .. } => return Err(Lost.into()),
-            other => return Err(odd(&other).into()),
+            other => return Err(unexpected_reply(&other).into()),
         };
         tokio::select! {
             biased;
@@ -63,17 +63,17 @@ impl Barrier {
         let is_open = |machine: &Coordination| {
             machine.round(&self.name, round).filter(|round| round.is_open).map(|_| ())
         };
-        match self.on.seen(is_open).await {
+        match self.coordinator.wait_for(is_open).await {
             Err(ReadError::NotMember { .. }) => {}
             seen => return Ok(seen?),
         }
-        let (mut seen, question) = (0, Question::Open { barrier: self.name.clone(), round });
+        let (mut seen, query) = (0, Query::Open { barrier: self.name.clone(), round });
         loop {
-            match self.on.news(&question, &mut seen).await? {
-                Answer::Open(true) => return Ok(()),
+            match self.coordinator.long_poll(&query, &mut seen).await? {
+                QueryResult::Open(true) => return Ok(()),
                 // Not open yet. The keeper detects lease expiry.
-                Answer::Open(false) => {}
-                other => return Err(self.on.odd_answer(&other).into()),
+                QueryResult::Open(false) => {}
+                other => return Err(self.coordinator.unexpected_result(&other).into()),
             }
         }
     }

@@ -12,26 +12,26 @@ use futures_core::Stream;
 use purlin_services::{Follow, error::ReadError, follow::FollowStream};
 
 use super::{
-    AskError, Coordinator, Leader, LockError, LockOptions, Lost,
+    Coordinator, Leader, LockError, LockOptions, Lost, RequestError,
     locks::{Guard, claim},
-    odd,
+    unexpected_reply,
 };
-use crate::machine::{Answer, Command, Kind, Mode, Office, Question, Reply, Resource};
+use crate::machine::{Command, ElectionState, Kind, Mode, Query, QueryResult, Reply, Resource};
 
 /// A client for named elections. Clones refer to the same group.
 #[derive(Debug, Clone)]
 pub struct Elections {
-    on: Coordinator,
+    coordinator: Coordinator,
 }
 
-fn leader(office: &Office) -> Option<Leader> {
-    let (claim, owner) = office.holder.clone()?;
+fn leader(election_state: &ElectionState) -> Option<Leader> {
+    let (claim, owner) = election_state.holder.clone()?;
     Some(Leader { token: claim.token, owner, value: claim.value })
 }
 
 impl Elections {
-    pub(super) fn new(on: Coordinator) -> Self {
-        Self { on }
+    pub(super) fn new(coordinator: Coordinator) -> Self {
+        Self { coordinator }
     }
 
     /// Joins the election `name` as a candidate and waits until elected.
@@ -50,19 +50,19 @@ impl Elections {
         options: LockOptions,
     ) -> Result<Leadership, LockError> {
         let resource = Resource::new(Kind::Election, name);
-        let guard = claim(&self.on, resource, Mode::Exclusive, options).await?;
+        let guard = claim(&self.coordinator, resource, Mode::Exclusive, options).await?;
         Ok(Leadership { guard })
     }
 
     /// Returns the current leader. The read is linearizable.
     ///
     /// # Errors
-    /// [`AskError::Read`].
-    pub async fn leader(&self, name: &str) -> Result<Option<Leader>, AskError> {
+    /// [`RequestError::Read`].
+    pub async fn leader(&self, name: &str) -> Result<Option<Leader>, RequestError> {
         let resource = Resource::new(Kind::Election, name);
-        match self.on.look(&Question::Leader { resource, known: None }).await? {
-            Answer::Leader(office) => Ok(leader(&office)),
-            other => Err(self.on.odd_answer(&other).into()),
+        match self.coordinator.query(&Query::Leader { resource, known: None }).await? {
+            QueryResult::Leader(election_state) => Ok(leader(&election_state)),
+            other => Err(self.coordinator.unexpected_result(&other).into()),
         }
     }
 
@@ -70,7 +70,8 @@ impl Elections {
     #[must_use]
     pub fn observe(&self, name: &str) -> Observer {
         let resource = Resource::new(Kind::Election, name);
-        let cursor = Cursor { on: self.on.clone(), resource, told: None, seen: 0 };
+        let cursor =
+            Cursor { coordinator: self.coordinator.clone(), resource, reported: None, seen: 0 };
         Observer { stream: FollowStream::new(cursor) }
     }
 }
@@ -123,13 +124,20 @@ impl Leadership {
     ///
     /// # Errors
     /// [`LockError::Lost`] if it is not the leader any more, [`LockError::Ask`].
-    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), LockError> {
+    pub fn proclaim(
+        &self,
+        value: impl Into<Bytes>,
+    ) -> impl Future<Output = Result<(), LockError>> + Send {
+        self.publish(value.into())
+    }
+
+    async fn publish(&self, value: Bytes) -> Result<(), LockError> {
         let (resource, token) = (self.guard.resource.clone(), self.guard.token);
-        let command = Command::Proclaim { resource, token, value: value.into() };
-        match self.guard.on.ask(&command).await? {
+        let command = Command::Proclaim { resource, token, value };
+        match self.guard.coordinator.execute(&command).await? {
             Reply::Noted => Ok(()),
             Reply::NotHeld => Err(Lost.into()),
-            other => Err(odd(&other).into()),
+            other => Err(unexpected_reply(&other).into()),
         }
     }
 
@@ -176,9 +184,9 @@ impl Stream for Observer {
 /// The state that an observer last reported.
 #[derive(Debug)]
 struct Cursor {
-    on: Coordinator,
+    coordinator: Coordinator,
     resource: Resource,
-    told: Option<Office>,
+    reported: Option<ElectionState>,
     /// The log index of the last answer.
     seen: u64,
 }
@@ -186,13 +194,16 @@ struct Cursor {
 impl Cursor {
     async fn read(&mut self) -> Result<Option<Leader>, ReadError> {
         loop {
-            let (resource, known) = (self.resource.clone(), self.told.clone());
-            let question = Question::Leader { resource, known };
-            match self.on.news(&question, &mut self.seen).await? {
+            let (resource, known) = (self.resource.clone(), self.reported.clone());
+            let query = Query::Leader { resource, known };
+            match self.coordinator.long_poll(&query, &mut self.seen).await? {
                 // The long poll ended without a change.
-                Answer::Leader(office) if self.told.as_ref() == Some(&office) => {}
-                Answer::Leader(office) => return Ok(leader(self.told.insert(office))),
-                other => return Err(self.on.odd_answer(&other)),
+                QueryResult::Leader(election_state)
+                    if self.reported.as_ref() == Some(&election_state) => {}
+                QueryResult::Leader(election_state) => {
+                    return Ok(leader(self.reported.insert(election_state)));
+                }
+                other => return Err(self.coordinator.unexpected_result(&other)),
             }
         }
     }
@@ -203,7 +214,7 @@ impl Follow for Cursor {
     type Error = ReadError;
 
     async fn next(&mut self) -> Result<Option<Leader>, ReadError> {
-        let group = self.on.group.clone();
+        let group = self.coordinator.group.clone();
         tokio::select! {
             biased;
             update = self.read() => update,

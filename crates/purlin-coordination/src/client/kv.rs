@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Coordinator, Got, Keeper, KvError, Listing, Watch, Written, lessor::Ends, odd};
-use crate::machine::{Answer, Command, Coordination, Outcome, Question, Reply, Txn};
+use super::{
+    Coordinator, GetResult, Keeper, KvError, Listing, Watch, Written, lessor::ReleaseTarget,
+    unexpected_reply,
+};
+use crate::machine::{Command, Coordination, Outcome, Query, QueryResult, Reply, Txn};
 
 /// A key-value store with versions, transactions and watches. Clones refer to the same store.
 ///
@@ -19,12 +22,12 @@ use crate::machine::{Answer, Command, Coordination, Outcome, Question, Reply, Tx
 /// acknowledged write survives any failure that leaves a majority of the disks intact.
 #[derive(Debug, Clone)]
 pub struct Kv {
-    on: Coordinator,
+    coordinator: Coordinator,
 }
 
 impl Kv {
-    pub(super) fn new(on: Coordinator) -> Self {
-        Self { on }
+    pub(super) fn new(coordinator: Coordinator) -> Self {
+        Self { coordinator }
     }
 
     /// Reads `key` linearizably.
@@ -38,10 +41,10 @@ impl Kv {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub async fn get(&self, key: &str) -> Result<Got, KvError> {
-        match self.on.look(&Question::Key { key: key.to_owned() }).await? {
-            Answer::Key { entry, revision } => Ok(Got { entry, revision }),
-            other => Err(self.on.odd_answer(&other).into()),
+    pub async fn get(&self, key: &str) -> Result<GetResult, KvError> {
+        match self.coordinator.query(&Query::Key { key: key.to_owned() }).await? {
+            QueryResult::Key { entry, revision } => Ok(GetResult { entry, revision }),
+            other => Err(self.coordinator.unexpected_result(&other).into()),
         }
     }
 
@@ -57,8 +60,8 @@ impl Kv {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub async fn get_leased(&self, key: &str) -> Result<Got, KvError> {
-        match self.on.group.leased(|machine| got(machine, key)) {
+    pub async fn get_leased(&self, key: &str) -> Result<GetResult, KvError> {
+        match self.coordinator.group.leased(|machine| read_key(machine, key)) {
             Ok(seen) => Ok(seen.into_inner()),
             Err(_) => self.get(key).await,
         }
@@ -68,8 +71,8 @@ impl Kv {
     ///
     /// # Errors
     /// [`KvError::Ask`] if this node is not a member of the group.
-    pub fn get_stale(&self, key: &str) -> Result<Got, KvError> {
-        Ok(self.on.group.stale(|machine| got(machine, key))?.into_inner())
+    pub fn get_stale(&self, key: &str) -> Result<GetResult, KvError> {
+        Ok(self.coordinator.group.stale(|machine| read_key(machine, key))?.into_inner())
     }
 
     /// Writes `key` unconditionally.
@@ -79,8 +82,12 @@ impl Kv {
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
-    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Written, KvError> {
-        self.put_with(key, value.into(), None, None, None).await
+    pub fn put(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+    ) -> impl Future<Output = Result<Written, KvError>> + Send {
+        self.put_with(key, value.into(), None, None, None)
     }
 
     /// Writes `key` if its version is `version`. Version 0 means that the key must be absent.
@@ -90,13 +97,13 @@ impl Kv {
     ///
     /// # Cancel safety
     /// As [`Kv::put`].
-    pub async fn put_if(
+    pub fn put_if(
         &self,
         key: &str,
         value: impl Into<Bytes>,
         version: u64,
-    ) -> Result<Written, KvError> {
-        self.put_with(key, value.into(), Some(version), None, None).await
+    ) -> impl Future<Output = Result<Written, KvError>> + Send {
+        self.put_with(key, value.into(), Some(version), None, None)
     }
 
     /// Writes `key` with options. `if_version` is the version that the key must have. `ttl` expires
@@ -117,10 +124,14 @@ impl Kv {
     ) -> Result<Written, KvError> {
         let key = key.to_owned();
         let ttl_ms = ttl.map(millis);
-        match self.on.ask(&Command::Put { key, value, if_version, ttl_ms, lease }).await? {
+        match self
+            .coordinator
+            .execute(&Command::Put { key, value, if_version, ttl_ms, lease })
+            .await?
+        {
             Reply::Written { version, revision } => Ok(Written { version, revision }),
             Reply::Conflict { version, revision } => Err(KvError::Conflict { version, revision }),
-            other => Err(odd(&other).into()),
+            other => Err(unexpected_reply(&other).into()),
         }
     }
 
@@ -132,10 +143,11 @@ impl Kv {
     /// # Cancel safety
     /// As [`Kv::put`].
     pub async fn delete(&self, key: &str, if_version: Option<u64>) -> Result<(bool, u64), KvError> {
-        match self.on.ask(&Command::Delete { key: key.to_owned(), if_version }).await? {
+        match self.coordinator.execute(&Command::Delete { key: key.to_owned(), if_version }).await?
+        {
             Reply::Deleted { was_there, revision } => Ok((was_there, revision)),
             Reply::Conflict { version, revision } => Err(KvError::Conflict { version, revision }),
-            other => Err(odd(&other).into()),
+            other => Err(unexpected_reply(&other).into()),
         }
     }
 
@@ -148,9 +160,9 @@ impl Kv {
     /// # Cancel safety
     /// As [`Kv::put`].
     pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<Outcome>, u64), KvError> {
-        match self.on.ask(&Command::Txn { txn }).await? {
+        match self.coordinator.execute(&Command::Txn { txn }).await? {
             Reply::Txn { succeeded, outcomes, revision } => Ok((succeeded, outcomes, revision)),
-            other => Err(odd(&other).into()),
+            other => Err(unexpected_reply(&other).into()),
         }
     }
 
@@ -172,9 +184,9 @@ impl Kv {
         most: usize,
     ) -> Result<Listing, KvError> {
         let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
-        match self.on.look(&Question::Keys { prefix, after, most: most as u64 }).await? {
-            Answer::Keys(page) => Ok(page),
-            other => Err(self.on.odd_answer(&other).into()),
+        match self.coordinator.query(&Query::Keys { prefix, after, most: most as u64 }).await? {
+            QueryResult::Keys(page) => Ok(page),
+            other => Err(self.coordinator.unexpected_result(&other).into()),
         }
     }
 
@@ -188,7 +200,7 @@ impl Kv {
         after: Option<&str>,
         most: usize,
     ) -> Result<Listing, KvError> {
-        Ok(self.on.group.stale(|machine| machine.scan(prefix, after, most))?.into_inner())
+        Ok(self.coordinator.group.stale(|machine| machine.scan(prefix, after, most))?.into_inner())
     }
 
     /// Watches the keys that begin with `prefix` for changes after revision `after`. With `None`,
@@ -199,12 +211,12 @@ impl Kv {
     pub async fn watch(&self, prefix: &str, after: Option<u64>) -> Result<Watch, KvError> {
         let after = match after {
             Some(after) => after,
-            None => match self.on.look(&Question::Revision).await? {
-                Answer::Revision(now) => now,
-                other => return Err(self.on.odd_answer(&other).into()),
+            None => match self.coordinator.query(&Query::Revision).await? {
+                QueryResult::Revision(now) => now,
+                other => return Err(self.coordinator.unexpected_result(&other).into()),
             },
         };
-        Ok(Watch::new(self.on.clone(), prefix, after))
+        Ok(Watch::new(self.coordinator.clone(), prefix, after))
     }
 
     /// Grants a lease that is renewed until the returned handle is dropped. Use it for keys that
@@ -216,14 +228,15 @@ impl Kv {
     /// # Cancel safety
     /// Dropping the future may leave a lease behind, which ends after `ttl`.
     pub async fn lease(&self, ttl: Duration, owner: &str) -> Result<KvLease, KvError> {
-        let asked = self.on.clock().continuous();
+        let requested_at = self.coordinator.clock().continuous();
         let command = Command::Grant { ttl_ms: millis(ttl), owner: owner.to_owned() };
-        match self.on.ask(&command).await? {
+        match self.coordinator.execute(&command).await? {
             Reply::Leased { lease, .. } => {
-                let keeper = self.on.keep_lease(lease, asked, ttl, Ends::Lease);
+                let keeper =
+                    self.coordinator.keep_lease(lease, requested_at, ttl, ReleaseTarget::Lease);
                 Ok(KvLease { keeper })
             }
-            other => Err(odd(&other).into()),
+            other => Err(unexpected_reply(&other).into()),
         }
     }
 
@@ -233,13 +246,13 @@ impl Kv {
     /// # Errors
     /// [`KvError::Ask`].
     pub async fn compact(&self, revision: u64) -> Result<(), KvError> {
-        self.on.ask(&Command::Compact { revision }).await?;
+        self.coordinator.execute(&Command::Compact { revision }).await?;
         Ok(())
     }
 }
 
-fn got(machine: &Coordination, key: &str) -> Got {
-    Got { entry: machine.get(key).cloned(), revision: machine.revision() }
+fn read_key(machine: &Coordination, key: &str) -> GetResult {
+    GetResult { entry: machine.get(key).cloned(), revision: machine.revision() }
 }
 
 pub(super) fn millis(time: Duration) -> u64 {

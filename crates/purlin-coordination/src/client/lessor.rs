@@ -9,22 +9,22 @@ use super::Coordinator;
 use crate::machine::{Command, Reply, Resource};
 
 impl Coordinator {
-    /// Starts renewing a lease that was requested at `asked`.
+    /// Starts renewing a lease that was requested at `requested_at`.
     pub(super) fn keep_lease(
         &self,
         lease: u64,
-        asked: Instant,
+        requested_at: Instant,
         ttl: Duration,
-        ends: Ends,
+        target: ReleaseTarget,
     ) -> Keeper {
-        let lessor = OfGroup { coordinator: self.clone(), lease, ends };
-        Keeper::start_by(Arc::clone(self.clock()), lessor, lease, asked, ttl)
+        let lessor = GroupLessor { coordinator: self.clone(), lease, target };
+        Keeper::start_by(Arc::clone(self.clock()), lessor, lease, requested_at, ttl)
     }
 }
 
 /// What the keeper releases when it ends.
 #[derive(Debug, Clone)]
-pub(super) enum Ends {
+pub(super) enum ReleaseTarget {
     /// The lease itself.
     Lease,
     /// A claim, and the lease made for it.
@@ -32,16 +32,16 @@ pub(super) enum Ends {
 }
 
 /// A lease granted by the coordination group.
-struct OfGroup {
+struct GroupLessor {
     coordinator: Coordinator,
     lease: u64,
-    ends: Ends,
+    target: ReleaseTarget,
 }
 
-impl Lessor for OfGroup {
+impl Lessor for GroupLessor {
     async fn renew(&self, within: Duration) -> Renewal {
         let command = Command::Renew { lease: self.lease, ttl_ms: None, of: None };
-        match self.coordinator.within(within).ask(&command).await {
+        match self.coordinator.within(within).execute(&command).await {
             Ok(Reply::Leased { .. }) => Renewal::Renewed,
             Ok(_) => Renewal::Ended,
             Err(error) => {
@@ -52,15 +52,15 @@ impl Lessor for OfGroup {
     }
 
     async fn give_back(&self, within: Duration) {
-        let command = match &self.ends {
-            Ends::Lease => Command::Revoke { lease: self.lease },
-            Ends::Claim(resource) => {
+        let command = match &self.target {
+            ReleaseTarget::Lease => Command::Revoke { lease: self.lease },
+            ReleaseTarget::Claim(resource) => {
                 Command::Release { resource: resource.clone(), lease: self.lease }
             }
         };
-        if let Err(error) = self.coordinator.within(within).ask(&command).await {
+        if let Err(error) = self.coordinator.within(within).execute(&command).await {
             let lease = self.lease;
-            tracing::debug!(lease, %error, "a lease was not given back; it ends by itself");
+            tracing::debug!(lease, %error, "could not release a lease; it will expire");
         }
     }
 }

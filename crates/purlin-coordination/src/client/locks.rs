@@ -7,23 +7,23 @@ use purlin_consensus::{CommandError, ReadError};
 use purlin_core::Instant;
 
 use super::{
-    AskError, Coordinator, Keeper, KvError, LockError, LockOptions, Lost, Written, kv::millis,
-    lessor::Ends, odd,
+    Coordinator, Keeper, KvError, LockError, LockOptions, Lost, RequestError, Written, kv::millis,
+    lessor::ReleaseTarget, unexpected_reply,
 };
 use crate::machine::{
-    Answer, By, Claimants, Command, Condition, Coordination, Kind, Mode, Operation, Outcome,
-    Question, Reply, Resource, Txn,
+    ClaimLease, Claimants, Command, Condition, Coordination, Kind, Mode, Operation, Outcome, Query,
+    QueryResult, Reply, Resource, Txn,
 };
 
 /// A client for named locks. Clones refer to the same group.
 #[derive(Debug, Clone)]
 pub struct Locks {
-    on: Coordinator,
+    coordinator: Coordinator,
 }
 
 impl Locks {
-    pub(super) fn new(on: Coordinator) -> Self {
-        Self { on }
+    pub(super) fn new(coordinator: Coordinator) -> Self {
+        Self { coordinator }
     }
 
     /// Acquires the lock `name` exclusively, waiting in the queue if it is held.
@@ -47,7 +47,7 @@ impl Locks {
     /// # Source
     /// Burrows 2006 (Chubby).
     pub async fn lock(&self, name: &str, options: LockOptions) -> Result<Guard, LockError> {
-        claim(&self.on, Resource::new(Kind::Lock, name), Mode::Exclusive, options).await
+        claim(&self.coordinator, Resource::new(Kind::Lock, name), Mode::Exclusive, options).await
     }
 
     /// Acquires the lock `name` in shared mode.
@@ -62,29 +62,29 @@ impl Locks {
     /// # Cancel safety
     /// As [`Locks::lock`].
     pub async fn lock_shared(&self, name: &str, options: LockOptions) -> Result<Guard, LockError> {
-        claim(&self.on, Resource::new(Kind::Lock, name), Mode::Shared, options).await
+        claim(&self.coordinator, Resource::new(Kind::Lock, name), Mode::Shared, options).await
     }
 
     /// Returns the holders and waiters of the lock `name`, or `None` if it has none.
     ///
     /// # Errors
-    /// [`AskError::Read`].
-    pub async fn held(&self, name: &str) -> Result<Option<Claimants>, AskError> {
-        Ok(self.on.claimants(&Resource::new(Kind::Lock, name)).await?)
+    /// [`RequestError::Read`].
+    pub async fn held(&self, name: &str) -> Result<Option<Claimants>, RequestError> {
+        Ok(self.coordinator.claimants(&Resource::new(Kind::Lock, name)).await?)
     }
 }
 
 /// A distributed counting semaphore. Clones refer to the same semaphore.
 #[derive(Debug, Clone)]
 pub struct Semaphore {
-    on: Coordinator,
+    coordinator: Coordinator,
     name: String,
     permits: u32,
 }
 
 impl Semaphore {
-    pub(super) fn new(on: Coordinator, name: &str, permits: u32) -> Self {
-        Self { on, name: name.to_owned(), permits }
+    pub(super) fn new(coordinator: Coordinator, name: &str, permits: u32) -> Self {
+        Self { coordinator, name: name.to_owned(), permits }
     }
 
     /// Acquires `take` permits, waiting in the queue if too few are free.
@@ -93,44 +93,45 @@ impl Semaphore {
     /// [`LockError`]; refused when others use the semaphore with another number of permits.
     ///
     /// # Guarantees
-    /// As [`Locks::lock`]. Held permits never exceed the total, and requests are granted in order.
+    /// As [`Locks::lock`]. ResourceState permits never exceed the total, and requests are granted
+    /// in order.
     ///
     /// # Cancel safety
     /// As [`Locks::lock`].
     pub async fn acquire(&self, take: u32, options: LockOptions) -> Result<Guard, LockError> {
         let resource = Resource::new(Kind::Semaphore, &self.name);
-        claim(&self.on, resource, Mode::Permits { take, of: self.permits }, options).await
+        claim(&self.coordinator, resource, Mode::Permits { take, of: self.permits }, options).await
     }
 
     /// Returns the semaphore's holders and waiters, or `None` if it has none.
     ///
     /// # Errors
-    /// [`AskError::Read`].
-    pub async fn held(&self) -> Result<Option<Claimants>, AskError> {
-        Ok(self.on.claimants(&Resource::new(Kind::Semaphore, &self.name)).await?)
+    /// [`RequestError::Read`].
+    pub async fn held(&self) -> Result<Option<Claimants>, RequestError> {
+        Ok(self.coordinator.claimants(&Resource::new(Kind::Semaphore, &self.name)).await?)
     }
 }
 
 /// Requests `resource` and waits until it is granted or the wait time elapses.
 pub(super) async fn claim(
-    on: &Coordinator,
+    coordinator: &Coordinator,
     resource: Resource,
     mode: Mode,
     options: LockOptions,
 ) -> Result<Guard, LockError> {
     let LockOptions { ttl, wait, owner, value } = options;
-    let asked = on.clock().continuous();
+    let requested_at = coordinator.clock().continuous();
     let waits = wait != Some(Duration::ZERO);
-    let by = By::New { ttl_ms: millis(ttl), owner, again: false };
+    let by = ClaimLease::New { ttl_ms: millis(ttl), owner, again: false };
     let command = Command::Claim { resource: resource.clone(), mode, by, wait: waits, value };
-    match on.ask(&command).await? {
+    match coordinator.execute(&command).await? {
         Reply::Granted { token, lease, .. } => {
-            let keeper = keep(on, &resource, lease, asked, ttl).await?;
-            Ok(Guard { keeper, on: on.clone(), token, resource })
+            let keeper = keep(coordinator, &resource, lease, requested_at, ttl).await?;
+            Ok(Guard { keeper, coordinator: coordinator.clone(), token, resource })
         }
         Reply::Waits { lease, .. } => {
-            let keeper = keep(on, &resource, lease, asked, ttl).await?;
-            let granted = granted(on, &resource, &keeper);
+            let keeper = keep(coordinator, &resource, lease, requested_at, ttl).await?;
+            let granted = granted(coordinator, &resource, &keeper);
             let granted = async {
                 tokio::select! {
                     biased;
@@ -146,57 +147,62 @@ pub(super) async fn claim(
                     tokio::time::timeout(wait, granted).await.map_err(|_elapsed| timed_out)??
                 }
             };
-            Ok(Guard { keeper, on: on.clone(), token, resource })
+            Ok(Guard { keeper, coordinator: coordinator.clone(), token, resource })
         }
         Reply::Taken { owner, ttl_ms, .. } => {
             let (name, ends_in) = (resource.name, Duration::from_millis(ttl_ms));
             Err(LockError::Taken { name, owner, ends_in })
         }
-        other => Err(odd(&other).into()),
+        other => Err(unexpected_reply(&other).into()),
     }
 }
 
-/// Starts renewing the lease of a claim that was requested at `asked`.
+/// Starts renewing the lease of a claim that was requested at `requested_at`.
 ///
 /// A busy node or a leader change can delay the reply, so that the lease's remaining time is
 /// unknown. In that case the lease is renewed first. If it is still valid, it counts from that
 /// renewal.
 async fn keep(
-    on: &Coordinator,
+    coordinator: &Coordinator,
     resource: &Resource,
     lease: u64,
-    mut asked: Instant,
+    mut requested_at: Instant,
     ttl: Duration,
 ) -> Result<Keeper, LockError> {
-    if on.clock().continuous() - asked > ttl / 2 {
-        let again = on.clock().continuous();
-        let renewed = on.ask(&Command::Renew { lease, ttl_ms: None, of: None }).await;
+    if coordinator.clock().continuous() - requested_at > ttl / 2 {
+        let again = coordinator.clock().continuous();
+        let renewed = coordinator.execute(&Command::Renew { lease, ttl_ms: None, of: None }).await;
         if let Ok(Reply::Leased { .. }) = renewed {
-            asked = again;
+            requested_at = again;
         }
     }
-    let keeper = on.keep_lease(lease, asked, ttl, Ends::Claim(resource.clone()));
+    let keeper =
+        coordinator.keep_lease(lease, requested_at, ttl, ReleaseTarget::Claim(resource.clone()));
     // On error, dropping the keeper releases the lease.
     if keeper.is_held() { Ok(keeper) } else { Err(Lost.into()) }
 }
 
 /// Waits until the keeper's lease is granted `resource`, and returns the fencing token.
-async fn granted(on: &Coordinator, resource: &Resource, keeper: &Keeper) -> Result<u64, LockError> {
+async fn granted(
+    coordinator: &Coordinator,
+    resource: &Resource,
+    keeper: &Keeper,
+) -> Result<u64, LockError> {
     let lease = keeper.lease();
     let find = |machine: &Coordination| {
         let held = machine.held(resource)?;
         held.granted.iter().find(|claim| claim.lease == lease).map(|claim| claim.token)
     };
-    match on.seen(find).await {
+    match coordinator.wait_for(find).await {
         Ok(token) => Ok(token),
         Err(ReadError::NotMember { .. }) => {
-            let (mut seen, question) = (0, Question::Granted { resource: resource.clone(), lease });
+            let (mut seen, query) = (0, Query::Granted { resource: resource.clone(), lease });
             loop {
-                match on.news(&question, &mut seen).await? {
-                    Answer::Token(token) if token > 0 => return Ok(token),
+                match coordinator.long_poll(&query, &mut seen).await? {
+                    QueryResult::Token(token) if token > 0 => return Ok(token),
                     // Not granted yet. The keeper detects lease expiry.
-                    Answer::Token(_) => {}
-                    other => return Err(on.odd_answer(&other).into()),
+                    QueryResult::Token(_) => {}
+                    other => return Err(coordinator.unexpected_result(&other).into()),
                 }
             }
         }
@@ -212,7 +218,7 @@ async fn granted(on: &Coordinator, resource: &Resource, keeper: &Keeper) -> Resu
 #[derive(Debug)]
 pub struct Guard {
     pub(super) keeper: Keeper,
-    pub(super) on: Coordinator,
+    pub(super) coordinator: Coordinator,
     pub(super) token: u64,
     pub(super) resource: Resource,
 }
@@ -279,22 +285,25 @@ impl Guard {
     ///
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown.
-    pub async fn fenced_write(
+    pub fn fenced_write(
         &self,
         key: &str,
         value: impl Into<Bytes>,
-    ) -> Result<Written, LockError> {
+    ) -> impl Future<Output = Result<Written, LockError>> + Send {
+        self.write_if_held(key, value.into())
+    }
+
+    async fn write_if_held(&self, key: &str, value: Bytes) -> Result<Written, LockError> {
         let (resource, token) = (self.resource.clone(), self.token);
-        let put =
-            Operation::Put { key: key.to_owned(), value: value.into(), ttl_ms: None, lease: None };
+        let put = Operation::Put { key: key.to_owned(), value, ttl_ms: None, lease: None };
         let conditions = vec![Condition::Held { resource, token }];
         let txn = Txn { conditions, then: vec![put], otherwise: Vec::new() };
-        let (succeeded, outcomes, revision) = match self.on.kv().txn(txn).await {
+        let (succeeded, outcomes, revision) = match self.coordinator.kv().txn(txn).await {
             Ok(done) => done,
             Err(KvError::Ask(error)) => return Err(error.into()),
             Err(other) => {
-                let why = format!("a transaction was answered with {other}");
-                return Err(AskError::from(CommandError::ReplyLost(why)).into());
+                let why = format!("unexpected transaction error: {other}");
+                return Err(RequestError::from(CommandError::ReplyLost(why)).into());
             }
         };
         match outcomes.first() {

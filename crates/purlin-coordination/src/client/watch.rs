@@ -10,7 +10,7 @@ use futures_core::Stream;
 use purlin_services::{Follow, error::ReadError, follow::FollowStream};
 
 use super::{Coordinator, KvError};
-use crate::machine::{Answer, Change, Compacted, Question, limits};
+use crate::machine::{Change, Compacted, Query, QueryResult, limits};
 
 /// An ordered, gap-free stream of key changes.
 ///
@@ -23,9 +23,14 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(super) fn new(on: Coordinator, prefix: &str, after: u64) -> Self {
-        let cursor =
-            Cursor { on, prefix: prefix.to_owned(), after, seen: 0, ready: VecDeque::new() };
+    pub(super) fn new(coordinator: Coordinator, prefix: &str, after: u64) -> Self {
+        let cursor = Cursor {
+            coordinator,
+            prefix: prefix.to_owned(),
+            after,
+            seen: 0,
+            ready: VecDeque::new(),
+        };
         Self { stream: FollowStream::new(cursor), polled_at: after }
     }
 
@@ -85,7 +90,7 @@ impl Stream for Watch {
 /// A watch's position in the change history.
 #[derive(Debug)]
 struct Cursor {
-    on: Coordinator,
+    coordinator: Coordinator,
     prefix: String,
     after: u64,
     /// The log index of the last answer from another node.
@@ -100,7 +105,7 @@ impl Cursor {
                 return Ok(change);
             }
             let (after, prefix) = (self.after, self.prefix.as_str());
-            let seen = self.on.group.stale(|machine| {
+            let seen = self.coordinator.group.stale(|machine| {
                 machine.changes(after, prefix, limits::PAGE_MAX).map(|found| {
                     let is_new = found.through > after && found.through <= machine.revision();
                     (found, is_new)
@@ -108,7 +113,7 @@ impl Cursor {
             });
             let seen = match seen {
                 Err(ReadError::NotMember { .. }) => {
-                    self.look_elsewhere().await?;
+                    self.fetch_remote().await?;
                     continue;
                 }
                 seen => seen?,
@@ -118,7 +123,7 @@ impl Cursor {
             self.after = found.through;
             self.ready.extend(found.changes);
             if self.ready.is_empty() && !is_new {
-                match self.on.group.applied_after(index).await {
+                match self.coordinator.group.applied_after(index).await {
                     // If this node has left the group, the next iteration asks a member.
                     Ok(_) | Err(ReadError::NotMember { .. }) => {}
                     Err(error) => return Err(error.into()),
@@ -128,16 +133,16 @@ impl Cursor {
     }
 
     /// Fetches the next changes from a member of the group.
-    async fn look_elsewhere(&mut self) -> Result<(), KvError> {
-        let question = Question::Changes { after: self.after, prefix: self.prefix.clone() };
-        match self.on.news(&question, &mut self.seen).await? {
-            Answer::Changes { changes, through } => {
+    async fn fetch_remote(&mut self) -> Result<(), KvError> {
+        let query = Query::Changes { after: self.after, prefix: self.prefix.clone() };
+        match self.coordinator.long_poll(&query, &mut self.seen).await? {
+            QueryResult::Changes { changes, through } => {
                 self.after = self.after.max(through);
                 self.ready.extend(changes);
                 Ok(())
             }
-            Answer::Compacted(compacted) => Err(Compacted { compacted }.into()),
-            other => Err(self.on.odd_answer(&other).into()),
+            QueryResult::Compacted(compacted) => Err(Compacted { compacted }.into()),
+            other => Err(self.coordinator.unexpected_result(&other).into()),
         }
     }
 
@@ -151,7 +156,7 @@ impl Follow for Cursor {
     type Error = KvError;
 
     async fn next(&mut self) -> Result<Change, KvError> {
-        let group = self.on.group.clone();
+        let group = self.coordinator.group.clone();
         tokio::select! {
             biased;
             update = self.read() => update,

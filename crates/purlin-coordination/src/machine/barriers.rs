@@ -50,7 +50,7 @@ impl Barriers {
         name: &str,
         lease: u64,
         parties: u32,
-        numbers: &mut u64,
+        last_number: &mut u64,
     ) -> Result<(u64, &Round), Refused> {
         validate::quota("arrivals", self.arrivals as u64 + 1, limits::ARRIVALS_MAX as u64)?;
         let waiting = self.rounds.get(name).and_then(|rounds| {
@@ -64,8 +64,8 @@ impl Barriers {
         }
         let id = waiting.map_or_else(
             || {
-                *numbers += 1;
-                *numbers
+                *last_number += 1;
+                *last_number
             },
             |(id, _)| id,
         );
@@ -81,16 +81,16 @@ impl Barriers {
         let Some(rounds) = self.rounds.get_mut(name) else {
             return false;
         };
-        let mut there = false;
+        let mut existing = false;
         rounds.retain(|_, round| {
-            there |= round.arrived.remove(&lease);
+            existing |= round.arrived.remove(&lease);
             !round.arrived.is_empty()
         });
         if rounds.is_empty() {
             self.rounds.remove(name);
         }
-        self.arrivals -= usize::from(there);
-        there
+        self.arrivals -= usize::from(existing);
+        existing
     }
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (&String, &BTreeMap<u64, Round>)> {

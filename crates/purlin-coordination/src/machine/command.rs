@@ -105,7 +105,7 @@ pub enum Command {
         mode: Mode,
         /// The lease to attach the claim to.
         #[n(2)]
-        by: By,
+        by: ClaimLease,
         /// Whether to wait in the queue if it is taken.
         #[n(3)]
         wait: bool,
@@ -184,7 +184,7 @@ impl Command {
 
 /// The lease that a claim is attached to. The claim ends when the lease ends.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum By {
+pub enum ClaimLease {
     /// An existing lease.
     #[n(0)]
     Lease {
@@ -344,7 +344,7 @@ pub enum Reply {
     },
 }
 
-pub(super) fn one(operation: Operation) -> Txn {
+pub(super) fn single_operation(operation: Operation) -> Txn {
     Txn { then: vec![operation], ..Txn::default() }
 }
 
@@ -353,7 +353,7 @@ fn check(command: &Command) -> Result<(), Refused> {
     match command {
         Command::Put { key, value, ttl_ms, lease, .. } => {
             let (key, value) = (key.clone(), value.clone());
-            one(Operation::Put { key, value, ttl_ms: *ttl_ms, lease: *lease }).check()
+            single_operation(Operation::Put { key, value, ttl_ms: *ttl_ms, lease: *lease }).check()
         }
         Command::Delete { key, .. } => validate::key(key),
         Command::Txn { txn } => txn.check(),
@@ -371,8 +371,8 @@ fn check(command: &Command) -> Result<(), Refused> {
             mode.check(resource.kind)?;
             validate::claim_value(value)?;
             match by {
-                By::Lease { .. } => Ok(()),
-                By::New { ttl_ms, owner, .. } => {
+                ClaimLease::Lease { .. } => Ok(()),
+                ClaimLease::New { ttl_ms, owner, .. } => {
                     validate::ttl(*ttl_ms)?;
                     validate::owner(owner)
                 }
@@ -386,18 +386,14 @@ fn check(command: &Command) -> Result<(), Refused> {
         Command::Next { sequence, count } => {
             validate::text("name", sequence, limits::NAME_BYTES_MAX)?;
             if *count == 0 {
-                return Err(validate::malformed("count", count, "is none: take at least 1"));
+                return Err(validate::malformed("count", count, "must be at least 1"));
             }
             validate::at_most("count", *count, limits::NUMBERS_MAX)
         }
         Command::Arrive { barrier, parties, .. } => {
             validate::text("name", barrier, limits::NAME_BYTES_MAX)?;
             if *parties == 0 {
-                return Err(validate::malformed(
-                    "parties",
-                    parties,
-                    "are none: at least 1 arrives",
-                ));
+                return Err(validate::malformed("parties", parties, "must be at least 1"));
             }
             validate::at_most("parties", u64::from(*parties), u64::from(limits::PARTIES_MAX))
         }

@@ -44,7 +44,8 @@ impl History {
     /// Discards the oldest revisions, each as a whole, until the history is within its bounds.
     pub(super) fn trim(&mut self) {
         while self.changes.len() > HISTORY_COUNT_MAX || self.bytes > HISTORY_BYTES_MAX {
-            let oldest = self.changes.front().expect("it is beyond a bound").revision;
+            let oldest =
+                self.changes.front().expect("a history above its limit is not empty").revision;
             self.compact(oldest);
         }
     }
@@ -61,7 +62,7 @@ impl History {
     }
 
     /// Returns whole revisions after `after`, stopping once `most` changes have been scanned.
-    pub(super) fn behind(
+    pub(super) fn since(
         &self,
         after: u64,
         prefix: &str,

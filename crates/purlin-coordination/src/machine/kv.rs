@@ -32,7 +32,7 @@ pub(super) struct Kv {
     entries: BTreeMap<String, Entry>,
     bytes: u64,
     revision: u64,
-    ends: BTreeSet<(LogTime, String)>,
+    expiries: BTreeSet<(LogTime, String)>,
     history: History,
 }
 
@@ -77,20 +77,20 @@ impl Kv {
             _ => Bound::Included(prefix),
         };
         let most = most.clamp(1, limits::PAGE_MAX);
-        let mut behind = self
+        let mut remaining = self
             .entries
             .range::<str, _>((from, Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix));
         let mut entries = Vec::new();
         let mut bytes = 0;
         while entries.len() < most && bytes < limits::VALUE_BYTES_MAX as u64 {
-            let Some((key, entry)) = behind.next() else {
+            let Some((key, entry)) = remaining.next() else {
                 break;
             };
             bytes += bytes_of(key, &entry.value);
             entries.push((key.clone(), entry.clone()));
         }
-        Page { entries, has_more: behind.next().is_some(), revision: self.revision, now }
+        Page { entries, has_more: remaining.next().is_some(), revision: self.revision, now }
     }
 
     pub(super) fn changes(
@@ -99,7 +99,7 @@ impl Kv {
         prefix: &str,
         most: usize,
     ) -> Result<Changes, Compacted> {
-        self.history.behind(after, prefix, most.clamp(1, limits::PAGE_MAX), self.revision)
+        self.history.since(after, prefix, most.clamp(1, limits::PAGE_MAX), self.revision)
     }
 
     fn holds(&self, condition: &Condition, claims: &Claims) -> bool {
@@ -117,9 +117,9 @@ impl Kv {
     }
 
     /// Checks the leases and limits for all `operations` before any of them runs.
-    fn check_room(&self, operations: &[Operation], leases: &Leases) -> Result<(), Refused> {
+    fn check_quota(&self, operations: &[Operation], leases: &Leases) -> Result<(), Refused> {
         let (mut bytes, mut keys) = (self.bytes, self.entries.len() as u64);
-        let (mut freed, mut gone) = (0, 0);
+        let (mut freed, mut removed) = (0, 0);
         // Several operations may attach keys to the same lease.
         let mut attached: BTreeMap<u64, u64> = BTreeMap::new();
         for operation in operations {
@@ -128,7 +128,7 @@ impl Kv {
             };
             let old = self.get(key);
             freed += old.map_or(0, |entry| bytes_of(key, &entry.value));
-            gone += u64::from(old.is_some());
+            removed += u64::from(old.is_some());
             let Operation::Put { value, lease, .. } = operation else {
                 continue;
             };
@@ -150,7 +150,7 @@ impl Kv {
         });
         validate::at_most("bytes read at once", read.sum(), limits::TXN_READ_BYTES_MAX)?;
         validate::quota("bytes of all keys and values", bytes - freed, limits::KV_BYTES_MAX)?;
-        validate::quota("keys", keys - gone, limits::KEYS_MAX as u64)
+        validate::quota("keys", keys - removed, limits::KEYS_MAX as u64)
     }
 
     /// Runs a transaction. Returns whether the conditions held, and the operations' results. A
@@ -164,7 +164,7 @@ impl Kv {
     ) -> Result<(bool, Vec<Outcome>), Refused> {
         let succeeded = txn.conditions.iter().all(|condition| self.holds(condition, claims));
         let operations = if succeeded { &txn.then } else { &txn.otherwise };
-        self.check_room(operations, leases)?;
+        self.check_quota(operations, leases)?;
         // Reads see the state before the transaction, so they come first.
         let mut outcomes: Vec<Option<Outcome>> = operations
             .iter()
@@ -215,11 +215,11 @@ impl Kv {
     }
 
     fn remove(&mut self, revision: u64, key: &str, leases: &mut Leases) -> bool {
-        let there = self.detach(key, leases);
-        if there {
+        let existing = self.detach(key, leases);
+        if existing {
             self.changed(revision, key, None);
         }
-        there
+        existing
     }
 
     /// Removes a key from the map, its lease and the expiry index. Returns whether it existed.
@@ -232,7 +232,7 @@ impl Kv {
             leases.detach_key(lease, &key);
         }
         if let Some(until) = entry.until {
-            self.ends.remove(&(until, key));
+            self.expiries.remove(&(until, key));
         }
         true
     }
@@ -240,7 +240,7 @@ impl Kv {
     pub(super) fn insert(&mut self, key: String, entry: Entry) {
         self.bytes += bytes_of(&key, &entry.value);
         if let Some(until) = entry.until {
-            self.ends.insert((until, key.clone()));
+            self.expiries.insert((until, key.clone()));
         }
         self.entries.insert(key, entry);
     }
@@ -259,13 +259,13 @@ impl Kv {
         self.history.trim();
     }
 
-    pub(super) fn next_end(&self) -> Option<LogTime> {
-        self.ends.first().map(|(until, _)| *until)
+    pub(super) fn next_expiry(&self) -> Option<LogTime> {
+        self.expiries.first().map(|(until, _)| *until)
     }
 
     /// Removes up to `most` expired keys in one revision and returns their count.
     pub(super) fn expire(&mut self, now: LogTime, most: usize, leases: &mut Leases) -> usize {
-        let due = self.ends.iter().take(most).take_while(|(until, _)| *until <= now);
+        let due = self.expiries.iter().take(most).take_while(|(until, _)| *until <= now);
         let keys: BTreeSet<String> = due.map(|(_, key)| key.clone()).collect();
         self.remove_all(&keys, leases);
         keys.len()
@@ -299,7 +299,7 @@ impl Kv {
         Self { revision, history: History::new(compacted), ..Self::default() }
     }
 
-    pub(super) fn remember(&mut self, change: Change) {
+    pub(super) fn restore_change(&mut self, change: Change) {
         self.history.push(change);
     }
 }

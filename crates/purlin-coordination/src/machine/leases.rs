@@ -42,7 +42,7 @@ pub struct Lease {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Leases {
     open: BTreeMap<u64, Lease>,
-    ends: BTreeSet<(LogTime, u64)>,
+    expiries: BTreeSet<(LogTime, u64)>,
 }
 
 impl Leases {
@@ -58,7 +58,7 @@ impl Leases {
         Some(self.open.get(&id)?.keys.len())
     }
 
-    pub(super) fn check_room(&self) -> Result<(), Refused> {
+    pub(super) fn check_quota(&self) -> Result<(), Refused> {
         validate::quota("leases", self.open.len() as u64 + 1, limits::LEASES_MAX as u64)
     }
 
@@ -77,7 +77,7 @@ impl Leases {
     }
 
     pub(super) fn insert(&mut self, id: u64, lease: Lease) {
-        self.ends.insert((lease.until, id));
+        self.expiries.insert((lease.until, id));
         self.open.insert(id, lease);
     }
 
@@ -87,25 +87,25 @@ impl Leases {
             return false;
         };
         lease.ttl_ms = ttl_ms.unwrap_or(lease.ttl_ms);
-        self.ends.remove(&(lease.until, id));
+        self.expiries.remove(&(lease.until, id));
         lease.until = now.after(Duration::from_millis(lease.ttl_ms));
-        self.ends.insert((lease.until, id));
+        self.expiries.insert((lease.until, id));
         true
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<Lease> {
         let lease = self.open.remove(&id)?;
-        self.ends.remove(&(lease.until, id));
+        self.expiries.remove(&(lease.until, id));
         Some(lease)
     }
 
-    pub(super) fn next_end(&self) -> Option<LogTime> {
-        self.ends.first().map(|(until, _)| *until)
+    pub(super) fn next_expiry(&self) -> Option<LogTime> {
+        self.expiries.first().map(|(until, _)| *until)
     }
 
     /// Returns the expired lease with the earliest deadline.
     pub(super) fn due(&self, now: LogTime) -> Option<u64> {
-        self.ends.first().filter(|(until, _)| *until <= now).map(|(_, id)| *id)
+        self.expiries.first().filter(|(until, _)| *until <= now).map(|(_, id)| *id)
     }
 
     pub(super) fn attach_key(&mut self, id: u64, key: &str) {

@@ -67,13 +67,17 @@ impl Mode {
             }
             (Kind::Semaphore, Self::Permits { take, of }) => {
                 if take == 0 {
-                    return Err(validate::malformed("permits", take, "are none: take at least 1"));
+                    return Err(validate::malformed("permits", take, "must be at least 1"));
                 }
                 validate::at_most("permits", u64::from(take), u64::from(of))
             }
             (Kind::Lock | Kind::Election | Kind::Semaphore, _) => {
                 let mode = format!("{self:?}");
-                Err(validate::malformed("mode", mode, &format!("does not fit a {kind:?}")))
+                Err(validate::malformed(
+                    "mode",
+                    mode,
+                    &format!("is not valid for resource kind {kind:?}"),
+                ))
             }
         }
     }
@@ -98,20 +102,20 @@ pub struct Claim {
 
 /// The holders and waiters of a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct ResourceState {
     /// The granted claims, in token order.
     pub granted: Vec<Claim>,
     /// The waiting claims, in the order in which they will be granted.
     pub queue: VecDeque<Claim>,
 }
 
-impl Held {
+impl ResourceState {
     fn free(&self, of: u32) -> u32 {
         let taken: u32 = self.granted.iter().map(|claim| claim.mode.permits().1).sum();
         of - taken
     }
 
-    fn grant_next(&mut self, numbers: &mut u64) -> bool {
+    fn grant_next(&mut self, last_number: &mut u64) -> bool {
         let Some(next) = self.queue.front() else {
             return false;
         };
@@ -119,9 +123,9 @@ impl Held {
         if take > self.free(of) {
             return false;
         }
-        let mut claim = self.queue.pop_front().expect("looked at just now");
-        *numbers += 1;
-        claim.token = *numbers;
+        let mut claim = self.queue.pop_front().expect("the queue is not empty: checked above");
+        *last_number += 1;
+        claim.token = *last_number;
         self.granted.push(claim);
         true
     }
@@ -132,7 +136,7 @@ impl Held {
         self.queue.is_empty() && take <= self.free(of)
     }
 
-    fn take_out(&mut self, lease: u64) -> Option<Claim> {
+    fn remove(&mut self, lease: u64) -> Option<Claim> {
         if let Some(at) = self.granted.iter().position(|claim| claim.lease == lease) {
             return Some(self.granted.remove(at));
         }
@@ -147,21 +151,21 @@ impl Held {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Claims {
-    pub(super) held: BTreeMap<Resource, Held>,
+    pub(super) held: BTreeMap<Resource, ResourceState>,
     count: usize,
     value_bytes: u64,
 }
 
 /// The state of a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Claimed {
+pub(super) enum ClaimStatus {
     Granted(u64),
     /// Queued behind this many claims.
     Waits(usize),
 }
 
 impl Claims {
-    pub(super) fn get(&self, resource: &Resource) -> Option<&Held> {
+    pub(super) fn get(&self, resource: &Resource) -> Option<&ResourceState> {
         self.held.get(resource)
     }
 
@@ -175,16 +179,16 @@ impl Claims {
     }
 
     /// Returns the mode and state of a lease's existing claim on `resource`.
-    pub(super) fn of_lease(&self, resource: &Resource, lease: u64) -> Option<(Mode, Claimed)> {
+    pub(super) fn of_lease(&self, resource: &Resource, lease: u64) -> Option<(Mode, ClaimStatus)> {
         let held = self.get(resource)?;
         let claim = held.of_lease(lease)?;
-        let claimed = match claim.token {
-            0 => Claimed::Waits(
+        let claim_status = match claim.token {
+            0 => ClaimStatus::Waits(
                 held.queue.iter().position(|claim| claim.lease == lease).unwrap_or(0),
             ),
-            token => Claimed::Granted(token),
+            token => ClaimStatus::Granted(token),
         };
-        Some((claim.mode, claimed))
+        Some((claim.mode, claim_status))
     }
 
     /// Validates a new claim without changing anything. Returns whether it would be granted at
@@ -204,10 +208,10 @@ impl Claims {
             return Ok(true);
         };
         if let Some(claim) = held.granted.first().or_else(|| held.queue.front()) {
-            let (there, asked) = (claim.mode.permits().0, mode.permits().0);
-            if there != asked {
-                let why = format!("{} {there}", refusals::OTHER_PERMITS);
-                return Err(validate::malformed(refusals::TOTAL_PERMITS, asked, &why));
+            let (existing, requested) = (claim.mode.permits().0, mode.permits().0);
+            if existing != requested {
+                let why = format!("{} {existing}", refusals::OTHER_PERMITS);
+                return Err(validate::malformed(refusals::TOTAL_PERMITS, requested, &why));
             }
         }
         let queued = held.queue.len() as u64 + 1;
@@ -222,32 +226,41 @@ impl Claims {
         lease: u64,
         mode: Mode,
         value: Bytes,
-        numbers: &mut u64,
-    ) -> Claimed {
+        last_number: &mut u64,
+    ) -> ClaimStatus {
         self.count += 1;
         self.value_bytes += value.len() as u64;
         let held = self.held.entry(resource.clone()).or_default();
         held.queue.push_back(Claim { lease, mode, token: 0, value });
         let ahead = held.queue.len() - 1;
-        if held.grant_next(numbers) { Claimed::Granted(*numbers) } else { Claimed::Waits(ahead) }
+        if held.grant_next(last_number) {
+            ClaimStatus::Granted(*last_number)
+        } else {
+            ClaimStatus::Waits(ahead)
+        }
     }
 
     /// Removes a lease's claim on `resource` and grants the waiting claims that now fit. Returns
     /// whether the lease had a claim.
-    pub(super) fn release(&mut self, resource: &Resource, lease: u64, numbers: &mut u64) -> bool {
+    pub(super) fn release(
+        &mut self,
+        resource: &Resource,
+        lease: u64,
+        last_number: &mut u64,
+    ) -> bool {
         let Some(held) = self.held.get_mut(resource) else {
             return false;
         };
-        let gone = held.take_out(lease);
-        while held.grant_next(numbers) {}
+        let removed = held.remove(lease);
+        while held.grant_next(last_number) {}
         if held.granted.is_empty() && held.queue.is_empty() {
             self.held.remove(resource);
         }
-        if let Some(claim) = &gone {
+        if let Some(claim) = &removed {
             self.count -= 1;
             self.value_bytes -= claim.value.len() as u64;
         }
-        gone.is_some()
+        removed.is_some()
     }
 
     /// Replaces the published value of the grant with `token`. Returns whether that grant is held.
@@ -274,11 +287,11 @@ impl Claims {
         &'a self,
         kind: Kind,
         after: &str,
-    ) -> impl Iterator<Item = (&'a str, &'a Held)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a str, &'a ResourceState)> + use<'a> {
         // Names are never empty, so an empty `after` lists them all.
         let from = Bound::Excluded(Resource::new(kind, after));
-        let behind = self.held.range((from, Bound::Unbounded));
-        let of_kind = behind.take_while(move |(resource, _)| resource.kind == kind);
+        let remaining = self.held.range((from, Bound::Unbounded));
+        let of_kind = remaining.take_while(move |(resource, _)| resource.kind == kind);
         of_kind.map(|(resource, held)| (resource.name.as_str(), held))
     }
 
@@ -292,7 +305,7 @@ impl Claims {
     }
 
     /// Restores a claim returned by [`Claims::all`]. Must be called in the same order.
-    pub(super) fn put_back(&mut self, resource: Resource, claim: Claim) {
+    pub(super) fn restore(&mut self, resource: Resource, claim: Claim) {
         self.count += 1;
         self.value_bytes += claim.value.len() as u64;
         let held = self.held.entry(resource).or_default();

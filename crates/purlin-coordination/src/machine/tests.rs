@@ -4,8 +4,8 @@ use purlin_core::WallTime;
 
 use super::*;
 use purlin_consensus::{
-    erased::{Erased, Position},
-    hosted::{Answer, Hosted, Request, Slot, Stamp, decode_whole},
+    erased::{ErasedMachine, Position},
+    hosted::{Hosted, Request, Response, Slot, Stamp, decode_whole},
 };
 
 mod claims;
@@ -22,12 +22,12 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn put(&mut self, request: &Request) -> Answer {
+    pub(super) fn put(&mut self, request: &Request) -> Response {
         self.index += 1;
         let at = Position { group: 1, index: self.index, term: 1 };
         let (time, wall) = (LogTime::from_millis(self.time), WallTime::from_millis(self.time));
         let entry = Stamp { term: 1, time, wall }.entry(&request.encode());
-        Answer::decode(&self.hosted.apply(at, &entry).unwrap().answer).unwrap()
+        Response::decode(&self.hosted.apply(at, &entry).unwrap().answer).unwrap()
     }
 
     pub(super) fn run(&mut self, command: &Command) -> Reply {
@@ -36,20 +36,20 @@ impl Group {
 
     pub(super) fn run_in(&mut self, slot: Option<Slot>, command: &Command) -> Reply {
         let reply = match self.put(&Hosted::<Coordination>::request(command, slot)) {
-            Answer::Done { reply } => decode_whole(&reply).unwrap(),
+            Response::Done { reply } => decode_whole(&reply).unwrap(),
             other => panic!("{other:?}"),
         };
-        self.check_whole();
+        self.check_invariants();
         reply
     }
 
     /// Advances the clock by `millis` and applies the ticks that become due.
-    pub(super) fn pass(&mut self, millis: u64) {
+    pub(super) fn advance(&mut self, millis: u64) {
         self.time += millis;
         while self.hosted.status().due.is_some_and(|due| due.as_millis() <= self.time) {
             self.put(&Request::Tick);
         }
-        self.check_whole();
+        self.check_invariants();
     }
 
     pub(super) fn machine(&self) -> &Coordination {
@@ -65,7 +65,7 @@ impl Group {
     }
 
     /// Checks the machine's invariants.
-    fn check_whole(&self) {
+    fn check_invariants(&self) {
         let machine = self.machine();
         // A snapshot round trip restores everything, including derived counters.
         let mut bytes = Vec::new();
@@ -76,20 +76,20 @@ impl Group {
         let restored = Coordination::restore(&mut SnapshotReader::new(&mut from)).unwrap();
         assert_eq!(restored, *machine);
         for (resource, held) in machine.claims.held.iter() {
-            held.check_whole(resource);
+            held.check_invariants(resource);
             for claim in held.granted.iter().chain(&held.queue) {
                 let lease = machine.lease(claim.lease).expect("a claim lives as long as its lease");
                 assert!(lease.claims.contains(resource));
             }
         }
-        let until = machine.leases.next_end();
-        let next = [until, machine.kv.next_end()].into_iter().flatten().min();
+        let until = machine.leases.next_expiry();
+        let next = [until, machine.kv.next_expiry()].into_iter().flatten().min();
         assert_eq!(machine.armed, next, "the timer is set to the next end");
     }
 }
 
-impl Held {
-    fn check_whole(&self, resource: &Resource) {
+impl ResourceState {
+    fn check_invariants(&self, resource: &Resource) {
         let tokens: Vec<u64> = self.granted.iter().map(|claim| claim.token).collect();
         assert!(tokens.is_sorted_by(|one, next| one < next), "{resource:?} {tokens:?}");
         assert!(self.queue.iter().all(|claim| claim.token == 0));
@@ -107,7 +107,7 @@ impl Held {
             without.queue.clear();
             without.fits(next.mode)
         }));
-        assert!(!self.granted.is_empty(), "{resource:?} is kept although nobody has it");
+        assert!(!self.granted.is_empty(), "{resource:?} is stored without a holder");
     }
 }
 

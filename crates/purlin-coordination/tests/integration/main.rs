@@ -10,14 +10,15 @@ mod loopback;
 
 use std::collections::BTreeSet;
 
-use fixture::{World, names, until_done};
+use fixture::{TestCluster, names, until_done};
 use futures_util::{FutureExt as _, StreamExt};
 use loopback::{PATIENCE, until};
 use purlin_coordination::{Coordination, Coordinator, client::LockOptions};
+use purlin_services::{Holding as _, KvStore, LockService};
 
 /// Starts a sole voter and a node outside its group.
-async fn member_and_client() -> (World, [Coordinator; 2]) {
-    let world = World::of(2, 1).await;
+async fn member_and_client() -> (TestCluster, [Coordinator; 2]) {
+    let world = TestCluster::of(2, 1).await;
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("keys", &world.voters).await.unwrap();
@@ -28,8 +29,8 @@ async fn member_and_client() -> (World, [Coordinator; 2]) {
 
 /// A removed member receives no entries, so its log shows neither its removal nor the grant.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_removed_while_it_waits_for_a_lock_gets_it_in_its_turn() {
-    let world = World::of(4, 4).await;
+async fn a_node_removed_while_it_waits_for_a_lock_still_gets_it() {
+    let world = TestCluster::of(4, 4).await;
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("locks", &world.voters).await.unwrap();
@@ -45,10 +46,10 @@ async fn a_node_that_is_removed_while_it_waits_for_a_lock_gets_it_in_its_turn() 
         let claims = nodes[0].locks().held("l").await.unwrap();
         if claims.is_some_and(|claims| claims.waiting == 1) { Ok(()) } else { Err(()) }
     };
-    until_done("it waits", queue).await;
-    let (voters, nobody) = (names(["n1", "n2", "n3"]), BTreeSet::new());
-    let set = || world.nodes[0].raft.set_members("locks", &voters, &nobody, PATIENCE);
-    until_done("it is removed", set).await;
+    until_done("the claim is queued", queue).await;
+    let (voters, no_learners) = (names(["n1", "n2", "n3"]), BTreeSet::new());
+    let set = || world.nodes[0].raft.set_members("locks", &voters, &no_learners, PATIENCE);
+    until_done("the node is removed", set).await;
     nodes[0].kv().put("k", "v").await.unwrap();
     held.release(PATIENCE).await;
     let got = tokio::time::timeout(PATIENCE, waits).await.expect("the lock is free");
@@ -58,8 +59,8 @@ async fn a_node_that_is_removed_while_it_waits_for_a_lock_gets_it_in_its_turn() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_no_member_waits_at_a_barrier_until_all_are_there() {
-    let world = World::of(2, 1).await;
+async fn a_client_waits_at_a_barrier_until_all_parties_arrive() {
+    let world = TestCluster::of(2, 1).await;
     let mut nodes = Vec::new();
     for node in &world.nodes {
         let group = node.raft.group::<Coordination>("barriers", &world.voters).await.unwrap();
@@ -68,9 +69,13 @@ async fn a_node_that_is_no_member_waits_at_a_barrier_until_all_are_there() {
     let outside = nodes[1].barrier("b", 2);
     let waits = tokio::spawn(async move { outside.wait(PATIENCE * 10, "outside").await });
     let arrived = |machine: &Coordination| (0..9).any(|round| machine.round("b", round).is_some());
-    until("one is there", || nodes[0].group().stale(arrived).unwrap().into_inner()).await;
+    until("one party has arrived", || nodes[0].group().stale(arrived).unwrap().into_inner()).await;
     nodes[0].barrier("b", 2).wait(PATIENCE * 10, "inside").await.unwrap();
-    tokio::time::timeout(PATIENCE, waits).await.expect("all are there").unwrap().unwrap();
+    tokio::time::timeout(PATIENCE, waits)
+        .await
+        .expect("all parties have arrived")
+        .unwrap()
+        .unwrap();
 }
 
 #[tokio::test]
@@ -110,4 +115,21 @@ async fn counters_continue_above_the_highest_advance() {
     assert_eq!(client.kv().put("k", "v").await.unwrap().revision, 901);
     assert!(client.locks().lock("l", LockOptions::default()).await.unwrap().token() > 500);
     assert_eq!(*member.group().stale(|machine| machine.sequences().count()).unwrap(), 0);
+}
+
+#[tokio::test]
+async fn generic_code_that_writes_literals_can_be_spawned() {
+    async fn write(backend: &(impl LockService + KvStore)) -> u64 {
+        let guard = backend.lock("l", LockOptions::default()).await.unwrap();
+        guard.fenced_write_boxed("k", "1").await.unwrap();
+        let written = backend.put_boxed("k", "2").await.unwrap();
+        backend.compare_and_set_boxed("k", written.revision, "3").await.unwrap().version
+    }
+    let (_world, [member, _]) = member_and_client().await;
+    let task = tokio::spawn(async move {
+        let guard = member.locks().lock("other", LockOptions::default()).await.unwrap();
+        guard.fenced_write("k", "0").await.unwrap();
+        write(&member).await
+    });
+    assert_eq!(task.await.unwrap(), 4);
 }

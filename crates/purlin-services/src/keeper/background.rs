@@ -32,34 +32,34 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// As [`Keeper::start_by`] with the system clock. A system suspend between `asked` and this
-    /// call is not counted.
+    /// As [`Keeper::start_by`] with the system clock. A system suspend between `requested_at` and
+    /// this call is not counted.
     #[must_use]
     pub fn start(
         lessor: impl Lessor,
         lease: u64,
-        asked: tokio::time::Instant,
+        requested_at: tokio::time::Instant,
         ttl: Duration,
     ) -> Self {
         let clock = Arc::new(SystemClock::new());
         // The lease was requested before this clock started, so subtract the elapsed time.
-        let asked_ago = asked.elapsed();
-        let until = clock.continuous() + usable_for(ttl).saturating_sub(asked_ago);
+        let age = requested_at.elapsed();
+        let until = clock.continuous() + usable_for(ttl).saturating_sub(age);
         Self::spawn(LeaseKeeper::with_deadline(clock, until, ttl), lessor, lease)
     }
 
-    /// Starts renewing the lease with ID `lease`, which lasts `ttl` after each renewal. `asked` is
-    /// the [continuous](Clock::continuous) time of `clock` when the lease was requested. Requires a
-    /// tokio runtime.
+    /// Starts renewing the lease with ID `lease`, which lasts `ttl` after each renewal.
+    /// `requested_at` is the [continuous](Clock::continuous) time of `clock` when the lease was
+    /// requested. Requires a tokio runtime.
     #[must_use]
     pub fn start_by(
         clock: Arc<dyn Clock>,
         lessor: impl Lessor,
         lease: u64,
-        asked: Instant,
+        requested_at: Instant,
         ttl: Duration,
     ) -> Self {
-        Self::spawn(LeaseKeeper::new(clock, asked, ttl), lessor, lease)
+        Self::spawn(LeaseKeeper::new(clock, requested_at, ttl), lessor, lease)
     }
 
     fn spawn(inner: LeaseKeeper, lessor: impl Lessor, lease: u64) -> Self {

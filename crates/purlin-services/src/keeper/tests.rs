@@ -37,7 +37,7 @@ impl Lessor for Slow {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_holder_that_was_suspended_for_longer_than_its_lease_does_not_believe_in_it() {
+async fn a_holder_suspended_past_its_lease_considers_it_lost() {
     let clock = Arc::new(Suspended::default());
     let ttl = Duration::from_secs(10);
     let keeper = Keeper::start_by(clock.clone(), Slow, 1, clock.continuous(), ttl);

@@ -50,7 +50,7 @@ pub type Listing = Page;
 
 /// The result of reading a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Got {
+pub struct GetResult {
     /// The key's entry; `None` when it is absent.
     pub entry: Option<Entry>,
     /// The store's revision at the time of the read. A watch from this revision misses no change.

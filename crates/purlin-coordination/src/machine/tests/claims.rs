@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn claim(name: &str, mode: Mode, by: By, wait: bool) -> Command {
+fn claim(name: &str, mode: Mode, by: ClaimLease, wait: bool) -> Command {
     let kind = match mode {
         Mode::Permits { .. } => Kind::Semaphore,
         Mode::Exclusive | Mode::Shared => Kind::Lock,
@@ -11,8 +11,8 @@ fn claim(name: &str, mode: Mode, by: By, wait: bool) -> Command {
     Command::Claim { resource, mode, by, wait, value: Bytes::new() }
 }
 
-fn of(lease: u64) -> By {
-    By::Lease { lease }
+fn of(lease: u64) -> ClaimLease {
+    ClaimLease::Lease { lease }
 }
 
 fn token(reply: &Reply) -> u64 {
@@ -33,7 +33,7 @@ fn holders(group: &Group, name: &str) -> Vec<u64> {
 }
 
 #[test]
-fn an_exclusive_lock_has_one_holder_and_goes_to_the_next_in_line() {
+fn an_exclusive_lock_is_granted_to_one_holder_at_a_time_in_queue_order() {
     let mut group = Group::default();
     let [one, two, three] = [(); 3].map(|()| grant(&mut group, 1_000));
     let lock = |lease| claim("l", Mode::Exclusive, of(lease), true);
@@ -56,15 +56,15 @@ fn an_exclusive_lock_has_one_holder_and_goes_to_the_next_in_line() {
 }
 
 #[test]
-fn who_does_not_want_to_wait_is_told_who_has_it() {
+fn a_claim_that_does_not_wait_returns_the_current_holder() {
     let mut group = Group::default();
-    let by = |owner: &str, again| By::New { ttl_ms: 5_000, owner: owner.to_owned(), again };
+    let by = |owner: &str, again| ClaimLease::New { ttl_ms: 5_000, owner: owner.to_owned(), again };
     let first = group.run(&claim("l", Mode::Exclusive, by("n1", true), false));
     let Reply::Granted { token, lease, ttl_ms: 5_000 } = first else { panic!("{first:?}") };
-    group.pass(1_000);
+    group.advance(1_000);
     let taken = Reply::Taken { owner: "n1".to_owned(), token, ttl_ms: 4_000 };
     assert_eq!(group.run(&claim("l", Mode::Exclusive, by("n2", true), false)), taken);
-    assert_eq!(group.machine().usage().leases, 1, "what was refused left no lease behind");
+    assert_eq!(group.machine().usage().leases, 1, "a refused claim leaves no lease");
     // The same owner gets the same grant, renewed.
     let again = group.run(&claim("l", Mode::Exclusive, by("n1", true), false));
     assert_eq!(again, Reply::Granted { token, lease, ttl_ms: 5_000 });
@@ -76,7 +76,7 @@ fn who_does_not_want_to_wait_is_told_who_has_it() {
 #[test]
 fn a_lease_made_for_a_claim_ends_with_its_release() {
     let mut group = Group::default();
-    let by = By::New { ttl_ms: 5_000, owner: String::new(), again: false };
+    let by = ClaimLease::New { ttl_ms: 5_000, owner: String::new(), again: false };
     let Reply::Granted { lease, .. } = group.run(&claim("l", Mode::Exclusive, by, true)) else {
         panic!()
     };
@@ -85,9 +85,9 @@ fn a_lease_made_for_a_claim_ends_with_its_release() {
 }
 
 #[test]
-fn a_claim_is_renewed_with_its_token_as_long_as_there_is_one() {
+fn a_renewal_returns_the_token_while_the_claim_exists() {
     let mut group = Group::default();
-    let by = By::New { ttl_ms: 1_000, owner: String::new(), again: false };
+    let by = ClaimLease::New { ttl_ms: 1_000, owner: String::new(), again: false };
     let Reply::Granted { lease, token, .. } = group.run(&claim("l", Mode::Exclusive, by, true))
     else {
         panic!()
@@ -95,36 +95,36 @@ fn a_claim_is_renewed_with_its_token_as_long_as_there_is_one() {
     let other = grant(&mut group, 1_000);
     let renew =
         |lease| Command::Renew { lease, ttl_ms: None, of: Some(Resource::new(Kind::Lock, "l")) };
-    group.pass(900);
+    group.advance(900);
     let granted = Reply::Granted { token, lease, ttl_ms: 1_000 };
     assert_eq!(group.run(&renew(lease)), granted);
     assert_eq!(group.run(&renew(other)), Reply::NotHeld);
     group.run(&claim("l", Mode::Exclusive, of(other), true));
     // The rejected renewal above did not extend the lease.
-    group.pass(100);
+    group.advance(100);
     assert_eq!(group.run(&renew(other)), Reply::NoLease { lease: other });
     assert_eq!(group.run(&renew(lease)), granted);
-    group.pass(1_000);
+    group.advance(1_000);
     assert_eq!(group.run(&renew(lease)), Reply::NoLease { lease });
 }
 
 #[test]
-fn a_silent_holder_loses_its_lock_to_the_next_when_its_lease_is_over_and_not_before() {
+fn an_unrenewed_lock_passes_to_the_next_waiter_exactly_at_expiry() {
     let mut group = Group::default();
     let (one, two) = (grant(&mut group, 1_000), grant(&mut group, 10_000));
     group.run(&claim("l", Mode::Exclusive, of(one), true));
     group.run(&claim("l", Mode::Exclusive, of(two), true));
-    group.pass(999);
+    group.advance(999);
     assert_eq!(holders(&group, "l"), [one]);
     let mut group = group.copy();
-    group.pass(1);
+    group.advance(1);
     assert_eq!(holders(&group, "l"), [two]);
-    let gone = claim("l", Mode::Exclusive, of(one), true);
-    assert_eq!(group.run(&gone), Reply::NoLease { lease: one });
+    let removed = claim("l", Mode::Exclusive, of(one), true);
+    assert_eq!(group.run(&removed), Reply::NoLease { lease: one });
 }
 
 #[test]
-fn readers_share_a_lock_and_do_not_overtake_a_writer_that_waits() {
+fn readers_do_not_overtake_a_waiting_writer() {
     let mut group = Group::default();
     let [r1, r2, w, r3, r4] = [(); 5].map(|()| grant(&mut group, 60_000));
     let read = |lease| claim("l", Mode::Shared, of(lease), true);
@@ -145,7 +145,7 @@ fn readers_share_a_lock_and_do_not_overtake_a_writer_that_waits() {
 }
 
 #[test]
-fn a_fencing_token_grows_although_the_lock_was_gone_meanwhile() {
+fn fencing_tokens_grow_even_after_a_lock_was_unused() {
     let mut group = Group::default();
     let mut last = 0;
     for round in 0..20 {
@@ -154,7 +154,7 @@ fn a_fencing_token_grows_although_the_lock_was_gone_meanwhile() {
         assert!(granted > last, "{granted} after {last}");
         last = granted;
         if round % 2 == 0 {
-            group.pass(1_000);
+            group.advance(1_000);
         } else {
             group.run(&Command::Revoke { lease });
         }
@@ -164,7 +164,7 @@ fn a_fencing_token_grows_although_the_lock_was_gone_meanwhile() {
 }
 
 #[test]
-fn a_semaphore_gives_no_more_permits_than_it_has_in_the_order_they_were_asked_for() {
+fn a_semaphore_grants_its_free_permits_in_request_order() {
     let mut group = Group::default();
     let [a, b, c, d] = [(); 4].map(|()| grant(&mut group, 60_000));
     let take = |lease, take| claim("s", Mode::Permits { take, of: 4 }, of(lease), true);
@@ -187,11 +187,11 @@ fn a_semaphore_gives_no_more_permits_than_it_has_in_the_order_they_were_asked_fo
 }
 
 #[test]
-fn an_office_goes_to_the_next_candidate_when_its_holder_resigns_or_is_silent() {
+fn leadership_ends_on_resignation_or_lease_expiry() {
     let mut group = Group::default();
-    let office = Resource::new(Kind::Election, "chief");
+    let election = Resource::new(Kind::Election, "chief");
     let [one, two] = [(); 2].map(|()| grant(&mut group, 1_000));
-    let stand = |lease, value: &'static str| Command::Claim {
+    let campaign = |lease, value: &'static str| Command::Claim {
         resource: Resource::new(Kind::Election, "chief"),
         mode: Mode::Exclusive,
         by: of(lease),
@@ -202,27 +202,27 @@ fn an_office_goes_to_the_next_candidate_when_its_holder_resigns_or_is_silent() {
         let held = group.machine().held(&Resource::new(Kind::Election, "chief"));
         held.map(|held| String::from_utf8(held.granted[0].value.to_vec()).unwrap())
     };
-    let first = token(&group.run(&stand(one, "one")));
-    group.run(&stand(two, "two"));
+    let first = token(&group.run(&campaign(one, "one")));
+    group.run(&campaign(two, "two"));
     assert_eq!(leader(&group).as_deref(), Some("one"));
-    let say = |token, value: &'static str| Command::Proclaim {
+    let proclaim = |token, value: &'static str| Command::Proclaim {
         resource: Resource::new(Kind::Election, "chief"),
         token,
         value: Bytes::from_static(value.as_bytes()),
     };
-    assert_eq!(group.run(&say(first, "still one")), Reply::Noted);
+    assert_eq!(group.run(&proclaim(first, "still one")), Reply::Noted);
     assert_eq!(leader(&group).as_deref(), Some("still one"));
-    let resign = Command::Release { resource: office, lease: one };
+    let resign = Command::Release { resource: election, lease: one };
     assert_eq!(group.run(&resign), Reply::Noted);
     assert_eq!(leader(&group).as_deref(), Some("two"));
-    assert_eq!(group.run(&say(first, "me")), Reply::NotHeld);
-    assert_eq!(group.run(&say(0, "me")), Reply::NotHeld);
-    group.pass(1_000);
+    assert_eq!(group.run(&proclaim(first, "me")), Reply::NotHeld);
+    assert_eq!(group.run(&proclaim(0, "me")), Reply::NotHeld);
+    group.advance(1_000);
     assert_eq!(leader(&group), None);
 }
 
 #[test]
-fn names_of_different_kinds_do_not_meet() {
+fn each_resource_kind_has_its_own_namespace() {
     let mut group = Group::default();
     let lease = grant(&mut group, 1_000);
     for (kind, mode) in [
@@ -241,7 +241,7 @@ fn names_of_different_kinds_do_not_meet() {
 }
 
 #[test]
-fn numbers_of_a_sequence_never_come_twice() {
+fn a_sequence_never_repeats_a_number() {
     let mut group = Group::default();
     let next = |count| Command::Next { sequence: "ids".to_owned(), count };
     assert_eq!(group.run(&next(1)), Reply::Numbers { first: 1, last: 1 });
@@ -257,7 +257,7 @@ fn numbers_of_a_sequence_never_come_twice() {
 }
 
 #[test]
-fn a_barrier_opens_when_all_have_arrived_at_once_and_stays_open_for_them() {
+fn a_barrier_opens_when_all_parties_wait_at_the_same_time() {
     let mut group = Group::default();
     let [a, b, c, d] = [(); 4].map(|()| grant(&mut group, 1_000));
     let arrive = |lease| Command::Arrive { barrier: "b".to_owned(), parties: 3, lease };
@@ -280,13 +280,13 @@ fn a_barrier_opens_when_all_have_arrived_at_once_and_stays_open_for_them() {
     assert_eq!(group.run(&other), Reply::NoLease { lease: 0 });
     let mut group = group.copy();
     assert!(group.machine().round("b", round).unwrap().is_open);
-    group.pass(1_000);
+    group.advance(1_000);
     assert!(group.machine().round("b", round).is_none());
     assert!(group.machine().round("b", next).is_none());
 }
 
 #[test]
-fn a_flood_of_leases_ends_in_pieces_and_all_of_it_ends() {
+fn many_due_leases_expire_in_batches() {
     let mut group = Group::default();
     for _ in 0..limits::ENDED_MAX + 10 {
         group.put(&Hosted::<Coordination>::request(
@@ -298,6 +298,6 @@ fn a_flood_of_leases_ends_in_pieces_and_all_of_it_ends() {
     group.put(&Request::Tick);
     assert_eq!(group.machine().usage().leases, 10);
     assert_eq!(group.hosted.status().due, Some(LogTime::from_millis(101)));
-    group.pass(1);
+    group.advance(1);
     assert_eq!(group.machine().usage().leases, 0);
 }

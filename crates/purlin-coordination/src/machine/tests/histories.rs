@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use purlin_check::{
     fencing,
-    linearizability::{self, Act, Operation as Seen},
+    linearizability::{self, Act, Operation as RecordedOperation},
 };
 use purlin_core::Rng;
 
@@ -23,12 +23,12 @@ struct Message {
     at: u64,
     client: usize,
     operation: usize,
-    what: What,
+    payload: Payload,
 }
 
-enum What {
+enum Payload {
     Request(Request),
-    Answer(Answer),
+    Response(Response),
 }
 
 struct Client {
@@ -42,7 +42,7 @@ struct World {
     group: Group,
     clients: Vec<Client>,
     messages: Vec<Message>,
-    history: Vec<Seen<&'static str, u64>>,
+    history: Vec<RecordedOperation<&'static str, u64>>,
     now: u64,
     dedupe: bool,
 }
@@ -52,7 +52,7 @@ impl World {
         let mut group = Group::default();
         let clients = (0..CLIENTS)
             .map(|_| {
-                let Answer::Opened { session } = group.put(&Request::Open { ttl_ms: 86_400_000 })
+                let Response::Opened { session } = group.put(&Request::Open { ttl_ms: 86_400_000 })
                 else {
                     panic!()
                 };
@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Sends a message, which may be dropped or duplicated.
-    fn send(&mut self, client: usize, operation: usize, what: impl Fn() -> What) {
+    fn send(&mut self, client: usize, operation: usize, payload: impl Fn() -> Payload) {
         let copies = match self.below(10) {
             0 | 1 => 0,
             2 => 2,
@@ -77,7 +77,7 @@ impl World {
         };
         for _ in 0..copies {
             let at = self.now + 1 + self.below(15);
-            self.messages.push(Message { at, client, operation, what: what() });
+            self.messages.push(Message { at, client, operation, payload: payload() });
         }
     }
 
@@ -97,8 +97,8 @@ impl World {
                 let txn = Txn { then: vec![get], ..Txn::default() };
                 (txn, Act::Read(None))
             }
-            1 => (one(put(value)), Act::Write(Some(value))),
-            2 => (one(Operation::Delete { key: key.to_owned() }), Act::Write(None)),
+            1 => (single_operation(put(value)), Act::Write(Some(value))),
+            2 => (single_operation(Operation::Delete { key: key.to_owned() }), Act::Write(None)),
             _ => {
                 let expected = 1 + self.below(3);
                 let condition = Condition::Value {
@@ -116,18 +116,18 @@ impl World {
         let request = Hosted::<Coordination>::request(&Command::Txn { txn }, slot);
         let operation = self.history.len();
         let invoked = Duration::from_millis(self.now);
-        self.history.push(Seen { key, act, invoked, returned: None });
+        self.history.push(RecordedOperation { key, act, invoked, returned: None });
         let again = self.now + 20;
         self.clients[client].waits = Some((operation, request.clone(), again, self.now + 90));
-        self.send(client, operation, || What::Request(request.clone()));
+        self.send(client, operation, || Payload::Request(request.clone()));
     }
 
-    fn heard(&mut self, client: usize, operation: usize, answer: &Answer) {
+    fn on_response(&mut self, client: usize, operation: usize, answer: &Response) {
         let waits = self.clients[client].waits.as_ref();
         if waits.is_none_or(|(waits, ..)| *waits != operation) {
             return;
         }
-        let Answer::Done { reply } = answer else { panic!("{answer:?}") };
+        let Response::Done { reply } = answer else { panic!("{answer:?}") };
         let Reply::Txn { succeeded, outcomes, .. } = decode_whole(reply).unwrap() else { panic!() };
         let seen = &mut self.history[operation];
         seen.returned = Some(Duration::from_millis(self.now));
@@ -140,10 +140,10 @@ impl World {
             Act::CompareAndSet { done, .. } => *done = succeeded,
             Act::Write(_) => {}
         }
-        self.over(client);
+        self.finish(client);
     }
 
-    fn over(&mut self, client: usize) {
+    fn finish(&mut self, client: usize) {
         let client = &mut self.clients[client];
         let (_, request, ..) = client.waits.take().unwrap();
         if let Request::Command { slot: Some(slot), .. } = request {
@@ -159,11 +159,11 @@ impl World {
                 None if self.below(4) == 0 => self.invoke(client),
                 None => {}
                 // The outcome is unknown: the request may be applied or still in flight.
-                Some((.., until)) if until <= self.now => self.over(client),
+                Some((.., until)) if until <= self.now => self.finish(client),
                 Some((operation, request, again, until)) if again <= self.now => {
                     let waits = (operation, request.clone(), self.now + 20, until);
                     self.clients[client].waits = Some(waits);
-                    self.send(client, operation, || What::Request(request.clone()));
+                    self.send(client, operation, || Payload::Request(request.clone()));
                 }
                 Some(_) => {}
             }
@@ -173,13 +173,13 @@ impl World {
             std::mem::take(&mut self.messages).into_iter().partition(|m| m.at <= now);
         self.messages = later;
         let due: Vec<Message> = due;
-        for Message { client, operation, what, .. } in due {
-            match what {
-                What::Request(request) => {
+        for Message { client, operation, payload, .. } in due {
+            match payload {
+                Payload::Request(request) => {
                     let answer = self.group.put(&request);
-                    self.send(client, operation, || What::Answer(answer.clone()));
+                    self.send(client, operation, || Payload::Response(answer.clone()));
                 }
-                What::Answer(answer) => self.heard(client, operation, &answer),
+                Payload::Response(answer) => self.on_response(client, operation, &answer),
             }
             // Simulates a leader change.
             if self.below(50) == 0 {
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    fn run(mut self, ticks: u64) -> Vec<Seen<&'static str, u64>> {
+    fn run(mut self, ticks: u64) -> Vec<RecordedOperation<&'static str, u64>> {
         for _ in 0..ticks {
             self.tick();
         }
@@ -197,11 +197,15 @@ impl World {
 }
 
 #[test]
-fn what_clients_see_is_linearizable_although_requests_are_late_lost_doubled_and_retried() {
+fn client_histories_are_linearizable_on_an_unreliable_network() {
     for seed in 0..60 {
         let history = World::new(seed, true).run(400);
         let known = history.iter().filter(|seen| seen.returned.is_some()).count();
-        assert!(known > 20, "seed {seed} saw little: {known} of {}", history.len());
+        assert!(
+            known > 20,
+            "seed {seed} completed too few operations: {known} of {}",
+            history.len()
+        );
         assert_eq!(linearizability::check(&history), Ok(()), "seed {seed}");
     }
 }
@@ -216,7 +220,7 @@ fn without_sessions_the_checker_finds_the_write_that_was_applied_twice() {
 
 /// Fenced writes are accepted in token order, even if holders pause and writes arrive late.
 #[test]
-fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
+fn fenced_writes_stay_in_token_order_when_holders_pause() {
     for seed in 0..200 {
         let mut rng = Rng::from_seed(seed);
         let mut group = Group::default();
@@ -227,7 +231,7 @@ fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
         for _ in 0..200 {
             match rng.below(6) {
                 0 | 1 => {
-                    let by = By::New {
+                    let by = ClaimLease::New {
                         ttl_ms: 100 + below(&mut rng, 300),
                         owner: String::new(),
                         again: false,
@@ -240,7 +244,7 @@ fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
                         value: Bytes::new(),
                     });
                 }
-                2 => group.pass(below(&mut rng, 200)),
+                2 => group.advance(below(&mut rng, 200)),
                 3 => {
                     if let Some(lease) = granted.keys().next_back() {
                         group.run(&Command::Release { resource: resource.clone(), lease: *lease });
@@ -276,7 +280,7 @@ fn grants_and_fenced_writes_stay_in_order_whoever_pauses() {
                 }
             }
         }
-        assert!(known.len() > 5, "seed {seed} granted little");
+        assert!(known.len() > 5, "seed {seed} made too few grants");
         assert_eq!(fencing::check(&history), Ok(()), "seed {seed}");
     }
 }

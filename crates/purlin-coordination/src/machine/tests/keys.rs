@@ -56,7 +56,7 @@ fn a_key_counts_its_versions_from_one_since_it_was_last_absent() {
 }
 
 #[test]
-fn a_write_that_expects_another_version_does_nothing_and_says_which_it_is() {
+fn a_write_that_expects_another_version_returns_a_conflict() {
     let mut group = Group::default();
     assert_eq!(group.run(&put_if("a", "1", 0)), written(1, 1));
     let conflict = Reply::Conflict { version: 1, revision: 1 };
@@ -68,7 +68,7 @@ fn a_write_that_expects_another_version_does_nothing_and_says_which_it_is() {
 }
 
 #[test]
-fn a_transaction_is_one_revision_and_does_one_of_its_branches() {
+fn a_transaction_runs_one_branch_in_one_revision() {
     let mut group = Group::default();
     group.run(&put("from", "9"));
     let key = "from".to_owned();
@@ -93,10 +93,10 @@ fn a_transaction_is_one_revision_and_does_one_of_its_branches() {
 }
 
 #[test]
-fn a_write_that_carries_a_fence_from_the_past_is_rejected() {
+fn a_write_with_a_stale_fencing_token_is_rejected() {
     let mut group = Group::default();
     let resource = Resource::new(Kind::Lock, "disk");
-    let by = || By::New { ttl_ms: 1_000, owner: String::new(), again: false };
+    let by = || ClaimLease::New { ttl_ms: 1_000, owner: String::new(), again: false };
     let claim = |by| Command::Claim {
         resource: Resource::new(Kind::Lock, "disk"),
         mode: Mode::Exclusive,
@@ -113,7 +113,7 @@ fn a_write_that_carries_a_fence_from_the_past_is_rejected() {
     let wrote = |reply| matches!(reply, Reply::Txn { succeeded: true, .. });
     assert!(wrote(group.run(&fenced(old, "one"))));
     // The holder pauses and its lease expires. Its token is stale even before the next grant.
-    group.pass(1_000);
+    group.advance(1_000);
     assert!(!wrote(group.run(&fenced(old, "late"))));
     let Reply::Granted { token: new, .. } = group.run(&claim(by())) else { panic!() };
     assert!(new > old);
@@ -123,7 +123,7 @@ fn a_write_that_carries_a_fence_from_the_past_is_rejected() {
 }
 
 #[test]
-fn keys_end_when_their_time_is_up_or_their_lease_is_and_not_before() {
+fn a_key_expires_exactly_with_its_ttl_or_its_lease() {
     let mut group = Group::default();
     group.run(&put_ttl("short", "v", 500));
     let lease = grant(&mut group, 1_000);
@@ -132,20 +132,20 @@ fn keys_end_when_their_time_is_up_or_their_lease_is_and_not_before() {
     group.run(&put_leased("c", lease));
     // Rewriting a key without the lease detaches it.
     group.run(&put("c", "stays"));
-    group.pass(499);
+    group.advance(499);
     assert!(value(&group, "short").is_some());
     let mut group = group.copy();
-    group.pass(1);
+    group.advance(1);
     assert!(value(&group, "short").is_none());
-    group.pass(400);
+    group.advance(400);
     assert_eq!(
         group.run(&Command::Renew { lease, ttl_ms: None, of: None }),
         Reply::Leased { lease, ttl_ms: 1_000 }
     );
-    group.pass(999);
+    group.advance(999);
     assert!(value(&group, "a").is_some());
     let before = group.machine().revision();
-    group.pass(1);
+    group.advance(1);
     assert_eq!((value(&group, "a"), value(&group, "b")), (None, None));
     assert_eq!(value(&group, "c").as_deref(), Some("stays"));
     assert_eq!(group.machine().revision(), before + 1, "keys of a lease end in one revision");
@@ -160,20 +160,20 @@ fn keys_end_when_their_time_is_up_or_their_lease_is_and_not_before() {
 }
 
 #[test]
-fn a_key_that_is_written_again_ends_by_its_new_time() {
+fn rewriting_a_key_replaces_its_expiry() {
     let mut group = Group::default();
     group.run(&put_ttl("a", "1", 500));
-    group.pass(400);
+    group.advance(400);
     group.run(&put_ttl("a", "2", 500));
-    group.pass(499);
+    group.advance(499);
     assert!(value(&group, "a").is_some());
     group.run(&put("a", "3"));
-    group.pass(10_000);
+    group.advance(10_000);
     assert_eq!(value(&group, "a").as_deref(), Some("3"));
 }
 
 #[test]
-fn keys_are_scanned_in_order_and_in_pages() {
+fn a_scan_returns_keys_in_ordered_pages() {
     let mut group = Group::default();
     for key in ["b/2", "a/1", "b/1", "b", "b/3", "c"] {
         group.run(&put(key, "v"));
@@ -189,7 +189,7 @@ fn keys_are_scanned_in_order_and_in_pages() {
 }
 
 #[test]
-fn a_watch_goes_on_from_a_revision_and_sees_whole_revisions() {
+fn a_watch_never_splits_a_revision() {
     let mut group = Group::default();
     group.run(&put("a/1", "v"));
     let then = vec![op_put("a/2", "v"), op_put("b", "v"), op_put("a/3", "v")];
@@ -209,7 +209,7 @@ fn a_watch_goes_on_from_a_revision_and_sees_whole_revisions() {
 }
 
 #[test]
-fn a_watch_that_comes_too_late_is_told_so() {
+fn a_watch_from_a_compacted_revision_fails() {
     let mut group = Group::default();
     for n in 0..5 {
         group.run(&put("a", &n.to_string()));
@@ -227,7 +227,7 @@ fn a_watch_that_comes_too_late_is_told_so() {
 }
 
 #[test]
-fn the_past_is_kept_within_its_bounds_and_whole_revisions_go() {
+fn a_full_history_drops_its_oldest_revisions_whole() {
     let mut history = history::History::default();
     let value = Some(Versioned { value: vec![0; 1024 * 1024].into(), version: 1 });
     for revision in 1..=40 {
@@ -238,11 +238,11 @@ fn the_past_is_kept_within_its_bounds_and_whole_revisions_go() {
     }
     // 32 MiB hold 15 revisions of slightly more than 2 MiB each.
     assert_eq!(history.compacted(), 25);
-    assert_eq!(history.behind(25, "", 1_000, 40).unwrap().changes.len(), 30);
+    assert_eq!(history.since(25, "", 1_000, 40).unwrap().changes.len(), 30);
 }
 
 #[test]
-fn what_is_too_large_is_refused_by_field_value_and_bound() {
+fn a_refusal_names_the_invalid_field() {
     let mut group = Group::default();
     let vast = "v".repeat(limits::VALUE_BYTES_MAX + 1);
     assert_eq!(
@@ -255,7 +255,10 @@ fn what_is_too_large_is_refused_by_field_value_and_bound() {
     );
     assert_eq!(refusal(group.run(&put("", "v"))), "key \"\" is empty");
     assert_eq!(refusal(group.run(&put("a\n", "v"))), "key \"a\\n\" has a control character");
-    assert_eq!(refusal(group.run(&put_ttl("a", "v", 99))), "ttl_ms \"99\" is below the least, 100");
+    assert_eq!(
+        refusal(group.run(&put_ttl("a", "v", 99))),
+        "ttl_ms \"99\" is below the minimum of 100"
+    );
     let twice = Txn { then: vec![op_put("a", "1"), op_put("a", "2")], ..Txn::default() };
     assert_eq!(
         refusal(group.run(&Command::Txn { txn: twice })),
@@ -285,10 +288,11 @@ fn a_transaction_that_reads_too_much_is_refused() {
 }
 
 #[test]
-fn a_full_store_refuses_a_write_and_takes_one_that_makes_room() {
+fn a_full_store_refuses_only_writes_that_grow_it() {
     let mut kv = Kv::default();
     let (claims, mut leases) = (Claims::default(), Leases::default());
-    let mut run = |operation| kv.txn(&one(operation), LogTime::ZERO, &claims, &mut leases);
+    let mut run =
+        |operation| kv.txn(&single_operation(operation), LogTime::ZERO, &claims, &mut leases);
     // Values share their bytes, so this costs no memory.
     let large = Bytes::from(vec![0; limits::VALUE_BYTES_MAX]);
     let write =

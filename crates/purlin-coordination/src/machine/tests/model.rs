@@ -8,7 +8,7 @@ use super::*;
 
 #[derive(Debug, Clone)]
 enum Step {
-    Pass(u64),
+    Advance(u64),
     Put { key: String, if_version: Option<u64>, ttl: Option<u64>, lease: Option<usize> },
     Delete { key: String, if_version: Option<u64> },
     Grant { ttl: u64 },
@@ -32,7 +32,7 @@ fn steps() -> impl Strategy<Value = Step> {
         ]
     };
     prop_oneof![
-        3 => (0..700_u64).prop_map(Step::Pass),
+        3 => (0..700_u64).prop_map(Step::Advance),
         4 => (key(), version(), prop::option::weighted(0.3, 100..900_u64),
               prop::option::weighted(0.3, lease()))
             .prop_map(|(key, if_version, ttl, lease)| Step::Put {
@@ -56,18 +56,18 @@ struct Key(String, u64, Option<u64>, Option<u64>);
 
 /// Lease, time to live, expiry.
 #[derive(Debug, Clone, PartialEq)]
-struct Term(u64, u64, u64);
+struct ModelLease(u64, u64, u64);
 
 /// A claim: kind, name, lease, mode and whether it is granted. Stored in arrival order.
 #[derive(Debug, Clone, PartialEq)]
-struct Wish(Kind, String, u64, Mode, bool);
+struct ModelClaim(Kind, String, u64, Mode, bool);
 
 #[derive(Debug, Default)]
 struct Model {
     now: u64,
     keys: Vec<Key>,
-    leases: Vec<Term>,
-    wishes: Vec<Wish>,
+    leases: Vec<ModelLease>,
+    model_claims: Vec<ModelClaim>,
     sequences: BTreeMap<String, u64>,
 }
 
@@ -84,36 +84,36 @@ impl Model {
     }
 
     fn has(&self, lease: u64) -> bool {
-        self.leases.iter().any(|Term(id, ..)| *id == lease)
+        self.leases.iter().any(|ModelLease(id, ..)| *id == lease)
     }
 
     fn end(&mut self, lease: u64) {
-        self.leases.retain(|Term(id, ..)| *id != lease);
+        self.leases.retain(|ModelLease(id, ..)| *id != lease);
         self.keys.retain(|Key(.., of)| *of != Some(lease));
-        self.wishes.retain(|Wish(_, _, of, ..)| *of != lease);
-        self.serve();
+        self.model_claims.retain(|ModelClaim(_, _, of, ..)| *of != lease);
+        self.grant_waiting();
     }
 
-    fn pass(&mut self, millis: u64) {
+    fn advance(&mut self, millis: u64) {
         self.now += millis;
         let now = self.now;
-        let over: Vec<u64> = self
+        let expired: Vec<u64> = self
             .leases
             .iter()
-            .filter(|Term(.., end)| *end <= now)
-            .map(|Term(id, ..)| *id)
+            .filter(|ModelLease(.., end)| *end <= now)
+            .map(|ModelLease(id, ..)| *id)
             .collect();
-        over.into_iter().for_each(|lease| self.end(lease));
+        expired.into_iter().for_each(|lease| self.end(lease));
         self.keys.retain(|Key(_, _, end, _)| end.is_none_or(|end| end > now));
     }
 
-    fn fits(&self, wish: &Wish) -> bool {
-        let Wish(kind, name, _, mode, _) = wish;
+    fn fits(&self, model_claim: &ModelClaim) -> bool {
+        let ModelClaim(kind, name, _, mode, _) = model_claim;
         let granted: Vec<Mode> = self
-            .wishes
+            .model_claims
             .iter()
-            .filter(|Wish(k, n, _, _, granted)| k == kind && n == name && *granted)
-            .map(|Wish(_, _, _, mode, _)| *mode)
+            .filter(|ModelClaim(k, n, _, _, granted)| k == kind && n == name && *granted)
+            .map(|ModelClaim(_, _, _, mode, _)| *mode)
             .collect();
         match mode {
             Mode::Exclusive => granted.is_empty(),
@@ -132,15 +132,16 @@ impl Model {
     }
 
     /// Grants each resource's waiting claims in order, as long as they fit.
-    fn serve(&mut self) {
+    fn grant_waiting(&mut self) {
         let mut n = 0;
-        while n < self.wishes.len() {
-            let wish = self.wishes[n].clone();
-            let is_first = !self.wishes[..n].iter().any(|Wish(kind, name, _, _, granted)| {
-                (kind, name) == (&wish.0, &wish.1) && !granted
-            });
-            if !wish.4 && is_first && self.fits(&wish) {
-                self.wishes[n].4 = true;
+        while n < self.model_claims.len() {
+            let model_claim = self.model_claims[n].clone();
+            let is_first =
+                !self.model_claims[..n].iter().any(|ModelClaim(kind, name, _, _, granted)| {
+                    (kind, name) == (&model_claim.0, &model_claim.1) && !granted
+                });
+            if !model_claim.4 && is_first && self.fits(&model_claim) {
+                self.model_claims[n].4 = true;
             }
             n += 1;
         }
@@ -148,10 +149,10 @@ impl Model {
 
     fn of(&self, kind: Kind, name: &str, granted: bool) -> Vec<u64> {
         let of = self
-            .wishes
+            .model_claims
             .iter()
-            .filter(|Wish(k, n, _, _, g)| *k == kind && n == name && *g == granted);
-        of.map(|Wish(_, _, lease, ..)| *lease).collect()
+            .filter(|ModelClaim(k, n, _, _, g)| *k == kind && n == name && *g == granted);
+        of.map(|ModelClaim(_, _, lease, ..)| *lease).collect()
     }
 }
 
@@ -172,9 +173,9 @@ impl Pair {
 
     fn step(&mut self, step: &Step) {
         match step {
-            Step::Pass(millis) => {
-                self.group.pass(*millis);
-                self.model.pass(*millis);
+            Step::Advance(millis) => {
+                self.group.advance(*millis);
+                self.model.advance(*millis);
             }
             Step::Snapshot => self.group = self.group.copy(),
             Step::Put { key, if_version, ttl, lease } => {
@@ -185,7 +186,7 @@ impl Pair {
             Step::Grant { ttl } => {
                 let id = grant(&mut self.group, *ttl);
                 self.leases.push(id);
-                self.model.leases.push(Term(id, *ttl, self.model.now + ttl));
+                self.model.leases.push(ModelLease(id, *ttl, self.model.now + ttl));
             }
             Step::Renew { lease } => self.renew(self.lease(*lease)),
             Step::Revoke { lease } => {
@@ -200,10 +201,10 @@ impl Pair {
             Step::Release { name, lease } => self.release(name, self.lease(*lease)),
             Step::Next { name, count } => {
                 let last = self.model.sequences.entry(name.clone()).or_default();
-                let numbers = Reply::Numbers { first: *last + 1, last: *last + count };
+                let last_number = Reply::Numbers { first: *last + 1, last: *last + count };
                 *last += count;
                 let next = Command::Next { sequence: name.clone(), count: *count };
-                assert_eq!(self.group.run(&next), numbers);
+                assert_eq!(self.group.run(&next), last_number);
             }
         }
     }
@@ -213,7 +214,7 @@ impl Pair {
         let command = Command::Put { key: key.to_owned(), value, if_version, ttl_ms: ttl, lease };
         let reply = self.group.run(&command);
         let before = self.model.version(key);
-        if if_version.is_some_and(|asked| asked != before) {
+        if if_version.is_some_and(|requested| requested != before) {
             assert!(matches!(reply, Reply::Conflict { version, .. } if version == before));
         } else if lease.is_some_and(|lease| !self.model.has(lease)) {
             assert!(matches!(reply, Reply::Refused(Refused::Malformed { .. })), "{reply:?}");
@@ -228,7 +229,7 @@ impl Pair {
     fn delete(&mut self, key: &str, if_version: Option<u64>) {
         let reply = self.group.run(&Command::Delete { key: key.to_owned(), if_version });
         let before = self.model.version(key);
-        if if_version.is_some_and(|asked| asked != before) {
+        if if_version.is_some_and(|requested| requested != before) {
             assert!(matches!(reply, Reply::Conflict { version, .. } if version == before));
         } else {
             assert!(matches!(reply, Reply::Deleted { was_there, .. } if was_there == (before > 0)));
@@ -239,8 +240,8 @@ impl Pair {
     fn renew(&mut self, lease: u64) {
         let reply = self.group.run(&Command::Renew { lease, ttl_ms: None, of: None });
         let now = self.model.now;
-        match self.model.leases.iter_mut().find(|Term(id, ..)| *id == lease) {
-            Some(Term(_, ttl_ms, end)) => {
+        match self.model.leases.iter_mut().find(|ModelLease(id, ..)| *id == lease) {
+            Some(ModelLease(_, ttl_ms, end)) => {
                 *end = now + *ttl_ms;
                 assert_eq!(reply, Reply::Leased { lease, ttl_ms: *ttl_ms });
             }
@@ -251,7 +252,7 @@ impl Pair {
     fn claim(&mut self, name: &str, mode: Mode, lease: u64, wait: bool) {
         let kind = kind_of(mode);
         let resource = Resource::new(kind, name);
-        let by = By::Lease { lease };
+        let by = ClaimLease::Lease { lease };
         let value = Bytes::new();
         let known_before = self.known(&resource);
         let reply =
@@ -262,49 +263,50 @@ impl Pair {
             return;
         }
         let has = model
-            .wishes
+            .model_claims
             .iter()
-            .find(|Wish(k, n, of, ..)| (*k, n.as_str(), *of) == (kind, name, lease));
+            .find(|ModelClaim(k, n, of, ..)| (*k, n.as_str(), *of) == (kind, name, lease));
         match has {
-            Some(Wish(.., had, _)) if *had != mode => {
+            Some(ModelClaim(.., had, _)) if *had != mode => {
                 assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
                 return;
             }
-            Some(Wish(.., granted)) => {
+            Some(ModelClaim(.., granted)) => {
                 assert_eq!(matches!(reply, Reply::Granted { .. }), *granted, "{reply:?}");
                 return;
             }
             None => {}
         }
-        let wish = Wish(kind, name.to_owned(), lease, mode, false);
+        let model_claim = ModelClaim(kind, name.to_owned(), lease, mode, false);
         let ahead = model.of(kind, name, false).len() as u64;
-        let fits = ahead == 0 && model.fits(&wish);
+        let fits = ahead == 0 && model.fits(&model_claim);
         match reply {
             Reply::Granted { token, .. } => {
                 assert!(fits);
                 assert!(!known_before.contains(&token));
             }
-            Reply::Waits { ahead: said, .. } => assert!(!fits && wait && said == ahead),
+            Reply::Waits { ahead: reported, .. } => assert!(!fits && wait && reported == ahead),
             Reply::Taken { .. } => {
                 assert!(!fits && !wait);
                 return;
             }
             other => panic!("{other:?}"),
         }
-        model.wishes.push(wish);
-        model.serve();
+        model.model_claims.push(model_claim);
+        model.grant_waiting();
     }
 
     fn release(&mut self, name: &str, lease: u64) {
         for kind in [Kind::Lock, Kind::Semaphore] {
             let resource = Resource::new(kind, name);
             let reply = self.group.run(&Command::Release { resource, lease });
-            let wishes = &mut self.model.wishes;
-            let before = wishes.len();
-            wishes.retain(|Wish(k, n, of, ..)| (*k, n.as_str(), *of) != (kind, name, lease));
-            let expected = if wishes.len() < before { Reply::Noted } else { Reply::NotHeld };
+            let model_claims = &mut self.model.model_claims;
+            let before = model_claims.len();
+            model_claims
+                .retain(|ModelClaim(k, n, of, ..)| (*k, n.as_str(), *of) != (kind, name, lease));
+            let expected = if model_claims.len() < before { Reply::Noted } else { Reply::NotHeld };
             assert_eq!(reply, expected);
-            self.model.serve();
+            self.model.grant_waiting();
         }
     }
 
@@ -318,7 +320,7 @@ impl Pair {
         let mut keys: Vec<Key> = self.model.keys.clone();
         keys.sort_by(|one, other| one.0.cmp(&other.0));
         let page = machine.scan("", None, 1_000);
-        let there: Vec<Key> = page
+        let actual: Vec<Key> = page
             .entries
             .iter()
             .map(|(key, entry)| {
@@ -326,7 +328,7 @@ impl Pair {
                 Key(key.clone(), entry.version, until, entry.lease)
             })
             .collect();
-        assert_eq!(there, keys);
+        assert_eq!(actual, keys);
         assert_eq!(machine.usage().leases, self.model.leases.len());
         for kind in [Kind::Lock, Kind::Semaphore] {
             for name in ["a", "b", "c"] {
@@ -354,7 +356,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 120, ..ProptestConfig::default() })]
 
     #[test]
-    fn it_does_what_lists_searched_from_the_front_do(steps in prop::collection::vec(steps(), 1..80)) {
+    fn the_machine_matches_a_naive_model(steps in prop::collection::vec(steps(), 1..80)) {
         let mut pair = Pair::default();
         for step in &steps {
             pair.step(step);
@@ -365,7 +367,7 @@ proptest! {
 
     /// Replaying the changes page by page reproduces the store.
     #[test]
-    fn whoever_follows_the_changes_has_what_is_there(
+    fn replaying_the_changes_reproduces_the_store(
         steps in prop::collection::vec(steps(), 1..80),
         most in 1..5_usize,
     ) {
@@ -389,9 +391,9 @@ proptest! {
                 }
             }
             let page = pair.group.machine().scan("", None, 1_000);
-            let there: BTreeMap<String, u64> =
+            let actual: BTreeMap<String, u64> =
                 page.entries.into_iter().map(|(key, entry)| (key, entry.version)).collect();
-            prop_assert_eq!(&copy, &there);
+            prop_assert_eq!(&copy, &actual);
         }
     }
 }

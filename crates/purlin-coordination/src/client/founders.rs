@@ -22,7 +22,7 @@ pub enum FoundersError {
     #[error(transparent)]
     Kv(#[from] KvError),
     /// The key holds something other than a list of node names.
-    #[error("key {key} names no nodes: {why}")]
+    #[error("key {key} holds an invalid node list: {why}")]
     Kept {
         /// The key.
         key: String,
@@ -57,8 +57,9 @@ impl FoundersError {
 
 impl Coordinator {
     /// Returns the initial members of the group `name`, to pass to
-    /// [`Raft::group`](purlin_consensus::Raft::group) on every node. Chooses `count` of the currently
-    /// available nodes that run Raft and match `among`, spread as evenly as possible over zones.
+    /// [`Raft::group`](purlin_consensus::Raft::group) on every node. Chooses `count` of the
+    /// currently available nodes that run Raft and match `among`, spread as evenly as possible over
+    /// zones.
     ///
     /// The first caller chooses the members and writes them to the key `raft/founders/NAME`. Later
     /// callers get the same result, regardless of their view and arguments, until the key is
@@ -86,7 +87,7 @@ impl Coordinator {
                 let names = text.split(',').map(NodeName::parse).collect::<Result<_, _>>();
                 return names.map_err(|why| FoundersError::Kept { key, why });
             }
-            let able = self.group.able(among).await;
+            let able = self.group.eligible_nodes(among).await;
             let founders = choose(name, count, &able, &BTreeSet::new())?;
             let names: Vec<_> = founders.iter().map(NodeName::as_str).collect();
             match kv.put_if(&key, names.join(","), 0).await {

@@ -7,7 +7,7 @@ use purlin_core::NodeName;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Engine, ProposeError, runtime, still_runs,
+    Engine, ProposeError, check_running, runtime,
     types::{Membership, Types},
 };
 
@@ -64,17 +64,17 @@ pub(crate) struct Leadership {
 }
 
 /// Watches a group's leader and members.
-pub(crate) struct Leaderships {
+pub(crate) struct LeadershipWatch {
     engine: Engine,
     changes: runtime::ValueReceiver<openraft::metrics::RaftServerMetrics<Types>>,
 }
 
-impl Leaderships {
-    /// Returns the current state and marks it as seen for [`Leaderships::changed`].
+impl LeadershipWatch {
+    /// Returns the current state and marks it as seen for [`LeadershipWatch::changed`].
     pub(crate) fn now(&mut self) -> Leadership {
         let metrics = self.changes.borrow_and_update();
         let members = metrics.membership_config.membership();
-        let name = |number: &u64| members.get_node(number).map(|place| place.0.clone());
+        let name = |number: &u64| members.get_node(number).map(|member_node| member_node.0.clone());
         let leader = self.engine.name_of_leader(metrics.current_leader, members);
         Leadership {
             term: metrics.vote.leader_id.term,
@@ -86,7 +86,8 @@ impl Leaderships {
         }
     }
 
-    /// As [`Leaderships::now`], but returns only the leader, because this runs for every command.
+    /// As [`LeadershipWatch::now`], but returns only the leader, because this runs for every
+    /// command.
     pub(crate) fn leader(&mut self) -> Option<NodeName> {
         let metrics = self.changes.borrow_and_update();
         let members = metrics.membership_config.membership();
@@ -104,24 +105,24 @@ impl Leaderships {
 
 impl Engine {
     /// Returns a watcher for changes of the leader and the members.
-    pub(crate) fn leaderships(&self) -> Leaderships {
-        Leaderships { engine: self.clone(), changes: self.0.raft.server_metrics() }
+    pub(crate) fn watch_leadership(&self) -> LeadershipWatch {
+        LeadershipWatch { engine: self.clone(), changes: self.0.raft.server_metrics() }
     }
 
-    /// Starts a leadership transfer to `to`. [`Engine::standing`] shows whether it succeeded.
+    /// Starts a leadership transfer to `to`. [`Engine::status`] shows whether it succeeded.
     pub(crate) async fn transfer(&self, to: &NodeName) -> Result<(), ProposeError> {
-        self.leads().await?;
+        self.leader_term().await?;
         let Some(to) = self.voter(to) else { return Err(ProposeError::NotLeader(self.leader())) };
         let sent = self.0.raft.trigger().transfer_leader(to).await;
-        still_runs(&sent)
+        check_running(&sent)
     }
 
     /// Starts an election as soon as the leader lease allows. Called when the leader is down.
-    pub(crate) async fn stand(&self) {
+    pub(crate) async fn campaign(&self) {
         if self.abstains() {
             return;
         }
-        self.speak();
+        self.wake();
         // Fails only if the group has stopped.
         drop(self.0.raft.trigger().elect(true).await);
     }
@@ -131,23 +132,23 @@ impl Engine {
     ///
     /// # Cancel safety
     /// Safe: it changes nothing.
-    pub(crate) async fn needed(&self) {
-        self.0.needed.notified().await;
+    pub(crate) async fn stale_candidate(&self) {
+        self.0.stale_candidate.notified().await;
     }
 
     /// Enables elections and waits until this member starts one.
     ///
     /// # Cancel safety
     /// Safe, but elections stay enabled.
-    pub(crate) async fn stood(&self) {
-        let mut stands = std::pin::pin!(self.0.stands.notified());
-        stands.as_mut().enable();
-        self.may_stand(true);
-        stands.await;
+    pub(crate) async fn election_started(&self) {
+        let mut pre_vote_sent = std::pin::pin!(self.0.pre_vote_sent.notified());
+        pre_vote_sent.as_mut().enable();
+        self.enable_elections(true);
+        pre_vote_sent.await;
     }
 
     /// Sets whether this member starts an election when its election timeout expires.
-    pub(crate) fn may_stand(&self, may: bool) {
+    pub(crate) fn enable_elections(&self, may: bool) {
         if !self.abstains() {
             self.0.raft.runtime_config().elect(may);
         }

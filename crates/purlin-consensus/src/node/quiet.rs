@@ -17,17 +17,17 @@ use tokio::time::Instant;
 
 use super::Inner;
 use crate::{
-    duties::is_there,
     engine::Engine,
-    quiet::{Beat, Groups, Offer, Offers},
+    leader_tasks::is_reachable,
+    quiet::{GroupsDigest, NodeHeartbeat, Offer, Offers},
 };
 
 /// A node heartbeat, which covers all quiet groups that the sender leads.
-const BEAT: Method<(), ()> = Method::new("raft.beat");
+const NODE_HEARTBEAT: Method<(), ()> = Method::new("raft.beat");
 /// An offer to make groups quiet.
-const SILENCE: Method<(), ()> = Method::new("raft.silence");
+const OFFER_QUIET: Method<(), ()> = Method::new("raft.silence");
 /// Asks a leader to wake its groups shared with the sender, as they disagree on which are quiet.
-const SPEAK: Method<(), ()> = Method::new("raft.speak");
+const WAKE: Method<(), ()> = Method::new("raft.speak");
 
 /// Number of heartbeat intervals between idle checks. A used group goes quiet after five checks, or
 /// a few seconds, so that an occasional writer need not wake it each time (a guess).
@@ -36,23 +36,23 @@ const HEARTBEATS: u32 = 8;
 /// Registers the handlers for node heartbeats and offers, and starts sending this node's.
 pub(super) fn start(inner: &Arc<Inner>) -> Result<(), ServeError> {
     let rpc = inner.rpc.rpc();
-    rpc.serve_raw(BEAT.name(), Arc::new(Beats(Arc::downgrade(inner))))?;
-    rpc.serve_raw(SILENCE.name(), Arc::new(Silences(Arc::downgrade(inner))))?;
-    rpc.serve_raw(SPEAK.name(), Arc::new(Disputes(Arc::downgrade(inner))))?;
+    rpc.serve_raw(NODE_HEARTBEAT.name(), Arc::new(HeartbeatHandler(Arc::downgrade(inner))))?;
+    rpc.serve_raw(OFFER_QUIET.name(), Arc::new(OfferHandler(Arc::downgrade(inner))))?;
+    rpc.serve_raw(WAKE.name(), Arc::new(WakeHandler(Arc::downgrade(inner))))?;
     let heartbeat = inner.config.timing.heartbeat;
     // Send three node heartbeats per timeout.
     let beat = inner.config.timing.election_max / 3;
-    tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.beat()));
-    let look = heartbeat * HEARTBEATS;
-    tokio::spawn(every(look, Arc::downgrade(inner), async |inner| inner.offer_silence().await));
+    tokio::spawn(every(beat, Arc::downgrade(inner), async |inner| inner.send_heartbeats()));
+    let idle_check = heartbeat * HEARTBEATS;
+    tokio::spawn(every(idle_check, Arc::downgrade(inner), async |inner| inner.offer_quiet().await));
     Ok(())
 }
 
 /// Runs `what` periodically until the node's Raft instance is dropped.
-async fn every(pause: Duration, of: Weak<Inner>, what: impl AsyncFn(&Inner)) {
+async fn every(pause: Duration, owner: Weak<Inner>, what: impl AsyncFn(&Inner)) {
     loop {
         tokio::time::sleep(pause).await;
-        let Some(inner) = of.upgrade() else { return };
+        let Some(inner) = owner.upgrade() else { return };
         what(&inner).await;
     }
 }
@@ -61,73 +61,77 @@ impl Inner {
     /// Filters and maps this node's engines with `pick`.
     fn engines<T>(&self, pick: impl Fn(&Engine) -> Option<T>) -> Vec<T> {
         let groups = self.groups.read();
-        groups.values().filter_map(|running| pick(&running.shell.engine()?)).collect()
+        groups.values().filter_map(|running| pick(&running.group_state.engine()?)).collect()
     }
 
-    fn quiet_between(&self, leader: &NodeName, follower: &NodeName) -> Groups {
+    fn quiet_between(&self, leader: &NodeName, follower: &NodeName) -> GroupsDigest {
         let groups = self.groups.read();
-        let engines = groups.values().filter_map(|running| running.shell.engine());
+        let engines = groups.values().filter_map(|running| running.group_state.engine());
         engines.filter_map(|engine| engine.is_quiet_between(leader, follower)).collect()
     }
 
     /// Sends a node heartbeat to the followers of quiet groups, and wakes the groups whose leader
     /// has timed out.
-    fn beat(&self) {
+    fn send_heartbeats(&self) {
         let mut followers = BTreeMap::new();
         for running in self.groups.read().values() {
-            if let Some(engine) = running.shell.engine() {
+            if let Some(engine) = running.group_state.engine() {
                 engine.count_quiet(&mut followers);
             }
         }
         for (follower, groups) in followers {
             let Ok(peer) = self.rpc.peer(&follower) else { continue };
-            let beat = Beat { start: self.start, groups };
+            let beat = NodeHeartbeat { start: self.start, groups };
             let options = options(self.config.timing.election_min);
             // The next heartbeat makes up for a lost one.
-            drop(self.rpc.rpc().cast_raw(&peer, BEAT.id(), options, |into| into.encode(&beat)));
+            drop(
+                self.rpc
+                    .rpc()
+                    .cast_raw(&peer, NODE_HEARTBEAT.id(), options, |into| into.encode(&beat)),
+            );
         }
         let missed = self.watch.lock().missed(Instant::now());
         for leader in missed {
-            tracing::debug!(%leader, "the leader of quiet groups is not heard any more");
-            self.end_silence(&leader, &self.me);
+            tracing::debug!(%leader, "the leader of quiet groups timed out");
+            self.wake_between(&leader, &self.me);
         }
     }
 
-    fn end_silence(&self, leader: &NodeName, follower: &NodeName) {
-        let is_meant = |engine: &Engine| {
+    fn wake_between(&self, leader: &NodeName, follower: &NodeName) {
+        let is_affected = |engine: &Engine| {
             engine.is_quiet_between(leader, follower).is_some().then(|| engine.clone())
         };
-        self.engines(is_meant).iter().for_each(Engine::speak);
+        self.engines(is_affected).iter().for_each(Engine::wake);
     }
 
     /// Makes the idle groups that this node leads quiet, if all their reachable members agree.
-    async fn offer_silence(&self) {
+    async fn offer_quiet(&self) {
         let view = self.cluster.view();
-        let falling = self.engines(|engine| {
-            Some((engine.clone(), engine.fall_silent(|name| is_there(&view, name))?))
+        let going_quiet = self.engines(|engine| {
+            Some((engine.clone(), engine.try_go_quiet(|name| is_reachable(&view, name))?))
         });
         let mut offers: BTreeMap<NodeName, Vec<Offer>> = BTreeMap::new();
-        for (_, (offer, followers)) in &falling {
+        for (_, (offer, followers)) in &going_quiet {
             for follower in followers {
                 offers.entry(follower.clone()).or_default().push(*offer);
             }
         }
-        let asked = offers.into_iter().map(|(follower, groups)| self.refused(follower, groups));
-        let refused: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().collect();
-        for (engine, (offer, _)) in falling {
+        let calls = offers.into_iter().map(|(follower, groups)| self.send_offers(follower, groups));
+        let refused: BTreeSet<u64> = join_all(calls).await.into_iter().flatten().collect();
+        for (engine, (offer, _)) in going_quiet {
             if refused.contains(&offer.group) {
-                engine.speak();
+                engine.wake();
             }
         }
     }
 
     /// Sends `follower` the offers to go quiet. Returns the groups for which it did not agree.
-    async fn refused(&self, follower: NodeName, groups: Vec<Offer>) -> Vec<u64> {
+    async fn send_offers(&self, follower: NodeName, groups: Vec<Offer>) -> Vec<u64> {
         let all = groups.iter().map(|offer| offer.group).collect();
         let Ok(peer) = self.rpc.peer(&follower) else { return all };
         let offers = Offers { start: self.start, groups };
         let options = options(self.config.timing.election_min);
-        let call = self.rpc.rpc().call_raw(&peer, SILENCE.id(), options, |into| {
+        let call = self.rpc.rpc().call_raw(&peer, OFFER_QUIET.id(), options, |into| {
             into.encode(&offers);
         });
         let Ok(call) = call else { return all };
@@ -143,38 +147,38 @@ fn options(within: Duration) -> CallOptions {
 }
 
 /// Handles node heartbeats.
-struct Beats(Weak<Inner>);
+struct HeartbeatHandler(Weak<Inner>);
 
-impl RawHandler for Beats {
+impl RawHandler for HeartbeatHandler {
     fn on_request(&self, request: RawRequest<'_, '_>) {
         let Some(inner) = self.0.upgrade() else { return };
-        let Ok(beat) = postcard::from_bytes::<Beat>(request.body) else { return };
+        let Ok(beat) = postcard::from_bytes::<NodeHeartbeat>(request.body) else { return };
         let leader = request.peer.name();
         let here = inner.quiet_between(leader, &inner.me);
-        let ends = inner.watch.lock().hear(Instant::now(), leader, &beat, here);
+        let ends = inner.watch.lock().on_heartbeat(Instant::now(), leader, &beat, here);
         if ends {
-            inner.end_silence(leader, &inner.me);
+            inner.wake_between(leader, &inner.me);
             let options = options(inner.config.timing.election_min);
             // If this is lost, later mismatching heartbeats trigger it again.
-            drop(inner.rpc.rpc().cast_raw(request.peer, SPEAK.id(), options, |_| {}));
+            drop(inner.rpc.rpc().cast_raw(request.peer, WAKE.id(), options, |_| {}));
         }
     }
 }
 
 /// Handles a follower's report that it disagrees on which groups are quiet.
-struct Disputes(Weak<Inner>);
+struct WakeHandler(Weak<Inner>);
 
-impl RawHandler for Disputes {
+impl RawHandler for WakeHandler {
     fn on_request(&self, request: RawRequest<'_, '_>) {
         let Some(inner) = self.0.upgrade() else { return };
-        inner.end_silence(&inner.me, request.peer.name());
+        inner.wake_between(&inner.me, request.peer.name());
     }
 }
 
 /// Handles offers to make groups quiet.
-struct Silences(Weak<Inner>);
+struct OfferHandler(Weak<Inner>);
 
-impl RawHandler for Silences {
+impl RawHandler for OfferHandler {
     fn on_request(&self, request: RawRequest<'_, '_>) {
         let Some(responder) = request.responder else { return };
         let Some(inner) = self.0.upgrade() else { return };
@@ -186,11 +190,11 @@ impl RawHandler for Silences {
         inner.watch.lock().begin(Instant::now(), leader, offers.start);
         let refused: Vec<u64> = {
             let groups = inner.groups.read();
-            let agrees = |offer: &Offer| {
-                let engine = groups.get(&offer.group).and_then(|it| it.shell.engine());
-                engine.is_some_and(|engine| engine.agrees(leader, offer))
+            let accept_offer = |offer: &Offer| {
+                let engine = groups.get(&offer.group).and_then(|it| it.group_state.engine());
+                engine.is_some_and(|engine| engine.accept_offer(leader, offer))
             };
-            offers.groups.iter().filter(|it| !agrees(it)).map(|offer| offer.group).collect()
+            offers.groups.iter().filter(|it| !accept_offer(it)).map(|offer| offer.group).collect()
         };
         // If the reply is lost, the leader wakes the groups.
         drop(responder.reply(|into| into.encode(&refused)));

@@ -11,22 +11,22 @@ use std::{
 use tokio::sync::{Mutex, Notify};
 
 /// The maximum wait of the low-priority command at the head of the queue.
-const YIELDS_FOR: Duration = Duration::from_millis(100);
+const WAIT_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of waiting low-priority commands.
-pub(super) const YIELDING_MAX: usize = 1_024;
+pub(super) const WAITERS_MAX: usize = 1_024;
 
 /// Tracks the bytes of pending proposals and the low-priority commands that wait for them.
 #[derive(Debug, Default)]
-pub(super) struct Proposed {
+pub(super) struct PendingProposals {
     bytes: AtomicUsize,
     /// Notified when no proposal is pending.
     idle: Notify,
-    yielding: AtomicUsize,
+    waiter_count: AtomicUsize,
     /// Held by the low-priority command at the head of the queue.
     first: Mutex<()>,
 }
 
-impl Proposed {
+impl PendingProposals {
     /// Adds `bytes` to the pending total and returns the previous total.
     pub(super) fn add(&self, bytes: usize) -> usize {
         self.bytes.fetch_add(bytes, Ordering::Relaxed)
@@ -42,10 +42,10 @@ impl Proposed {
     ///
     /// # Cancel safety
     /// Dropping the future gives up the place in the queue.
-    pub(super) async fn turn(&self) -> Result<(), usize> {
-        let waiting = self.yielding.fetch_add(1, Ordering::Relaxed);
-        let _place = Place(self);
-        if waiting >= YIELDING_MAX {
+    pub(super) async fn wait_for_turn(&self) -> Result<(), usize> {
+        let waiting = self.waiter_count.fetch_add(1, Ordering::Relaxed);
+        let _waiter = WaiterGuard(self);
+        if waiting >= WAITERS_MAX {
             return Err(waiting);
         }
         let _first = self.first.lock().await;
@@ -54,17 +54,17 @@ impl Proposed {
                 self.idle.notified().await;
             }
         };
-        tokio::time::timeout(YIELDS_FOR, idle).await.ok();
+        tokio::time::timeout(WAIT_MAX, idle).await.ok();
         Ok(())
     }
 }
 
 /// Counts one waiter until it is dropped.
-struct Place<'a>(&'a Proposed);
+struct WaiterGuard<'a>(&'a PendingProposals);
 
-impl Drop for Place<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.0.yielding.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiter_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -76,35 +76,40 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_yields_comes_when_nothing_else_waits_and_under_endless_load_each_in_its_turn() {
-        let (proposed, start) = (Proposed::default(), Instant::now());
-        assert_eq!(proposed.turn().await, Ok(()));
+    async fn a_low_priority_command_waits_until_the_leader_is_idle() {
+        let (proposed, start) = (PendingProposals::default(), Instant::now());
+        assert_eq!(proposed.wait_for_turn().await, Ok(()));
         proposed.add(7);
         proposed.add(1);
-        let (turn, ()) = tokio::join!(proposed.turn(), async {
+        let (turn, ()) = tokio::join!(proposed.wait_for_turn(), async {
             proposed.remove(7);
-            tokio::time::sleep(YIELDS_FOR / 2).await;
+            tokio::time::sleep(WAIT_MAX / 2).await;
             proposed.remove(1);
         });
-        assert!(turn.is_ok() && start.elapsed() < YIELDS_FOR);
-        proposed.add(1);
-        let start = Instant::now();
-        join_all((0..3).map(|_| proposed.turn())).await;
-        assert!((YIELDS_FOR * 3..YIELDS_FOR * 4).contains(&start.elapsed()));
+        assert!(turn.is_ok() && start.elapsed() < WAIT_MAX);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_too_many_is_refused_and_who_gives_up_makes_room() {
-        let proposed = Proposed::default();
+    async fn a_busy_leader_admits_one_low_priority_command_per_interval() {
+        let proposed = PendingProposals::default();
         proposed.add(1);
-        let all = join_all((0..=YIELDING_MAX).map(|_| proposed.turn()));
-        let last = tokio::time::timeout(YIELDS_FOR / 2, all);
+        let start = Instant::now();
+        join_all((0..3).map(|_| proposed.wait_for_turn())).await;
+        assert!((WAIT_MAX * 3..WAIT_MAX * 4).contains(&start.elapsed()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_low_priority_command_is_refused_only_while_the_queue_is_full() {
+        let proposed = PendingProposals::default();
+        proposed.add(1);
+        let all = join_all((0..=WAITERS_MAX).map(|_| proposed.wait_for_turn()));
+        let last = tokio::time::timeout(WAIT_MAX / 2, all);
         assert!(last.await.is_err(), "all but one wait");
-        assert_eq!(proposed.yielding.load(Ordering::Relaxed), 0);
-        let places: Vec<_> = (0..YIELDING_MAX).map(|_| Place(&proposed)).collect();
-        proposed.yielding.store(YIELDING_MAX, Ordering::Relaxed);
-        assert_eq!(proposed.turn().await, Err(YIELDING_MAX));
-        drop(places);
-        assert_eq!(proposed.turn().await, Ok(()));
+        assert_eq!(proposed.waiter_count.load(Ordering::Relaxed), 0);
+        let waiters: Vec<_> = (0..WAITERS_MAX).map(|_| WaiterGuard(&proposed)).collect();
+        proposed.waiter_count.store(WAITERS_MAX, Ordering::Relaxed);
+        assert_eq!(proposed.wait_for_turn().await, Err(WAITERS_MAX));
+        drop(waiters);
+        assert_eq!(proposed.wait_for_turn().await, Ok(()));
     }
 }

@@ -7,11 +7,11 @@
 use minicbor::{Decode, Encode};
 use purlin_consensus::{
     hosted::{decode_whole, encoded},
-    machine::{LogTime, Told},
+    machine::{LogTime, QueryReply},
 };
 
 use super::{
-    Change, Claim, Compacted, Coordination, Entry, Held, Kind, Page, Resource,
+    Change, Claim, Compacted, Coordination, Entry, Kind, Page, Resource, ResourceState,
     history::size_of_change, limits,
 };
 
@@ -22,15 +22,15 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A read-only query.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Question {
-    /// Reads a key: [`Answer::Key`].
+pub enum Query {
+    /// Reads a key: [`QueryResult::Key`].
     #[n(0)]
     Key {
         /// The key to read.
         #[n(0)]
         key: String,
     },
-    /// Lists keys in order: [`Answer::Keys`].
+    /// Lists keys in order: [`QueryResult::Keys`].
     #[n(1)]
     Keys {
         /// The prefix of the keys to list.
@@ -43,11 +43,11 @@ pub enum Question {
         #[n(2)]
         most: u64,
     },
-    /// The store's revision: [`Answer::Revision`].
+    /// The store's revision: [`QueryResult::Revision`].
     #[n(2)]
     Revision,
-    /// Reads key changes: [`Answer::Changes`] or [`Answer::Compacted`]. Wakes a watcher if any
-    /// change matches, or if many changes to other keys were scanned.
+    /// Reads key changes: [`QueryResult::Changes`] or [`QueryResult::Compacted`]. Wakes a watcher
+    /// if any change matches, or if many changes to other keys were scanned.
     #[n(3)]
     Changes {
         /// The revision after which to start.
@@ -57,14 +57,15 @@ pub enum Question {
         #[n(1)]
         prefix: String,
     },
-    /// Reads a resource's holders and waiters: [`Answer::Claimants`] with at most one element.
+    /// Reads a resource's holders and waiters: [`QueryResult::Claimants`] with at most one element.
     #[n(4)]
     Held {
         /// The resource to read.
         #[n(0)]
         resource: Resource,
     },
-    /// Lists the holders and waiters of all resources of a kind, by name: [`Answer::Claimants`].
+    /// Lists the holders and waiters of all resources of a kind, by name:
+    /// [`QueryResult::Claimants`].
     #[n(5)]
     AllHeld {
         /// The kind of resource to list.
@@ -77,7 +78,7 @@ pub enum Question {
         #[n(2)]
         most: u64,
     },
-    /// Reads a claim's token: [`Answer::Token`]. Wakes a watcher once the claim is granted.
+    /// Reads a claim's token: [`QueryResult::Token`]. Wakes a watcher once the claim is granted.
     #[n(6)]
     Granted {
         /// The claimed resource.
@@ -87,7 +88,8 @@ pub enum Question {
         #[n(1)]
         lease: u64,
     },
-    /// Reads an election's leader: [`Answer::Leader`]. Wakes a watcher if it differs from `known`.
+    /// Reads an election's leader: [`QueryResult::Leader`]. Wakes a watcher if it differs from
+    /// `known`.
     #[n(7)]
     Leader {
         /// The election.
@@ -95,9 +97,9 @@ pub enum Question {
         resource: Resource,
         /// The previous answer, if any.
         #[n(1)]
-        known: Option<Office>,
+        known: Option<ElectionState>,
     },
-    /// Reads whether a barrier round is open: [`Answer::Open`]. Wakes a watcher once it is.
+    /// Reads whether a barrier round is open: [`QueryResult::Open`]. Wakes a watcher once it is.
     #[n(8)]
     Open {
         /// The name of the barrier.
@@ -111,7 +113,7 @@ pub enum Question {
 
 /// The result of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Answer {
+pub enum QueryResult {
     /// The result of reading a key.
     #[n(0)]
     Key {
@@ -156,7 +158,7 @@ pub enum Answer {
     Token(#[n(0)] u64),
     /// The leader of an election.
     #[n(7)]
-    Leader(#[n(0)] Office),
+    Leader(#[n(0)] ElectionState),
     /// Whether all parties have arrived at the barrier.
     #[n(8)]
     Open(#[n(0)] bool),
@@ -164,7 +166,7 @@ pub enum Answer {
 
 /// The current leadership of an election.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Office {
+pub struct ElectionState {
     /// The leader's claim and owner name, or `None` if there is no leader.
     #[n(0)]
     pub holder: Option<(Claim, String)>,
@@ -213,83 +215,82 @@ impl Claimants {
 impl Coordination {
     /// Answers a query. Also returns whether the answer should wake a watcher.
     #[must_use]
-    pub fn answer(&self, question: &Question) -> (Answer, bool) {
+    pub fn answer(&self, query: &Query) -> (QueryResult, bool) {
         let count = |most: u64| usize::try_from(most).unwrap_or(usize::MAX);
-        let answer = match question {
-            Question::Key { key } => {
-                Answer::Key { entry: self.get(key).cloned(), revision: self.revision() }
+        let answer = match query {
+            Query::Key { key } => {
+                QueryResult::Key { entry: self.get(key).cloned(), revision: self.revision() }
             }
-            Question::Keys { prefix, after, most } => {
-                Answer::Keys(self.scan(prefix, after.as_deref(), count(*most)))
+            Query::Keys { prefix, after, most } => {
+                QueryResult::Keys(self.scan(prefix, after.as_deref(), count(*most)))
             }
-            Question::Revision => Answer::Revision(self.revision()),
-            Question::Changes { after, prefix } => return self.changed(*after, prefix),
-            Question::Held { resource } => {
+            Query::Revision => QueryResult::Revision(self.revision()),
+            Query::Changes { after, prefix } => return self.changed(*after, prefix),
+            Query::Held { resource } => {
                 let held = self.held(resource);
                 let all = held.map(|held| self.claimants(&resource.name, held));
-                Answer::Claimants { all: all.into_iter().collect(), has_more: false }
+                QueryResult::Claimants { all: all.into_iter().collect(), has_more: false }
             }
-            Question::AllHeld { kind, after, most } => {
-                let mut behind = self.all_held(*kind, after.as_deref());
+            Query::AllHeld { kind, after, most } => {
+                let mut remaining = self.all_held(*kind, after.as_deref());
                 let (mut all, mut bytes) = (Vec::new(), 0);
                 while all.len() < count(*most).clamp(1, limits::PAGE_MAX)
                     && bytes < ANSWER_BYTES_MAX
                 {
-                    let Some((name, held)) = behind.next() else { break };
+                    let Some((name, held)) = remaining.next() else { break };
                     let claimants = self.claimants(name, held);
                     bytes += claimants.bytes();
                     all.push(claimants);
                 }
-                Answer::Claimants { all, has_more: behind.next().is_some() }
+                QueryResult::Claimants { all, has_more: remaining.next().is_some() }
             }
-            Question::Granted { resource, lease } => {
+            Query::Granted { resource, lease } => {
                 let granted = self.held(resource).into_iter().flat_map(|held| &held.granted);
                 let token = granted.filter(|claim| claim.lease == *lease).map(|claim| claim.token);
                 let token = token.max().unwrap_or(0);
-                return (Answer::Token(token), token > 0);
+                return (QueryResult::Token(token), token > 0);
             }
-            Question::Leader { resource, known } => {
-                let leader = self.office(resource);
+            Query::Leader { resource, known } => {
+                let leader = self.election_state(resource);
                 let is_news = known.as_ref() != Some(&leader);
-                return (Answer::Leader(leader), is_news);
+                return (QueryResult::Leader(leader), is_news);
             }
-            Question::Open { barrier, round } => {
+            Query::Open { barrier, round } => {
                 let is_open = self.round(barrier, *round).is_some_and(|round| round.is_open);
-                return (Answer::Open(is_open), is_open);
+                return (QueryResult::Open(is_open), is_open);
             }
         };
         (answer, true)
     }
 
-    fn changed(&self, after: u64, prefix: &str) -> (Answer, bool) {
+    fn changed(&self, after: u64, prefix: &str) -> (QueryResult, bool) {
         let mut most = limits::PAGE_MAX;
         loop {
             let changes = match self.changes(after, prefix, most) {
                 Ok(found) => found,
-                Err(Compacted { compacted }) => return (Answer::Compacted(compacted), true),
+                Err(Compacted { compacted }) => return (QueryResult::Compacted(compacted), true),
             };
             let bytes: usize = changes.changes.iter().map(size_of_change).sum();
             if bytes <= ANSWER_BYTES_MAX || most == 1 {
-                let looked_through = changes.through - after;
-                let is_news =
-                    !changes.changes.is_empty() || looked_through >= limits::PAGE_MAX as u64;
+                let scanned = changes.through - after;
+                let is_news = !changes.changes.is_empty() || scanned >= limits::PAGE_MAX as u64;
                 let (changes, through) = (changes.changes, changes.through);
-                return (Answer::Changes { changes, through }, is_news);
+                return (QueryResult::Changes { changes, through }, is_news);
             }
             most /= 2;
         }
     }
 
-    fn office(&self, resource: &Resource) -> Office {
+    fn election_state(&self, resource: &Resource) -> ElectionState {
         let claim = self.held(resource).and_then(|held| held.granted.first());
         let holder = claim.and_then(|claim| {
             let owner = self.lease(claim.lease)?.owner.clone();
             Some((claim.clone(), owner))
         });
-        Office { holder }
+        ElectionState { holder }
     }
 
-    fn claimants(&self, name: &str, held: &Held) -> Claimants {
+    fn claimants(&self, name: &str, held: &ResourceState) -> Claimants {
         let claimant = |claim: &Claim| {
             let lease = self.lease(claim.lease);
             let until = lease.map_or(LogTime::ZERO, |lease| lease.until);
@@ -307,10 +308,10 @@ impl Coordination {
         }
     }
 
-    pub(super) fn tell_encoded(&self, question: &[u8]) -> Option<Told> {
-        let question = decode_whole::<Question>(question).ok()?;
-        let (answer, is_news) = self.answer(&question);
+    pub(super) fn answer_encoded(&self, query: &[u8]) -> Option<QueryReply> {
+        let query = decode_whole::<Query>(query).ok()?;
+        let (answer, is_news) = self.answer(&query);
         let answer = encoded(&answer);
-        Some(Told { answer, is_news })
+        Some(QueryReply { answer, is_news })
     }
 }

@@ -17,47 +17,47 @@ use purlin_process::{DownSink, ExitReason, MonitorId, Pid, Unwatch};
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use crate::{
-    attempts::Attempts,
+    effect_queues::{EffectQueues, PendingEffect},
+    election_backoff::ElectionBackoff,
     engine::{Engine, Leadership},
-    group::{ASK_WITHIN, Shell},
-    hosted::{Answer, OUTBOX_COUNT_MAX, Request, say_after},
-    lanes::{Lanes, Taken},
-    machine::{Effect, EffectKey, Ended, LogTime, Process, Seen},
-    node::Courier,
+    group::{GroupState, PROBE_TIMEOUT},
+    hosted::{OUTBOX_COUNT_MAX, Request, Response, tick_delay},
+    machine::{Effect, EffectKey, LogTime, NodeStatus, Process, ProcessExit},
+    node::MessageSink,
     preference,
 };
 
 /// Delay between an applied entry and the check for due work, so that one check covers a batch.
-const GATHER: Duration = Duration::from_millis(5);
+const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// How often members are asked which version they support, while they differ.
-const UPGRADE_EVERY: Duration = Duration::from_secs(2);
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a destination may acknowledge nothing before its queued messages are dropped. This
 /// covers a node restart. Until then, messages for a node that is down accumulate in the outbox.
-const CARRY_WITHIN: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a leader that is no longer a voter, or whose disk is full, tries to transfer
 /// leadership.
-const HAND_ON_EVERY: Duration = Duration::from_millis(300);
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(300);
 /// How often a member with unapplied entries checks its progress.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader sends the members the known committed index of each log.
-const ACCOUNT_EVERY: Duration = Duration::from_secs(1);
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for an entry that the leader proposes for its own work. The proposal is then retried.
-const WITHIN: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a failed proposal of the leader's own is retried.
-const NOTE_PAUSE: Duration = Duration::from_millis(50);
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Handle to a group's background task.
-pub(crate) struct Duties(AbortHandle);
+pub(crate) struct LeaderTasks(AbortHandle);
 
-impl Duties {
+impl LeaderTasks {
     pub(crate) fn start(
-        shell: Arc<Shell>,
+        group_state: Arc<GroupState>,
         engine: Engine,
-        around: Around,
-        attempts: Attempts,
+        dependencies: TaskDependencies,
+        backoff: ElectionBackoff,
     ) -> Self {
-        let this = Task { shell, engine, around };
-        Self(tokio::spawn(this.run(attempts)).abort_handle())
+        let this = Task { group_state, engine, dependencies };
+        Self(tokio::spawn(this.run(backoff)).abort_handle())
     }
 
     pub(crate) fn stop(&self) {
@@ -66,9 +66,9 @@ impl Duties {
 }
 
 /// The node-level dependencies of the background task.
-pub(crate) struct Around {
+pub(crate) struct TaskDependencies {
     pub(crate) cluster: Cluster,
-    pub(crate) courier: Arc<dyn Courier>,
+    pub(crate) courier: Arc<dyn MessageSink>,
     pub(crate) remote: Remote,
     /// The highest version of the machine that this release knows.
     pub(crate) supported: u32,
@@ -76,53 +76,53 @@ pub(crate) struct Around {
     pub(crate) leader_zones: Arc<[String]>,
     /// Held while a group transfers leadership to a preferred zone, so that groups move one at a
     /// time.
-    pub(crate) handing_on: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) transfer_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Receives process exits. The channel is bounded by the number of processes a machine may monitor.
-struct Ends(mpsc::UnboundedSender<(Process, ExitReason)>);
+struct ExitSink(mpsc::UnboundedSender<(Process, ExitReason)>);
 
-impl DownSink for Ends {
+impl DownSink for ExitSink {
     fn down(&self, _: MonitorId, process: &Pid, reason: &ExitReason) {
         // The receiver is dropped when this node loses leadership. The next leader monitors anew.
         drop(self.0.send((process.into(), reason.clone())));
     }
 }
 
-pub(crate) fn is_there(view: &View, name: &NodeName) -> bool {
+pub(crate) fn is_reachable(view: &View, name: &NodeName) -> bool {
     view.get(name).is_some_and(Member::is_reachable)
 }
 
 struct Task {
-    shell: Arc<Shell>,
+    group_state: Arc<GroupState>,
     engine: Engine,
-    around: Around,
+    dependencies: TaskDependencies,
 }
 
 impl Task {
-    async fn run(self, attempts: Attempts) {
+    async fn run(self, backoff: ElectionBackoff) {
         // Both futures end when the group stops. They share one task, so neither may block its
         // thread on the machine's lock.
-        tokio::join!(self.follow_leaderships(attempts), self.mind_progress());
+        tokio::join!(self.follow_leaderships(backoff), self.monitor_progress());
     }
 
     /// Detects when this member stops applying committed entries, and then transfers leadership if
     /// it is the leader. Also compacts the log.
-    async fn mind_progress(&self) {
-        let mut steps = self.engine.steps();
-        let mut owes = false;
+    async fn monitor_progress(&self) {
+        let mut log_changes = self.engine.log_changes();
+        let mut has_unapplied = false;
         loop {
-            if !owes && !steps.next().await {
+            if !has_unapplied && !log_changes.next().await {
                 return;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
-            owes = self.engine.look();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            has_unapplied = self.engine.sample_progress();
             self.engine.compact().await;
             let Some(overdue) = self.engine.overdue() else { continue };
-            let group = &self.shell.name;
-            tracing::warn!(group, ?overdue, "this member does not apply what is committed");
-            let voters = self.engine.standing().voters;
-            self.hand_on(&voters).await;
+            let group = &self.group_state.name;
+            tracing::warn!(group, ?overdue, "this member is not applying committed entries");
+            let voters = self.engine.status().voters;
+            self.transfer_leadership(&voters).await;
             if self.engine.has_ended() {
                 return;
             }
@@ -130,29 +130,29 @@ impl Task {
     }
 
     /// If this node is the leader, transfers leadership to the most up-to-date of `voters`.
-    async fn hand_on(&self, voters: &BTreeSet<NodeName>) {
-        let followers = self.engine.standing().followers;
+    async fn transfer_leadership(&self, voters: &BTreeSet<NodeName>) {
+        let followers = self.engine.status().followers;
         let voting = followers.iter().filter(|(name, _)| voters.contains(*name));
-        if let Some((heir, _)) = voting.max_by_key(|(_, follower)| follower.matched) {
+        if let Some((successor, _)) = voting.max_by_key(|(_, follower)| follower.matched) {
             // The caller retries a failed transfer.
-            drop(self.engine.transfer(heir).await);
+            drop(self.engine.transfer(successor).await);
         }
     }
 
-    async fn follow_leaderships(&self, mut attempts: Attempts) {
-        let mut changes = self.engine.leaderships();
+    async fn follow_leaderships(&self, mut backoff: ElectionBackoff) {
+        let mut changes = self.engine.watch_leadership();
         let mut last: Option<Leadership> = None;
         loop {
             let now = changes.now();
-            self.tell(last.as_ref(), &now);
+            self.log_change(last.as_ref(), &now);
             if now.leader.is_some() {
-                attempts.end();
+                backoff.reset();
             }
-            let lasts = async {
+            let role_tasks = async {
                 if now.is_me {
                     Box::pin(self.lead(&now)).await;
                 }
-                tokio::join!(self.follow(), self.hold_back(&mut attempts));
+                tokio::join!(self.campaign_if_leader_down(), self.back_off_elections(&mut backoff));
             };
             tokio::select! {
                 biased;
@@ -161,70 +161,70 @@ impl Task {
                         return;
                     }
                 }
-                () = lasts => {}
+                () = role_tasks => {}
             }
             last = Some(now);
         }
     }
 
-    fn tell(&self, before: Option<&Leadership>, now: &Leadership) {
-        let group = &self.shell.name;
+    fn log_change(&self, before: Option<&Leadership>, now: &Leadership) {
+        let group = &self.group_state.name;
         if before.map(|before| &before.leader) != Some(&now.leader) && now.leader.is_some() {
-            self.shell.leader_changed();
-            let leader = now.leader.as_ref().map_or("nobody", NodeName::as_str);
+            self.group_state.leader_changed();
+            let leader = now.leader.as_ref().map_or("none", NodeName::as_str);
             tracing::info!(group, term = now.term, leader, "group has a leader");
         }
         if before.is_some_and(|before| {
             (&before.voters, &before.learners) != (&now.voters, &now.learners)
         }) {
-            tracing::info!(group, voters = ?now.voters, learners = ?now.learners, "group has other members");
+            tracing::info!(group, voters = ?now.voters, learners = ?now.learners, "group membership changed");
         }
     }
 
     /// Backs off after an election that produced no leader.
-    async fn hold_back(&self, attempts: &mut Attempts) {
+    async fn back_off_elections(&self, backoff: &mut ElectionBackoff) {
         loop {
-            if let Some(at) = attempts.not_before() {
-                self.engine.may_stand(false);
+            if let Some(at) = backoff.not_before() {
+                self.engine.enable_elections(false);
                 tokio::select! {
                     biased;
                     // A vote request arrived, so a partition may have healed and restored a
                     // majority.
-                    () = self.engine.needed() => attempts.end(),
-                    () = self.reaches_more_than_at(attempts) => attempts.end(),
+                    () = self.engine.stale_candidate() => backoff.reset(),
+                    () = self.more_voters_reachable(backoff) => backoff.reset(),
                     () = tokio::time::sleep_until(at) => {}
                 }
             }
-            self.engine.stood().await;
-            attempts.stand(Instant::now(), self.voters_there());
+            self.engine.election_started().await;
+            backoff.record_attempt(Instant::now(), self.reachable_voters());
         }
     }
 
     /// Waits until a voter is reachable that was unreachable at the last election attempt.
-    async fn reaches_more_than_at(&self, attempts: &Attempts) {
-        let mut views = self.around.cluster.watch();
-        while !attempts.missed_one_of(&self.voters_there()) {
+    async fn more_voters_reachable(&self, backoff: &ElectionBackoff) {
+        let mut views = self.dependencies.cluster.watch();
+        while !backoff.has_new_voter(&self.reachable_voters()) {
             views.changed().await;
         }
     }
 
-    fn voters_there(&self) -> BTreeSet<NodeName> {
-        let (view, mut voters) = (self.around.cluster.view(), self.engine.standing().voters);
-        voters.retain(|name| is_there(&view, name));
+    fn reachable_voters(&self) -> BTreeSet<NodeName> {
+        let (view, mut voters) = (self.dependencies.cluster.view(), self.engine.status().voters);
+        voters.retain(|name| is_reachable(&view, name));
         voters
     }
 
     /// Starts an election as soon as cluster membership reports the leader as unreachable.
-    async fn follow(&self) {
-        let mut views = self.around.cluster.watch();
+    async fn campaign_if_leader_down(&self) {
+        let mut views = self.dependencies.cluster.watch();
         loop {
             let view = views.view();
             let leader = self.engine.leader().filter(|leader| leader != self.engine.me());
-            let is_gone = leader.is_some_and(|leader| {
+            let is_unreachable = leader.is_some_and(|leader| {
                 view.get(&leader).is_some_and(|member| !member.is_reachable())
             });
-            if is_gone {
-                self.engine.stand().await;
+            if is_unreachable {
+                self.engine.campaign().await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
             }
@@ -236,116 +236,118 @@ impl Task {
     async fn lead(&self, now: &Leadership) {
         // These run concurrently so that none delays the others.
         tokio::join!(
-            self.keep_time(),
+            self.append_ticks(),
             self.run_effects(),
-            self.tell_of_others(),
-            self.call_back(),
+            self.report_monitored(),
+            self.reset_backoff_on_return(),
             self.upgrade(),
-            self.account(),
-            self.hand_on_without_vote(now),
-            self.hand_on_without_room(),
-            self.hand_on_to_better()
+            self.publish_watermarks(),
+            self.transfer_if_demoted(now),
+            self.transfer_if_disk_full(),
+            self.transfer_to_preferred_zone()
         );
     }
 
     /// Transfers leadership if this leader is no longer a voter, because it does not count towards
     /// any majority. openraft itself steps down a leader that was removed entirely.
-    async fn hand_on_without_vote(&self, now: &Leadership) {
+    async fn transfer_if_demoted(&self, now: &Leadership) {
         let me = self.engine.me();
         if now.voters.contains(me) || !now.learners.contains(me) || !now.is_settled {
             return;
         }
         loop {
             // Wait so that pending replies go out and followers learn that the change is committed.
-            tokio::time::sleep(HAND_ON_EVERY).await;
-            self.hand_on(&now.voters).await;
+            tokio::time::sleep(TRANSFER_INTERVAL).await;
+            self.transfer_leadership(&now.voters).await;
         }
     }
 
     /// Transfers leadership to a voter with free space when the local disk is full, so that one
     /// full disk does not block commands. If all disks are full, this node stays the leader.
-    async fn hand_on_without_room(&self) {
+    async fn transfer_if_disk_full(&self) {
         loop {
-            self.engine.lacks_room().await;
-            let standing = self.engine.standing();
-            let mut heirs: Vec<_> = standing.followers.into_iter().collect();
-            heirs.retain(|(name, _)| standing.voters.contains(name));
-            heirs.sort_by_key(|(_, follower)| std::cmp::Reverse(follower.matched));
-            for (heir, _) in heirs {
-                if self.shell.has_room(&heir, ASK_WITHIN).await {
-                    tracing::warn!(group = self.shell.name, %heir, "the disk here is full: handing on");
+            self.engine.disk_full().await;
+            let status = self.engine.status();
+            let mut successors: Vec<_> = status.followers.into_iter().collect();
+            successors.retain(|(name, _)| status.voters.contains(name));
+            successors.sort_by_key(|(_, follower)| std::cmp::Reverse(follower.matched));
+            for (successor, _) in successors {
+                if self.group_state.has_disk_space(&successor, PROBE_TIMEOUT).await {
+                    tracing::warn!(group = self.group_state.name, %successor, "the disk is full: transferring leadership");
                     // The outer loop retries a failed transfer.
-                    drop(self.engine.transfer(&heir).await);
+                    drop(self.engine.transfer(&successor).await);
                     break;
                 }
             }
-            tokio::time::sleep(HAND_ON_EVERY).await;
+            tokio::time::sleep(TRANSFER_INTERVAL).await;
         }
     }
 
     /// Sends the members the known committed index of each log, for as long as it changes.
-    async fn account(&self) {
-        let mut told = BTreeMap::new();
+    async fn publish_watermarks(&self) {
+        let mut last_sent = BTreeMap::new();
         loop {
-            self.engine.tell_account(&mut told);
+            self.engine.send_watermarks(&mut last_sent);
             let seen = self.engine.applied().index();
-            tokio::time::sleep(ACCOUNT_EVERY).await;
+            tokio::time::sleep(WATERMARK_INTERVAL).await;
             // Followers may acknowledge the last entry after it is applied here, so send once more.
             // Then wait for the next entry, so that an idle group costs nothing.
-            self.engine.tell_account(&mut told);
+            self.engine.send_watermarks(&mut last_sent);
             self.engine.applied().reached(seen.saturating_add(1)).await;
         }
     }
 
     /// Transfers leadership to a fully caught-up voter in a more preferred zone, if there is one.
-    async fn hand_on_to_better(&self) {
-        let zones = &self.around.leader_zones;
+    async fn transfer_to_preferred_zone(&self) {
+        let zones = &self.dependencies.leader_zones;
         if zones.is_empty() {
             return;
         }
         loop {
-            tokio::time::sleep(preference::LEADS_FOR).await;
-            let one_at_a_time = self.around.handing_on.lock().await;
-            let view = self.around.cluster.view();
-            let standing = self.engine.standing();
-            let able = standing.followers.iter().filter(|(name, follower)| {
-                standing.voters.contains(*name) && follower.matched == standing.last
+            tokio::time::sleep(preference::TRANSFER_AFTER).await;
+            let one_at_a_time = self.dependencies.transfer_lock.lock().await;
+            let view = self.dependencies.cluster.view();
+            let status = self.engine.status();
+            let eligible = status.followers.iter().filter(|(name, follower)| {
+                status.voters.contains(*name) && follower.matched == status.last
             });
-            let able = able.filter_map(|(name, _)| {
+            let eligible = eligible.filter_map(|(name, _)| {
                 let member = view.get(name).filter(|member| member.is_placeable())?;
                 Some((name, member.meta.zone.as_deref()))
             });
             let own = view.get(self.engine.me()).and_then(|member| member.meta.zone.as_deref());
-            if let Some(heir) = preference::better(self.shell.id, zones, own, able) {
-                tracing::info!(group = self.shell.name, %heir, "handing on to a better zone");
+            if let Some(successor) =
+                preference::preferred_leader(self.group_state.id, zones, own, eligible)
+            {
+                tracing::info!(group = self.group_state.name, %successor, "transferring leadership to a preferred zone");
                 // The loop retries a failed transfer.
-                drop(self.engine.transfer(heir).await);
-                tokio::time::sleep(preference::BETWEEN).await;
+                drop(self.engine.transfer(successor).await);
+                tokio::time::sleep(preference::TRANSFER_SPACING).await;
             }
             drop(one_at_a_time);
         }
     }
 
-    async fn keep_time(&self) {
+    async fn append_ticks(&self) {
         loop {
             let seen = self.engine.applied().index();
             let (due, time) = {
-                let status = self.engine.applied().look().await.machine.status();
-                let said =
-                    status.timer.map(|timer| status.time.after(say_after(status.time, timer)));
-                ([status.due, said].into_iter().flatten().min(), status.time)
+                let status = self.engine.applied().read_async().await.machine.status();
+                let early_tick =
+                    status.timer.map(|timer| status.time.after(tick_delay(status.time, timer)));
+                ([status.due, early_tick].into_iter().flatten().min(), status.time)
             };
             let wait = due.map(|due| self.until(due, time));
             let changed = async {
                 self.engine.applied().reached(seen.saturating_add(1)).await;
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
             };
             match wait {
                 None => changed.await,
                 Some(wait) => {
                     tokio::select! {
                         biased;
-                        () = tokio::time::sleep(wait) => drop(self.note(&Request::Tick).await),
+                        () = tokio::time::sleep(wait) => drop(self.propose(&Request::Tick).await),
                         () = changed => {}
                     }
                 }
@@ -364,24 +366,25 @@ impl Task {
     /// Proposes an entry of the leader's own and returns the result, or `None` on failure. The
     /// entry is never forwarded. A deposed leader must not write to its successor's log, because
     /// the successor may still complete work that this node abandoned.
-    async fn note(&self, request: &Request) -> Option<Answer> {
+    async fn propose(&self, request: &Request) -> Option<Response> {
         let request = request.encode();
-        let proposed = tokio::time::timeout(WITHIN, Box::pin(self.engine.propose(&request))).await;
+        let proposed =
+            tokio::time::timeout(PROPOSE_TIMEOUT, Box::pin(self.engine.propose(&request))).await;
         if let Ok(Ok((_, answer))) = &proposed
-            && let Ok(answer) = Answer::decode(answer)
+            && let Ok(answer) = Response::decode(answer)
         {
             return Some(answer);
         }
-        tracing::debug!(group = self.shell.name, ?proposed, "a leader's own entry was not taken");
-        tokio::time::sleep(NOTE_PAUSE).await;
+        tracing::debug!(group = self.group_state.name, ?proposed, "an internal proposal failed");
+        tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
         None
     }
 
-    /// Retries [`Task::note`] until it succeeds. For requests that nothing else would trigger
+    /// Retries [`Task::propose`] until it succeeds. For requests that nothing else would trigger
     /// again.
-    async fn insist(&self, request: &Request) -> Answer {
+    async fn propose_until_applied(&self, request: &Request) -> Response {
         loop {
-            if let Some(answer) = self.note(request).await {
+            if let Some(answer) = self.propose(request).await {
                 return answer;
             }
         }
@@ -389,24 +392,24 @@ impl Task {
 
     async fn run_effects(&self) {
         let through = watch::Sender::new(None);
-        tokio::join!(self.run_and_tell(&through), self.confirm(through.subscribe()));
+        tokio::join!(self.run_outbox(&through), self.confirm(through.subscribe()));
     }
 
-    async fn run_and_tell(&self, through: &watch::Sender<Option<EffectKey>>) {
-        let (mut lanes, mut under_way) = (Lanes::default(), FuturesUnordered::new());
+    async fn run_outbox(&self, through: &watch::Sender<Option<EffectKey>>) {
+        let (mut queues, mut in_flight) = (EffectQueues::default(), FuturesUnordered::new());
         loop {
             let machine = self.engine.applied();
-            let issued = machine.look().await.machine.outbox(lanes.last(), OUTBOX_COUNT_MAX);
+            let issued = machine.read_async().await.machine.outbox(queues.last(), OUTBOX_COUNT_MAX);
             let since = Instant::now();
-            let taken = issued.into_iter().map(|issued| Taken { issued, since });
-            let first = taken.filter_map(|taken| lanes.take(taken));
-            under_way.extend(first.map(|taken| self.run_effect(taken)));
+            let pending = issued.into_iter().map(|issued| PendingEffect { issued, since });
+            let first = pending.filter_map(|pending| queues.take(pending));
+            in_flight.extend(first.map(|pending| self.run_effect(pending)));
             tokio::select! {
                 biased;
-                Some(ran) = under_way.next() => {
-                    under_way.extend(lanes.ran(&ran).map(|next| self.run_effect(next)));
+                Some(completed) = in_flight.next() => {
+                    in_flight.extend(queues.complete(&completed).map(|next| self.run_effect(next)));
                     through.send_if_modified(|through| {
-                        std::mem::replace(through, lanes.through()) != lanes.through()
+                        std::mem::replace(through, queues.through()) != queues.through()
                     });
                 }
                 () = machine.issued() => {}
@@ -417,44 +420,50 @@ impl Task {
     /// Records completed effects in the log, one entry per batch.
     async fn confirm(&self, mut changes: watch::Receiver<Option<EffectKey>>) {
         while changes.changed().await.is_ok() {
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(BATCH_DELAY).await;
             let through = *changes.borrow_and_update();
             if let Some(through) = through {
-                self.insist(&Request::Ran { through }).await;
+                self.propose_until_applied(&Request::Ran { through }).await;
             }
         }
     }
 
-    async fn run_effect(&self, mut taken: Taken) -> Taken {
-        let key = taken.issued.key;
-        match &taken.issued.effect {
+    async fn run_effect(&self, mut pending: PendingEffect) -> PendingEffect {
+        let key = pending.issued.key;
+        match &pending.issued.effect {
             Effect::Append => self.append(key).await,
             Effect::Send { to, body } => {
-                let group = &self.shell.name;
-                let carried = self.around.courier.carry(group, key, to, body);
-                let why = match tokio::time::timeout_at(taken.since + CARRY_WITHIN, carried).await {
+                let group = &self.group_state.name;
+                let delivery = self.dependencies.courier.carry(group, key, to, body);
+                let why = match tokio::time::timeout_at(pending.since + DELIVERY_TIMEOUT, delivery)
+                    .await
+                {
                     Ok(Ok(())) => {
-                        taken.since = Instant::now();
-                        return taken;
+                        pending.since = Instant::now();
+                        return pending;
                     }
                     Ok(Err(why)) => why,
-                    Err(_) => format!("nobody confirmed anything for {CARRY_WITHIN:?}"),
+                    Err(_) => {
+                        format!("the destination acknowledged nothing for {DELIVERY_TIMEOUT:?}")
+                    }
                 };
-                tracing::error!(group, %key, ?to, why, "a message of the machine is lost");
+                tracing::error!(group, %key, ?to, why, "dropped a state machine message");
                 let labels = [("group", group.clone())];
                 metrics::counter!("purlin_raft_messages_lost_total", &labels).increment(1);
             }
         }
-        taken
+        pending
     }
 
     /// Applies the follow-up command stored under `key`. If the machine is halted, retries after it
     /// is resumed.
     async fn append(&self, key: EffectKey) {
-        while let Answer::Halted { .. } = self.insist(&Request::Appended { key }).await {
+        while let Response::Halted { .. } =
+            self.propose_until_applied(&Request::Appended { key }).await
+        {
             loop {
                 let seen = self.engine.applied().index();
-                if self.engine.applied().look().await.machine.status().halted.is_none() {
+                if self.engine.applied().read_async().await.machine.status().halted.is_none() {
                     break;
                 }
                 self.engine.applied().reached(seen.saturating_add(1)).await;
@@ -463,14 +472,15 @@ impl Task {
     }
 
     /// Resets the replication backoff for members that become reachable again.
-    async fn call_back(&self) {
-        let mut views = self.around.cluster.watch();
+    async fn reset_backoff_on_return(&self) {
+        let mut views = self.dependencies.cluster.watch();
         let mut before = BTreeSet::new();
         loop {
             let view = views.view();
-            let standing = self.engine.standing();
-            let members = standing.voters.union(&standing.learners);
-            let now: BTreeSet<_> = members.filter(|name| is_there(&view, name)).cloned().collect();
+            let status = self.engine.status();
+            let members = status.voters.union(&status.learners);
+            let now: BTreeSet<_> =
+                members.filter(|name| is_reachable(&view, name)).cloned().collect();
             let back: Vec<_> = now.difference(&before).cloned().collect();
             if !back.is_empty() {
                 self.engine.retry(&back).await;
@@ -481,43 +491,45 @@ impl Task {
     }
 
     /// Reports the status of monitored nodes and processes to the machine.
-    async fn tell_of_others(&self) {
-        let mut views = self.around.cluster.watch();
-        let (ends, mut ended) = mpsc::unbounded_channel();
-        let ends: Arc<dyn DownSink> = Arc::new(Ends(ends));
+    async fn report_monitored(&self) {
+        let mut views = self.dependencies.cluster.watch();
+        let (exits, mut ended) = mpsc::unbounded_channel();
+        let exits: Arc<dyn DownSink> = Arc::new(ExitSink(exits));
         let mut watches: BTreeMap<Process, Unwatch> = BTreeMap::new();
         loop {
             // Read the index before the state, so that any later entry triggers another pass.
             let seen = self.engine.applied().index();
             let view = views.view();
             let (nodes, processes) = {
-                let state = self.engine.applied().look().await;
+                let state = self.engine.applied().read_async().await;
                 (state.machine.monitors(), state.machine.processes())
             };
             for (node, last) in nodes {
-                let seen = if is_there(&view, &node) { Seen::Up } else { Seen::Down };
+                let seen =
+                    if is_reachable(&view, &node) { NodeStatus::Up } else { NodeStatus::Down };
                 if last != Some(seen) {
-                    self.insist(&Request::NodeSeen { node, seen }).await;
+                    self.propose_until_applied(&Request::NodeSeen { node, seen }).await;
                 }
             }
             watches.retain(|process, _| processes.contains(process));
             for process in processes {
-                let watch =
-                    |process: &Process| self.around.remote.watch(&process.pid(), Arc::clone(&ends));
+                let watch = |process: &Process| {
+                    self.dependencies.remote.watch(&process.pid(), Arc::clone(&exits))
+                };
                 watches.entry(process).or_insert_with_key(watch);
             }
             tokio::select! {
                 biased;
                 _ = views.changed() => {}
                 Some((process, reason)) = ended.recv() => {
-                    let how = Ended::from(&reason);
-                    self.insist(&Request::ProcessEnded { process: process.clone(), how }).await;
+                    let how = ProcessExit::from(&reason);
+                    self.propose_until_applied(&Request::ProcessEnded { process: process.clone(), how }).await;
                     // The next pass creates a new watch if the machine monitors the process again,
                     // or was halted and missed the report.
                     watches.remove(&process);
                 }
                 () = self.engine.applied().reached(seen.saturating_add(1)) => {
-                    tokio::time::sleep(GATHER).await;
+                    tokio::time::sleep(BATCH_DELAY).await;
                 }
             }
         }
@@ -527,20 +539,22 @@ impl Task {
     /// them do.
     async fn upgrade(&self) {
         loop {
-            let version = self.engine.applied().look().await.machine.status().version;
-            if version >= self.around.supported {
+            let version = self.engine.applied().read_async().await.machine.status().version;
+            if version >= self.dependencies.supported {
                 return;
             }
             let seen = self.engine.applied().index();
-            if !self.engine.applied().look().await.machine.wants_upgrade() {
-                tokio::time::sleep(LOOK_EVERY).await;
+            if !self.engine.applied().read_async().await.machine.wants_upgrade() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
                 self.engine.applied().reached(seen.saturating_add(1)).await;
                 continue;
             }
-            let all = self.shell.supported_by_all(self.around.supported).await;
+            let all = self.group_state.supported_by_all(self.dependencies.supported).await;
             match all {
-                Some(all) if all > version => drop(self.note(&Request::Upgrade { to: all }).await),
-                _ => tokio::time::sleep(UPGRADE_EVERY).await,
+                Some(all) if all > version => {
+                    drop(self.propose(&Request::Upgrade { to: all }).await)
+                }
+                _ => tokio::time::sleep(UPGRADE_INTERVAL).await,
             }
         }
     }

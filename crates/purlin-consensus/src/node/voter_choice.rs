@@ -6,30 +6,30 @@ use purlin_cluster::Selector;
 
 use super::{
     ManageError, Raft,
-    orders::{Managed, Order, managed_as},
+    management::{ManageReply, ManageRequest, into_result},
 };
 use crate::{
     engine::{Engine, ReadError},
-    group::Shell,
+    group::GroupState,
     placement::{Members, choose as choose_among},
 };
 
 /// Chooses a membership with `count` voters, if this node is the leader.
-pub(super) async fn choose(shell: &Shell, engine: &Engine, count: usize) -> Managed {
+pub(super) async fn choose(group_state: &GroupState, engine: &Engine, count: usize) -> ManageReply {
     match engine.read_index().await {
         Ok(_) => {}
-        Err(ReadError::NotLeader(leader)) => return Managed::NotLeader(leader),
-        Err(ReadError::NoQuorum) => return Managed::NoQuorum,
-        Err(ReadError::Stopped) => return Managed::Stopped,
+        Err(ReadError::NotLeader(leader)) => return ManageReply::NotLeader(leader),
+        Err(ReadError::NoQuorum) => return ManageReply::NoQuorum,
+        Err(ReadError::Stopped) => return ManageReply::Stopped,
     }
-    let able = shell.able(&Selector::all()).await;
-    let standing = engine.standing();
-    match choose_among(&shell.name, count, &able, &standing.voters) {
+    let eligible = group_state.eligible_nodes(&Selector::all()).await;
+    let status = engine.status();
+    match choose_among(&group_state.name, count, &eligible, &status.voters) {
         Ok(voters) => {
-            let learners = standing.learners.difference(&voters).cloned().collect();
-            Managed::Chosen(Members { voters, learners })
+            let learners = status.learners.difference(&voters).cloned().collect();
+            ManageReply::Chosen(Members { voters, learners })
         }
-        Err(error) => Managed::Refused(error.to_string()),
+        Err(error) => ManageReply::Refused(error.to_string()),
     }
 }
 
@@ -54,11 +54,11 @@ impl Raft {
         count: usize,
         within: Duration,
     ) -> Result<Members, ManageError> {
-        let nobody = || ManageError::NotLeader { group: name.to_owned(), leader: None };
-        match self.order(name, &Order::Choose { voters: count }, within).await? {
+        let no_leader = || ManageError::NotLeader { group: name.to_owned(), leader: None };
+        match self.send_to_leader(name, &ManageRequest::Choose { voters: count }, within).await? {
             // The request changes nothing, so it is reported as not done.
-            Managed::Unknown => Err(nobody()),
-            managed => managed_as(name, managed)?.ok_or_else(nobody),
+            ManageReply::Unknown => Err(no_leader()),
+            manage_reply => into_result(name, manage_reply)?.ok_or_else(no_leader),
         }
     }
 }

@@ -29,22 +29,22 @@ use super::{Engine, wire};
 
 /// The highest committed index known to be in each log, by log number.
 #[derive(Debug, Default)]
-pub(super) struct Witness {
+pub(super) struct Watermarks {
     known: Mutex<BTreeMap<u64, u64>>,
-    has_news: AtomicBool,
+    is_changed: AtomicBool,
 }
 
-impl Witness {
+impl Watermarks {
     /// Merges a leader's report. Logs that it omits are no longer members and are dropped.
-    fn learn(&self, said: &BTreeMap<u64, u64>) {
+    fn merge(&self, report: &BTreeMap<u64, u64>) {
         let mut known = self.known.lock();
         let raised = |(log, index): (&u64, &u64)| {
             (*log, known.get(log).copied().unwrap_or_default().max(*index))
         };
-        let next: BTreeMap<u64, u64> = said.iter().map(raised).collect();
+        let next: BTreeMap<u64, u64> = report.iter().map(raised).collect();
         if *known != next {
             *known = next;
-            self.has_news.store(true, Ordering::Relaxed);
+            self.is_changed.store(true, Ordering::Relaxed);
         }
     }
 
@@ -53,8 +53,8 @@ impl Witness {
     }
 
     /// Returns the encoded state to persist, if it changed since the last call.
-    pub(super) fn news(&self) -> Option<Bytes> {
-        self.has_news.swap(false, Ordering::Relaxed).then(|| {
+    pub(super) fn take_changed(&self) -> Option<Bytes> {
+        self.is_changed.swap(false, Ordering::Relaxed).then(|| {
             let known = self.known.lock();
             crate::hosted::encoded(&*known).into()
         })
@@ -68,8 +68,8 @@ impl Witness {
 
 impl Engine {
     /// On the leader, returns the highest committed index known to be in each member's log.
-    fn account(&self) -> Option<BTreeMap<u64, u64>> {
-        self.0.gate.standing()?;
+    fn watermark_report(&self) -> Option<BTreeMap<u64, u64>> {
+        self.0.gate.leader_status()?;
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let committed = metrics.local_committed?.index;
@@ -78,21 +78,26 @@ impl Engine {
             let matched = metrics.replication.as_ref()?.get(log).copied().flatten()?;
             Some((*log, matched.index.min(committed)))
         };
-        let mut account: BTreeMap<u64, u64> = members.nodes().map(|(log, _)| (*log, 0)).collect();
-        account.extend(members.nodes().filter_map(reaches));
-        Some(account)
+        let mut watermark_report: BTreeMap<u64, u64> =
+            members.nodes().map(|(log, _)| (*log, 0)).collect();
+        watermark_report.extend(members.nodes().filter_map(reaches));
+        Some(watermark_report)
     }
 
-    /// Sends all members the known committed index of each log, if it differs from `told`.
-    pub(crate) fn tell_account(&self, told: &mut BTreeMap<u64, u64>) {
-        let Some(account) = self.account().filter(|account| account != told) else { return };
-        self.0.witness.learn(&account);
+    /// Sends all members the known committed index of each log, if it differs from `last_sent`.
+    pub(crate) fn send_watermarks(&self, last_sent: &mut BTreeMap<u64, u64>) {
+        let Some(watermark_report) =
+            self.watermark_report().filter(|watermark_report| watermark_report != last_sent)
+        else {
+            return;
+        };
+        self.0.watermarks.merge(&watermark_report);
         let members: Vec<(u64, NodeName)> = {
             let metrics = self.0.raft.metrics();
             let metrics = metrics.borrow_watched();
             let members = metrics.membership_config.membership();
             let others = members.nodes().filter(|(log, _)| **log != self.0.id);
-            others.map(|(log, place)| (*log, place.0.clone())).collect()
+            others.map(|(log, member_node)| (*log, member_node.0.clone())).collect()
         };
         for (log, name) in members {
             let Ok(peer) = self.0.rpc.peer(&name) else { continue };
@@ -103,32 +108,34 @@ impl Engine {
                 ..CallOptions::default()
             };
             // If this report is lost, the next change sends a new one.
-            drop(self.0.rpc.rpc().call_raw(&peer, wire::ACCOUNT.id(), options, |into| {
-                wire::put_account(into, to, &account);
+            drop(self.0.rpc.rpc().call_raw(&peer, wire::WATERMARKS.id(), options, |into| {
+                wire::put_watermarks(into, to, &watermark_report);
             }));
         }
-        *told = account;
+        *last_sent = watermark_report;
     }
 
-    pub(super) fn hear_account(&self, account: &BTreeMap<u64, u64>) {
-        self.0.witness.learn(account);
+    pub(super) fn on_watermarks(&self, watermark_report: &BTreeMap<u64, u64>) {
+        self.0.watermarks.merge(watermark_report);
     }
 
     /// Returns the highest committed index that this member knows the log `log` to contain.
-    pub(super) fn witnessed(&self, log: u64) -> u64 {
-        let seen = self.account().and_then(|account| account.get(&log).copied());
-        self.0.witness.of(log).max(seen.unwrap_or_default())
+    pub(super) fn watermark_of(&self, log: u64) -> u64 {
+        let seen = self
+            .watermark_report()
+            .and_then(|watermark_report| watermark_report.get(&log).copied());
+        self.0.watermarks.of(log).max(seen.unwrap_or_default())
     }
 
     /// Whether this log lacks entry `known`, which other members know it once had.
-    pub(crate) fn is_behind_itself(&self, known: u64) -> bool {
-        holds_less(self.0.promised.next(), known)
+    pub(crate) fn has_lost_entry(&self, known: u64) -> bool {
+        lacks_entry(self.0.bounds.next(), known)
     }
 }
 
 /// Whether a log whose next index is `next` lacks entry `known`. A `known` of 0 means that nothing
 /// is known, so a log with a vote but no entries is not behind.
-fn holds_less(next: u64, known: u64) -> bool {
+fn lacks_entry(next: u64, known: u64) -> bool {
     known > 0 && next <= known
 }
 
@@ -137,22 +144,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_without_entries_of_which_nobody_knows_any_is_not_behind() {
-        assert!(!holds_less(0, 0));
-        assert!(!holds_less(8, 7));
-        assert!(holds_less(7, 7));
-        assert!(holds_less(0, 7));
+    fn a_log_has_lost_entries_only_if_it_ends_before_its_watermark() {
+        assert!(!lacks_entry(0, 0));
+        assert!(!lacks_entry(8, 7));
+        assert!(lacks_entry(7, 7));
+        assert!(lacks_entry(0, 7));
     }
 
     #[test]
-    fn what_is_known_of_a_log_never_shrinks_while_it_is_a_members() {
-        let witness = Witness::default();
-        witness.learn(&BTreeMap::from([(1, 10), (2, 7)]));
-        witness.learn(&BTreeMap::from([(1, 3), (3, 1)]));
-        assert_eq!((witness.of(1), witness.of(2), witness.of(3)), (10, 0, 1));
-        let kept = witness.news().expect("it has changed");
-        assert_eq!(witness.news(), None);
-        let again = Witness::default();
+    fn the_watermark_of_a_member_never_decreases() {
+        let watermarks = Watermarks::default();
+        watermarks.merge(&BTreeMap::from([(1, 10), (2, 7)]));
+        watermarks.merge(&BTreeMap::from([(1, 3), (3, 1)]));
+        assert_eq!((watermarks.of(1), watermarks.of(2), watermarks.of(3)), (10, 0, 1));
+        let kept = watermarks.take_changed().expect("the watermarks have changed");
+        assert_eq!(watermarks.take_changed(), None);
+        let again = Watermarks::default();
         again.restore(&kept);
         assert_eq!(again.of(1), 10);
     }

@@ -14,13 +14,13 @@ use purlin_core::{Deadline, NodeName, Outcome};
 use purlin_net::rpc::Method;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupError, Inner, ManageError, Raft, check_voters, leaving, placing};
+use super::{GroupError, Inner, ManageError, Raft, check_voters, leaving, voter_choice};
 use crate::{
     engine::{ChangeError, Engine, ProposeError},
     error::CommandError,
-    group::{PAUSE, Role, Shell},
+    group::{BACKOFF, GroupState, Role},
     placement::Members,
-    preference::turn,
+    preference::tie_breaker,
 };
 
 /// The RPC method for management requests.
@@ -28,11 +28,11 @@ pub(super) const MANAGE: Method<(), ()> = Method::new("raft.manage");
 
 /// How long a draining node waits for a leadership transfer. On timeout the others hold an
 /// election.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const DRAIN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A management request to a leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(super) enum ManageRequest {
     Members {
         voters: BTreeSet<NodeName>,
         learners: BTreeSet<NodeName>,
@@ -41,7 +41,7 @@ pub(super) enum Order {
         to: NodeName,
     },
     /// Readmit the member `name` with a new log.
-    Return {
+    Readmit {
         name: NodeName,
         log: u64,
     },
@@ -57,7 +57,7 @@ pub(super) enum Order {
 
 /// The result of a management request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Managed {
+pub(super) enum ManageReply {
     Done,
     NotLeader(Option<NodeName>),
     NoQuorum,
@@ -67,13 +67,13 @@ pub(super) enum Managed {
     Chosen(Members),
 }
 
-impl From<ProposeError> for Managed {
+impl From<ProposeError> for ManageReply {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::NotLeader(leader) => Self::NotLeader(leader),
             ProposeError::NoQuorum => Self::NoQuorum,
             ProposeError::Refused(refused) => Self::Refused(refused.to_string()),
-            ProposeError::Full { .. } => Self::Refused("too much waits".to_owned()),
+            ProposeError::Full { .. } => Self::Refused("too many pending commands".to_owned()),
             ProposeError::NoSpace => Self::Refused("the disk of the leader is full".to_owned()),
             ProposeError::Stopped => Self::Stopped,
             ProposeError::Lost => Self::Unknown,
@@ -81,7 +81,7 @@ impl From<ProposeError> for Managed {
     }
 }
 
-impl From<Result<(), ChangeError>> for Managed {
+impl From<Result<(), ChangeError>> for ManageReply {
     fn from(changed: Result<(), ChangeError>) -> Self {
         match changed {
             Ok(()) => Self::Done,
@@ -91,22 +91,26 @@ impl From<Result<(), ChangeError>> for Managed {
     }
 }
 
-/// Converts a management reply to a `Result`. For [`Order::Choose`] it holds the chosen members.
-pub(super) fn managed_as(name: &str, managed: Managed) -> Result<Option<Members>, ManageError> {
+/// Converts a management reply to a `Result`. For [`ManageRequest::Choose`] it holds the chosen
+/// members.
+pub(super) fn into_result(
+    name: &str,
+    manage_reply: ManageReply,
+) -> Result<Option<Members>, ManageError> {
     let group = name.to_owned();
-    match managed {
-        Managed::Done => Ok(None),
-        Managed::Chosen(members) => Ok(Some(members)),
-        Managed::NotLeader(leader) => Err(ManageError::NotLeader { group, leader }),
-        Managed::NoQuorum => Err(ManageError::NoQuorum(group)),
-        Managed::Refused(why) => Err(ManageError::Refused(why)),
-        Managed::Stopped => Err(ManageError::Stopped(group)),
-        Managed::Unknown => Err(ManageError::Unknown(group)),
+    match manage_reply {
+        ManageReply::Done => Ok(None),
+        ManageReply::Chosen(members) => Ok(Some(members)),
+        ManageReply::NotLeader(leader) => Err(ManageError::NotLeader { group, leader }),
+        ManageReply::NoQuorum => Err(ManageError::NoQuorum(group)),
+        ManageReply::Refused(why) => Err(ManageError::Refused(why)),
+        ManageReply::Stopped => Err(ManageError::Stopped(group)),
+        ManageReply::Unknown => Err(ManageError::Unknown(group)),
     }
 }
 
 /// Converts the error of a management request that was submitted as a command.
-pub(super) fn not_managed(name: &str, error: CommandError) -> ManageError {
+pub(super) fn manage_error(name: &str, error: CommandError) -> ManageError {
     match error {
         CommandError::NoLeader { group } => ManageError::NotLeader { group, leader: None },
         CommandError::NoQuorum { group } => ManageError::NoQuorum(group),
@@ -117,54 +121,58 @@ pub(super) fn not_managed(name: &str, error: CommandError) -> ManageError {
 }
 
 /// Runs a management request, if this node is the leader.
-pub(super) async fn obey(
-    shell: &Shell,
+pub(super) async fn execute(
+    group_state: &GroupState,
     engine: &Engine,
-    order: &Order,
+    operation: &ManageRequest,
     within: Duration,
-) -> Managed {
+) -> ManageReply {
     let done = async {
-        match order {
-            Order::Members { voters, learners } => engine.change(voters, learners).await.into(),
-            Order::Return { name, log } => engine.readmit(name, *log).await.into(),
-            Order::Transfer { to } => hand_on(engine, to).await,
-            Order::Leave { name } => leaving::let_go(engine, name).await,
-            Order::Choose { voters } => placing::choose(shell, engine, *voters).await,
+        match operation {
+            ManageRequest::Members { voters, learners } => {
+                engine.change(voters, learners).await.into()
+            }
+            ManageRequest::Readmit { name, log } => engine.readmit(name, *log).await.into(),
+            ManageRequest::Transfer { to } => transfer_leadership(engine, to).await,
+            ManageRequest::Leave { name } => leaving::remove_member(engine, name).await,
+            ManageRequest::Choose { voters } => {
+                voter_choice::choose(group_state, engine, *voters).await
+            }
         }
     };
-    tokio::time::timeout(within, done).await.unwrap_or(Managed::Unknown)
+    tokio::time::timeout(within, done).await.unwrap_or(ManageReply::Unknown)
 }
 
-async fn hand_on(engine: &Engine, to: &NodeName) -> Managed {
-    let standing = engine.standing();
-    if !standing.voters.contains(to) {
-        return Managed::Refused(format!("{to} does not vote in this group"));
+async fn transfer_leadership(engine: &Engine, to: &NodeName) -> ManageReply {
+    let status = engine.status();
+    if !status.voters.contains(to) {
+        return ManageReply::Refused(format!("{to} does not vote in this group"));
     }
-    if standing.leader.as_ref() == Some(to) {
-        return Managed::Done;
+    if status.leader.as_ref() == Some(to) {
+        return ManageReply::Done;
     }
-    let mut leads = engine.leaderships();
+    let mut leads = engine.watch_leadership();
     if let Err(error) = engine.transfer(to).await {
         return error.into();
     }
     loop {
         match leads.now().leader {
-            Some(leader) if leader == *to => return Managed::Done,
+            Some(leader) if leader == *to => return ManageReply::Done,
             // Another member won the election, so it must make the transfer.
-            Some(leader) if leader != *engine.me() => return Managed::NotLeader(Some(leader)),
+            Some(leader) if leader != *engine.me() => return ManageReply::NotLeader(Some(leader)),
             Some(_) | None => {}
         }
         if !leads.changed().await {
             // The transfer had already started when the group stopped.
-            return Managed::Unknown;
+            return ManageReply::Unknown;
         }
     }
 }
 
 /// Transfers leadership of all groups when the node is drained.
-pub(super) struct HandOver(pub(super) Weak<Inner>);
+pub(super) struct TransferOnDrain(pub(super) Weak<Inner>);
 
-impl DrainHook for HandOver {
+impl DrainHook for TransferOnDrain {
     fn name(&self) -> &str {
         "leaderships of groups"
     }
@@ -185,19 +193,19 @@ impl DrainHook for HandOver {
             for status in raft.statuses().iter().filter(|status| status.role == Role::Leader) {
                 // The voter with the least lag takes over fastest. Draining voters are excluded, so
                 // if all nodes drain at once there is no transfer to wait for.
-                let heir = status
+                let successor = status
                     .followers
                     .iter()
                     .filter(|follower| status.voters.contains(&follower.node))
                     .filter(|follower| {
                         view.get(&follower.node).is_some_and(purlin_cluster::Member::is_placeable)
                     })
-                    .min_by_key(|follower| (follower.lag, turn(status.id, &follower.node)));
-                let Some(heir) = heir else { continue };
-                let within = left.min(HAND_OVER_WITHIN);
-                if let Err(error) = raft.transfer(&status.name, &heir.node, within).await {
+                    .min_by_key(|follower| (follower.lag, tie_breaker(status.id, &follower.node)));
+                let Some(successor) = successor else { continue };
+                let within = left.min(DRAIN_TRANSFER_TIMEOUT);
+                if let Err(error) = raft.transfer(&status.name, &successor.node, within).await {
                     // The others elect a leader after this node stops, which is slower but safe.
-                    tracing::info!(group = status.name, %error, "leadership was not handed on");
+                    tracing::info!(group = status.name, %error, "leadership transfer failed");
                 }
             }
             Ok(())
@@ -215,9 +223,9 @@ impl Raft {
     /// # Cancel safety
     /// If the future is dropped, the outcome is unknown. Call again.
     pub async fn resume(&self, name: &str, within: Duration) -> Result<(), ManageError> {
-        let shell = self.shell(name)?;
+        let group_state = self.group_state(name)?;
         let deadline = tokio::time::Instant::now() + within;
-        shell.resume(deadline).await.map_err(|error| not_managed(name, error))
+        group_state.resume(deadline).await.map_err(|error| manage_error(name, error))
     }
 
     /// Sets the members of group `name` to exactly `voters` and `learners`, which may involve
@@ -246,10 +254,12 @@ impl Raft {
             return Err(refused(GroupError::NoVoters(name.to_owned())));
         }
         if let Some(both) = voters.intersection(learners).next() {
-            return Err(ManageError::Refused(format!("{both} cannot both vote and not vote")));
+            return Err(ManageError::Refused(format!(
+                "{both} cannot be both a voter and a learner"
+            )));
         }
         let (voters, learners) = (voters.clone(), learners.clone());
-        self.manage(name, Order::Members { voters, learners }, within).await
+        self.manage(name, ManageRequest::Members { voters, learners }, within).await
     }
 
     /// Transfers leadership of group `name` to the voter `to` and waits until it is the leader. Any
@@ -268,84 +278,88 @@ impl Raft {
         to: &NodeName,
         within: Duration,
     ) -> Result<(), ManageError> {
-        self.manage(name, Order::Transfer { to: to.clone() }, within).await
+        self.manage(name, ManageRequest::Transfer { to: to.clone() }, within).await
     }
 
     pub(super) async fn manage(
         &self,
         name: &str,
-        order: Order,
+        operation: ManageRequest,
         within: Duration,
     ) -> Result<(), ManageError> {
-        managed_as(name, self.order(name, &order, within).await?).map(drop)
+        into_result(name, self.send_to_leader(name, &operation, within).await?).map(drop)
     }
 
     /// Sends a management request to the leader of group `name`.
-    pub(super) fn order<'a>(
+    pub(super) fn send_to_leader<'a>(
         &'a self,
         name: &'a str,
-        order: &'a Order,
+        operation: &'a ManageRequest,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Managed, ManageError>> {
+    ) -> BoxFuture<'a, Result<ManageReply, ManageError>> {
         // Boxed, so that dependent crates do not compile the engine's code again.
-        Box::pin(self.order_inner(name, order, within))
+        Box::pin(self.send_with_retries(name, operation, within))
     }
 
-    async fn order_inner(
+    async fn send_with_retries(
         &self,
         name: &str,
-        order: &Order,
+        operation: &ManageRequest,
         within: Duration,
-    ) -> Result<Managed, ManageError> {
+    ) -> Result<ManageReply, ManageError> {
         let deadline = tokio::time::Instant::now() + within;
-        let shell = self.shell(name)?;
-        let body =
-            postcard::to_stdvec(order).map_err(|error| ManageError::Refused(error.to_string()))?;
-        let mut pause = PAUSE.0;
+        let group_state = self.group_state(name)?;
+        let body = postcard::to_stdvec(operation)
+            .map_err(|error| ManageError::Refused(error.to_string()))?;
+        let mut pause = BACKOFF.0;
         for attempt in 0.. {
-            let managed = self.order_once(&shell, attempt, order, &body, deadline).await;
+            let manage_reply =
+                self.send_once(&group_state, attempt, operation, &body, deadline).await;
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-            match managed {
+            match manage_reply {
                 // Not done, so retry. Another node may be the leader or know it.
-                Managed::NotLeader(_) | Managed::Stopped if left > pause => {}
+                ManageReply::NotLeader(_) | ManageReply::Stopped if left > pause => {}
                 // A deposed leader also replies this way, so ask each voter for the leader once.
-                Managed::NoQuorum if left > pause && attempt < 2 * shell.voters.len() => {}
-                managed => return Ok(managed),
+                ManageReply::NoQuorum if left > pause && attempt < 2 * group_state.voters.len() => {
+                }
+                manage_reply => return Ok(manage_reply),
             }
-            shell.pause(pause).await;
-            pause = (pause * 2).min(PAUSE.1);
+            group_state.pause(pause).await;
+            pause = (pause * 2).min(BACKOFF.1);
         }
-        unreachable!("the loop above has no end but by return")
+        unreachable!("the retry loop exits only by returning")
     }
 
-    async fn order_once(
+    async fn send_once(
         &self,
-        shell: &Shell,
+        group_state: &GroupState,
         attempt: usize,
-        order: &Order,
+        operation: &ManageRequest,
         body: &[u8],
         deadline: tokio::time::Instant,
-    ) -> Managed {
-        let target = shell.target(attempt, deadline).await;
-        let Some(target) = target else { return Managed::NotLeader(None) };
+    ) -> ManageReply {
+        let target = group_state.target(attempt, deadline).await;
+        let Some(target) = target else { return ManageReply::NotLeader(None) };
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-        let managed = match shell.engine() {
-            Some(engine) if target == self.0.me => obey(shell, &engine, order, left).await,
-            _ => match shell.ask(MANAGE, &target, deadline, body).await {
-                Ok(reply) => postcard::from_bytes(&reply).unwrap_or(Managed::Unknown),
-                Err(error) if error.outcome() == Outcome::NotDone => Managed::NotLeader(None),
-                Err(_) => Managed::Unknown,
+        let manage_reply = match group_state.engine() {
+            Some(engine) if target == self.0.me => {
+                execute(group_state, &engine, operation, left).await
+            }
+            _ => match group_state.call(MANAGE, &target, deadline, body).await {
+                Ok(reply) => postcard::from_bytes(&reply).unwrap_or(ManageReply::Unknown),
+                Err(error) if error.outcome() == Outcome::NotDone => ManageReply::NotLeader(None),
+                Err(_) => ManageReply::Unknown,
             },
         };
-        match &managed {
-            Managed::NotLeader(leader) => shell.named(leader.clone()),
-            Managed::NoQuorum => shell.named(None),
-            Managed::Done
-            | Managed::Chosen(_)
-            | Managed::Refused(_)
-            | Managed::Stopped
-            | Managed::Unknown => {}
+        match &manage_reply {
+            ManageReply::NotLeader(leader) => group_state.set_leader_hint(leader.clone()),
+            ManageReply::NoQuorum => group_state.set_leader_hint(None),
+            ManageReply::Done
+            | ManageReply::Chosen(_)
+            | ManageReply::Refused(_)
+            | ManageReply::Stopped
+            | ManageReply::Unknown => {}
         }
-        managed
+        manage_reply
     }
 }

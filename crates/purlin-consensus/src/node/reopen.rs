@@ -15,111 +15,115 @@ use super::{GroupError, Inner, Raft, ending};
 use crate::engine::{self, Engine};
 
 /// Initial and maximum delay between checks for free space and attempts to reopen.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
 /// Handle to the task that reopens a stopped group or deletes an ended one.
-pub(super) struct Revival(AbortHandle);
+pub(super) struct ReopenTask(AbortHandle);
 
-impl Revival {
-    pub(super) fn start(of: Weak<Inner>, group: u64, engine: Engine) -> Self {
+impl ReopenTask {
+    pub(super) fn start(owner: Weak<Inner>, group: u64, engine: Engine) -> Self {
         // The follow-up work is spawned separately, because it aborts this task.
         let task = async move {
             tokio::select! {
                 biased;
-                () = engine.applied().over() => drop(tokio::spawn(ending::end(of, group, engine))),
-                () = engine.ended() => drop(tokio::spawn(revive(of, group))),
+                () = engine.applied().ended() => drop(tokio::spawn(ending::end(owner, group, engine))),
+                () = engine.ended() => drop(tokio::spawn(reopen_when_possible(owner, group))),
             }
         };
         Self(tokio::spawn(task).abort_handle())
     }
 }
 
-impl Drop for Revival {
+impl Drop for ReopenTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-async fn revive(of: Weak<Inner>, group: u64) {
-    let mut pause = PAUSE.0;
+async fn reopen_when_possible(owner: Weak<Inner>, group: u64) {
+    let mut pause = BACKOFF.0;
     loop {
         tokio::time::sleep(pause).await;
         // Stop if the node or its groups have shut down.
-        let Some(raft) = of.upgrade().map(Raft) else { return };
-        let Some(room) = raft.0.log.lock().as_ref().map(SharedLog::room) else {
+        let Some(raft) = owner.upgrade().map(Raft) else { return };
+        let Some(disk_space) = raft.0.log.lock().as_ref().map(SharedLog::room) else {
             return;
         };
-        if room.has_failed() {
+        if disk_space.has_failed() {
             tracing::error!(
                 group,
-                "a flush failed: this group has stopped here until the node is restarted"
+                "a flush failed: this group is stopped on this node until the node is restarted"
             );
             return;
         }
-        if !room.is_there() {
+        if !disk_space.is_there() {
             continue;
         }
-        match raft.reopen(group, Before::Ended).await {
-            Ok(()) => return tracing::info!(group, "the group runs here again"),
+        match raft.reopen(group, ReopenMode::Ended).await {
+            Ok(()) => return tracing::info!(group, "the group was reopened"),
             Err(GroupError::Stopped) => return,
-            Err(error) => tracing::warn!(group, %error, "the group cannot go on here yet"),
+            Err(error) => tracing::warn!(group, %error, "could not reopen the group yet"),
         }
-        pause = (pause * 2).min(PAUSE.1);
+        pause = (pause * 2).min(BACKOFF.1);
     }
 }
 
 /// What happens to a group's log before it is opened again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Before {
-    Nothing,
+pub(super) enum ReopenMode {
+    Join,
     /// Keep the log as it is. The engine stopped because of a failure.
     Ended,
     /// Give the log a new number, because it lacks state acknowledged under the old one.
-    Renumbered,
+    Renumber,
     /// Delete the log's contents and the snapshots.
-    ThrownAway,
+    Discard,
 }
 
 impl Raft {
     /// Stops the group with the number `id` on this node and reopens it from disk. A group that
     /// this node has left is reopened only to rejoin it.
-    pub(super) fn reopen(&self, id: u64, before: Before) -> BoxFuture<'_, Result<(), GroupError>> {
+    pub(super) fn reopen(
+        &self,
+        id: u64,
+        before: ReopenMode,
+    ) -> BoxFuture<'_, Result<(), GroupError>> {
         // Boxed, so that dependent crates do not compile the engine's code again.
         Box::pin(self.reopen_inner(id, before))
     }
 
-    async fn reopen_inner(&self, id: u64, before: Before) -> Result<(), GroupError> {
-        let _alone = self.0.opening.lock().await;
+    async fn reopen_inner(&self, id: u64, before: ReopenMode) -> Result<(), GroupError> {
+        let _guard = self.0.opening.lock().await;
         let running = self.0.groups.read().get(&id).cloned().ok_or(GroupError::Stopped)?;
         let log = self.0.log.lock().clone().ok_or(GroupError::Stopped)?;
-        let (shell, kind) = (&running.shell, running.kind);
-        let is_as_it_was = matches!(before, Before::Nothing | Before::Ended);
-        match shell.engine() {
+        let (group_state, kind) = (&running.group_state, running.kind);
+        let is_unchanged = matches!(before, ReopenMode::Join | ReopenMode::Ended);
+        match group_state.engine() {
             // Another task has already reopened the group.
-            Some(engine) if is_as_it_was && !engine.has_ended() => return Ok(()),
+            Some(engine) if is_unchanged && !engine.has_ended() => return Ok(()),
             Some(engine) => engine.stop().await,
-            None if before == Before::Nothing => {}
+            None if before == ReopenMode::Join => {}
             None => return Err(GroupError::Stopped),
         }
         let prepared = match before {
-            Before::Nothing | Before::Ended => Ok(()),
-            Before::Renumbered => {
+            ReopenMode::Join | ReopenMode::Ended => Ok(()),
+            ReopenMode::Renumber => {
                 let number = self.0.rng.lock().next_u64();
                 engine::identity::renumber(&log.group(GroupId(id)), number).await
             }
-            Before::ThrownAway => self.throw_log_away(&log, id).await,
+            ReopenMode::Discard => self.discard_log(&log, id).await,
         };
-        prepared.map_err(|error| GroupError::Io { group: shell.name.clone(), error })?;
-        let engine = self.open(&shell.name, id, kind, &log).await?;
-        shell.run_by(engine.clone());
-        self.attend(running, Some(engine));
+        prepared.map_err(|error| GroupError::Io { group: group_state.name.clone(), error })?;
+        let engine = self.open(&group_state.name, id, kind, &log).await?;
+        group_state.set_engine(engine.clone());
+        self.start_tasks(running, Some(engine));
         Ok(())
     }
 
     /// Deletes this node's data of group `id`, and records that a log was discarded.
-    pub(super) async fn throw_log_away(&self, log: &SharedLog, id: u64) -> io::Result<()> {
+    pub(super) async fn discard_log(&self, log: &SharedLog, id: u64) -> io::Result<()> {
         self.drop_log(log, id).await?;
-        engine::identity::mark_forgotten(&log.group(GroupId(id))).await
+        engine::identity::mark_discarded(&log.group(GroupId(id))).await
     }
 
     /// Deletes this node's log and snapshots of group `id`.

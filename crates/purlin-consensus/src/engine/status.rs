@@ -1,0 +1,123 @@
+//! Builds a group's status from openraft's metrics.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use openraft::{ServerState, async_runtime::watch::WatchReceiver as _};
+use purlin_core::NodeName;
+use tokio::time::Instant;
+
+use super::{Engine, Role};
+
+/// The status of one group, as this node sees it.
+#[derive(Debug, Clone)]
+pub(crate) struct EngineStatus {
+    /// The number of this member's log.
+    pub(crate) log: u64,
+    pub(crate) role: Role,
+    pub(crate) term: u64,
+    pub(crate) leader: Option<NodeName>,
+    pub(crate) last: Option<u64>,
+    pub(crate) committed: Option<u64>,
+    pub(crate) applied: Option<u64>,
+    pub(crate) snapshot: Option<u64>,
+    pub(crate) purged: Option<u64>,
+    pub(crate) voters: BTreeSet<NodeName>,
+    pub(crate) learners: BTreeSet<NodeName>,
+    /// Whether a membership change is in progress.
+    pub(crate) is_joint: bool,
+    /// On the leader: each member's match index and the time since its last reply.
+    pub(crate) followers: BTreeMap<NodeName, Follower>,
+    /// The highest committed index that each member's log is known to contain.
+    pub(crate) witnessed: BTreeMap<NodeName, u64>,
+    /// Why the group has stopped on this node, or why this member cannot make progress.
+    pub(crate) stopped: Option<String>,
+}
+
+/// A member as its leader sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Follower {
+    pub(crate) matched: Option<u64>,
+    pub(crate) since_reply: Option<Duration>,
+}
+
+impl Engine {
+    /// Returns the group's status.
+    pub(crate) fn status(&self) -> EngineStatus {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let now = Instant::now();
+        let members = metrics.membership_config.membership();
+        let name = |number: &u64| members.get_node(number).map(|member_node| member_node.0.clone());
+        let mut followers = BTreeMap::new();
+        for (number, matched) in metrics.replication.iter().flatten() {
+            let since_reply =
+                metrics.heartbeat.as_ref().and_then(|since_reply| since_reply.get(number).copied());
+            let since_reply =
+                since_reply.flatten().map(|at| now.saturating_duration_since(at.into_inner().0));
+            if let Some(name) = name(number).filter(|name| *name != self.0.me) {
+                let matched = matched.as_ref().map(|id| id.index);
+                let follower = Follower { matched, since_reply };
+                // A node has two logs during readmission. Report the log that replied last.
+                let known = followers.entry(name).or_insert(follower);
+                if since_reply.is_some_and(|since_reply| {
+                    known.since_reply.is_none_or(|other| since_reply < other)
+                }) {
+                    *known = follower;
+                }
+            }
+        }
+        let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
+        let role = match (&stopped, metrics.state) {
+            (Some(_), _) | (None, ServerState::Shutdown) => Role::Stopped,
+            (None, ServerState::Leader) => Role::Leader,
+            (None, ServerState::Follower) => Role::Follower,
+            (None, ServerState::Candidate) => Role::Candidate,
+            (None, ServerState::Learner) => Role::Learner,
+        };
+        let (term, committed) = (metrics.current_term, metrics.local_committed);
+        let leader = self.name_of_leader(metrics.current_leader, members);
+        let mut status = EngineStatus {
+            log: self.0.id,
+            role,
+            term,
+            leader,
+            last: metrics.last_log_index,
+            committed: committed.map(|id| id.index),
+            applied: metrics.last_applied.map(|id| id.index),
+            snapshot: metrics.snapshot.map(|id| id.index),
+            purged: metrics.purged.map(|id| id.index),
+            voters: members.voter_ids().filter_map(|number| name(&number)).collect(),
+            learners: members.learner_ids().filter_map(|number| name(&number)).collect(),
+            is_joint: members.get_joint_config().len() > 1
+                || metrics.committed_membership_config != metrics.membership_config,
+            followers,
+            witnessed: BTreeMap::new(),
+            stopped,
+        };
+        for (log, member_node) in members.nodes() {
+            status.witnessed.insert(member_node.0.clone(), self.0.watermarks.of(*log));
+        }
+        drop(metrics);
+        status.stopped = status.stopped.or_else(|| self.recent_snapshot_failure());
+        if let Some(leading) = self.0.gate.leader_status()
+            && status.role == Role::Leader
+            && !self.0.gate.has_quorum(leading)
+            && !self.is_quiet()
+            && self.0.gate.wake_grace_left().is_none()
+        {
+            status.role = Role::LeaderWithoutQuorum;
+        }
+        if self.is_excluded() {
+            status.role = Role::Stopped;
+            status.stopped = Some(
+                "the group was recovered without this node's log; run `purlin raft recover \
+                 GROUP` on this node for the next steps"
+                    .to_owned(),
+            );
+        }
+        status
+    }
+}
