@@ -57,9 +57,17 @@ pub enum Renewal {
     /// The lease was renewed. Its time to live restarted at some point after the request was sent.
     Renewed,
     /// The lease has expired or was revoked.
-    Ended,
+    Over,
     /// No definite reply arrived. The keeper retries until the lease is considered lost.
-    Unknown,
+    Unanswered,
+}
+
+#[allow(non_upper_case_globals, reason = "the constants are used like variants")]
+impl Renewal {
+    /// The same as [`Renewal::Over`].
+    pub const Ended: Self = Self::Over;
+    /// The same as [`Renewal::Unanswered`].
+    pub const Unknown: Self = Self::Unanswered;
 }
 
 /// Why a keeper stopped renewing a lease.

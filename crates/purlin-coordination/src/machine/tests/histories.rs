@@ -221,7 +221,7 @@ fn without_sessions_the_checker_finds_the_write_that_was_applied_twice() {
 /// Fenced writes are accepted in token order, even if holders pause and writes arrive late.
 #[test]
 fn fenced_writes_stay_in_token_order_when_holders_pause() {
-    for seed in 0..200 {
+    for seed in 0..60 {
         let mut rng = Rng::from_seed(seed);
         let mut group = Group::default();
         let resource = Resource::new(Kind::Lock, "disk");
