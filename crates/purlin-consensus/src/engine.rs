@@ -1,0 +1,688 @@
+//! The consensus engine, which wraps openraft. No code outside this module names openraft's types.
+//!
+//! This module adds the following to openraft:
+//! - one log shared by all groups of a node ([`log`]), snapshot files ([`snapshots`]), and
+//!   snapshots triggered by bytes as well as entry count ([`compaction`]);
+//! - seeded randomness and deterministic wake-ups ([`runtime`]);
+//! - members identified by their log instead of their node, which detects a lost disk
+//!   ([`identity`]) or a disk restored from a stale copy ([`watermarks`]);
+//! - a restarted member does not vote until any leader lease it may have acknowledged has expired,
+//!   because openraft forgets that lease on restart;
+//! - faster reads: the leader confirms its term directly with the voters ([`confirm`]), in one
+//!   round for all waiting reads and without openraft's task. A lease read takes two shared locks;
+//! - manual recovery of a group that lost its majority, which excludes the lost logs
+//!   ([`recovery`]);
+//! - a leader that receives no replies stops sending heartbeats and entries ([`gate`]);
+//! - an idle group causes no messages and no wake-ups ([`quiet`]);
+//! - heartbeats are answered while earlier entries are still being flushed, and a member with a
+//!   hung state machine still votes ([`appends`]);
+//! - snapshots are installed one at a time ([`inbox`]), and members change only when an entry of
+//!   the leader's own term is applied ([`members`]).
+//!
+//! # Moving to openraft 0.10.2
+//! openraft is pinned to a pre-release. Cargo considers later releases compatible with it, so
+//! `openraft_macros` and `openraft_rt` are pinned to the same version. openraft 0.10.2 covers some
+//! of the list above. After the upgrade, delete each part below if its tests pass without it:
+//! - 0.10.2 preserves a vote's lease across a restart. Delete `abstain_until`, `Engine::abstains`
+//!   and the task in `Engine::open` that re-enables elections.
+//! - It serves reads under a local lease. Delete `LeaderGate::leased` and the acknowledgements that
+//!   [`gate`] tracks. Keep the code that stops a leader without a quorum from sending.
+//! - Its idle groups are cheaper. Measure a thousand groups without [`quiet`] before deleting it.
+//! - It answers heartbeats early, installs a queued snapshot before applying entries, and refuses a
+//!   membership change until the leader's first entry is committed. Delete `Engine::append` (except
+//!   its backlog limit), `installing` and `Engine::own_term_applied`.
+//!
+//! Voters without a log, often called witnesses, are not supported here or in openraft. Three
+//! voters need three disks.
+
+mod appends;
+mod codec;
+mod compaction;
+pub(crate) mod confirm;
+mod gate;
+pub(crate) mod identity;
+mod inbox;
+mod leadership;
+mod log;
+mod low_priority;
+mod machine;
+mod members;
+mod network;
+pub(crate) mod progress;
+mod quiet;
+mod recovery;
+mod runtime;
+mod snapshots;
+mod status;
+mod types;
+mod watermarks;
+pub(crate) mod wire;
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use openraft::{
+    Config, Raft, SnapshotPolicy, StepDownPolicy,
+    async_runtime::watch::WatchReceiver as _,
+    errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError},
+    raft::ClientWriteResult,
+};
+use parking_lot::Mutex;
+use purlin_cluster::MembersRpc;
+use purlin_core::{Clock, NodeName};
+use purlin_store::shared::GroupLog;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
+
+use crate::{
+    erased::ErasedMachine,
+    hosted::{LogClock, Stamp},
+    machine::Refused,
+    quiet::LeaderLiveness,
+};
+
+use self::{
+    appends::Appends,
+    confirm::{Rounds, VoteAndLogBounds},
+    gate::LeaderGate,
+    log::Log,
+    low_priority::{PendingProposals, WAITERS_MAX},
+    machine::{AppliedState, Machine},
+    network::Network,
+    progress::Progress,
+    quiet::Quiet,
+    recovery::RecoveryState,
+    runtime::seeded,
+    types::{CallbackResponder, MemberNode, Proposal, Types, Vote},
+    watermarks::Watermarks,
+};
+pub(crate) use self::{
+    identity::Identity,
+    snapshots::{SnapshotCheck, Snapshots},
+};
+use inbox::IncomingSnapshot;
+pub(crate) use leadership::Leadership;
+pub use leadership::Role;
+pub(crate) use members::ChangeError;
+pub(crate) use status::Follower;
+
+/// A group's timeouts and limits. See [`crate::node::Timing`] for the trade-offs.
+#[derive(Debug, Clone)]
+pub(crate) struct EngineConfig {
+    pub(crate) heartbeat: Duration,
+    pub(crate) election_min: Duration,
+    pub(crate) election_max: Duration,
+    /// Number of applied entries that triggers the next snapshot.
+    pub(crate) snapshot_every: u64,
+    /// Number of applied bytes that triggers the next snapshot.
+    pub(crate) snapshot_every_bytes: u64,
+    /// Number of entries kept before the snapshot index, for members that lag slightly.
+    pub(crate) keep_behind: u64,
+    /// Maximum total size of the proposals that wait for a majority, in bytes.
+    pub(crate) proposed_bytes_max: usize,
+    /// Maximum size of a received snapshot, in bytes.
+    pub(crate) snapshot_bytes_max: u64,
+}
+
+impl EngineConfig {
+    /// How many entries a new member may lag behind when it becomes a voter.
+    fn lag_max(&self) -> u64 {
+        self.keep_behind.saturating_mul(2).max(1024)
+    }
+
+    /// How many commands may wait for the state machine.
+    ///
+    /// While this queue is full, openraft blocks: it handles no votes and cannot be stopped. The
+    /// capacity therefore exceeds the worst case, which is one command per pending proposal (at
+    /// least one byte each) plus a follower's backlog ([`appends`]).
+    fn machine_queue(&self) -> u64 {
+        let proposals = self.proposed_bytes_max.min(1 << 28) as u64;
+        proposals + 2 * appends::BACKLOG_MAX
+    }
+}
+
+/// The dependencies of an engine.
+pub(crate) struct EngineDependencies {
+    pub(crate) group: u64,
+    pub(crate) me: NodeName,
+    pub(crate) rpc: MembersRpc,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) log: GroupLog,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) machine: Box<dyn ErasedMachine>,
+    pub(crate) seed: u64,
+    /// The log number to assign if the log has none yet.
+    pub(crate) id: u64,
+    /// Tracks the liveness of the nodes that lead this node's quiet groups.
+    pub(crate) watch: Arc<Mutex<LeaderLiveness>>,
+}
+
+/// Why a proposal was not done or has an unknown outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ProposeError {
+    /// This node is not the leader. Nothing was done.
+    NotLeader(Option<NodeName>),
+    /// This node is the leader, but no majority has replied for one lease period. Nothing was done.
+    NoQuorum,
+    /// The machine refused it. Nothing was done.
+    Refused(Refused),
+    /// Too many proposals are pending. Nothing was done.
+    Full { waiting: usize, max: usize },
+    /// The disk of this node is full. Nothing was done.
+    NoSpace,
+    /// The group has stopped on this node. Nothing was done.
+    Stopped,
+    /// The leader changed after the entry was appended. The entry may still be committed.
+    Lost,
+}
+
+/// Why nothing was read. Reads change nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ReadError {
+    NotLeader(Option<NodeName>),
+    NoQuorum,
+    Stopped,
+}
+
+/// One group's engine on this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Engine(Arc<Inner>);
+
+struct Inner {
+    group: u64,
+    me: NodeName,
+    /// The number that identifies this member's log.
+    id: u64,
+    /// Whether this member once had a log that was discarded.
+    was_discarded: bool,
+    config: EngineConfig,
+    raft: Raft<Types, Machine>,
+    rpc: MembersRpc,
+    clock: Arc<dyn Clock>,
+    applied: Arc<AppliedState>,
+    gate: Arc<LeaderGate>,
+    bounds: Arc<VoteAndLogBounds>,
+    watermarks: Arc<Watermarks>,
+    progress: Progress,
+    recovery_state: Arc<Mutex<RecoveryState>>,
+    /// Keeps the shared log open. `None` after the group is stopped on this node.
+    log: Mutex<Option<GroupLog>>,
+    rounds: Rounds,
+    quiet: Quiet,
+    /// Notified whenever this member requests votes.
+    pre_vote_sent: Arc<Notify>,
+    /// Notified when this member rejects a candidate whose log is behind its own.
+    stale_candidate: Notify,
+    /// Notified when another member is waiting for the commit index.
+    commit_wanted: Arc<Notify>,
+    log_clock: Mutex<(u64, LogClock)>,
+    /// This member does not vote before this time. See the module documentation.
+    abstain_until: Option<Instant>,
+    proposed: PendingProposals,
+    /// Whether the log's disk has free space.
+    disk_space: purlin_store::shared::Room,
+    /// Notified when a command is refused because the disk is full.
+    refused_for_disk_full: Notify,
+    appends: Appends,
+    incoming: Mutex<Option<IncomingSnapshot>>,
+    /// Held while a snapshot of the leader is installed.
+    installing: tokio::sync::Mutex<()>,
+    snapshots: Snapshots,
+    /// When and why a received snapshot last could not be written to disk.
+    snapshot_write_failure: Mutex<Option<(Instant, String)>>,
+    snapshot_bytes_sent: Arc<AtomicU64>,
+    /// Set when a leader reports that this node is not a member. Cleared by the next append.
+    is_removed: AtomicBool,
+}
+
+impl fmt::Debug for Engine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} on {}", self.0.group, self.0.me)
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Engine {
+    /// Starts the group on this node from what its log and snapshots hold.
+    pub(crate) async fn open(
+        config: EngineConfig,
+        dependencies: EngineDependencies,
+    ) -> io::Result<Self> {
+        let EngineDependencies { group, me, rpc, clock, log, snapshots, machine, seed, id, watch } =
+            dependencies;
+        let id = identity::id_of(&log, id).await?;
+        let was_discarded = identity::is_discarded(&log);
+        let bounds = Arc::new(VoteAndLogBounds::default());
+        let disk_space = log.room();
+        let recovery_state = RecoveryState::of(&log)?;
+        let (shared, is_excluded) = (log.clone(), recovery_state.is_excluded);
+        let recovery_state = Arc::new(Mutex::new(recovery_state));
+        let watermarks = Arc::new(Watermarks::default());
+        let applied = AppliedState::new(group, machine);
+        let log =
+            Log::open(log, Arc::clone(&bounds), Arc::clone(&watermarks), Arc::clone(&applied))?;
+        // A member with a vote or entries may have acknowledged a leader lease just before it
+        // stopped. It must also ask the others whether its log is complete before it votes.
+        let abstains = is_excluded || !bounds.is_empty();
+        let abstain_until = abstains.then(|| Instant::now() + config.election_max);
+        let phase = config.election_max * 3;
+        let engine = Config {
+            cluster_name: format!("group {group}"),
+            heartbeat_interval: millis(config.heartbeat),
+            election_timeout_min: millis(config.election_min),
+            election_timeout_max: millis(config.election_max),
+            install_snapshot_timeout: 60_000,
+            max_payload_entries: 1024,
+            replication_lag_threshold: config.lag_max(),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every),
+            // Disables openraft's own purging. See `compaction`.
+            max_in_snapshot_log_to_keep: u64::MAX,
+            api_channel_size: Some(4096),
+            notification_channel_size: Some(4096),
+            state_machine_channel_size: Some(config.machine_queue()),
+            // Lets followers flush in parallel with the leader.
+            broadcast_submitted_on_append: Some(true),
+            enable_elect: !abstains,
+            removed_leader_step_down: StepDownPolicy::After(millis(config.heartbeat)),
+            // The gate handles quorum loss, because it knows when a group is deliberately quiet.
+            quorum_loss_probe_interval: None,
+            enable_pre_vote: Some(true),
+            // A member that lost its disk must not crash the leader. This crate keeps such a member
+            // from voting.
+            allow_log_reversion: Some(true),
+            enable_leader_restore: Some(false),
+            ..Config::default()
+        };
+        let engine = Arc::new(engine.validate().map_err(io::Error::other)?);
+        let gate = Arc::new(LeaderGate::new(Arc::clone(&clock), config.election_max, phase));
+        if is_excluded {
+            gate.close();
+        }
+        let snapshot_bytes_sent = Arc::new(AtomicU64::new(0));
+        let (pre_vote_sent, commit_wanted) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let network = Network {
+            group,
+            rpc: rpc.clone(),
+            gate: Arc::clone(&gate),
+            applied: Arc::clone(&applied),
+            recovery_state: Arc::clone(&recovery_state),
+            snapshot_bytes: Arc::clone(&snapshot_bytes_sent),
+            pre_vote_sent: Arc::clone(&pre_vote_sent),
+            commit_wanted: Arc::clone(&commit_wanted),
+        };
+        let state = Machine::new(Arc::clone(&applied), snapshots.clone());
+        let start = Raft::new(id, engine, network, log, state);
+        let raft = seeded(seed, start).await.map_err(io::Error::other)?;
+        gate.watch(raft.metrics());
+        if let Some(until) = abstain_until {
+            let (raft, recovery_state) = (raft.clone(), Arc::clone(&recovery_state));
+            tokio::spawn(async move {
+                tokio::time::sleep_until(until).await;
+                raft.runtime_config().elect(!recovery_state.lock().is_excluded);
+            });
+        }
+        Ok(Self(Arc::new(Inner {
+            group,
+            me,
+            id,
+            was_discarded,
+            config,
+            raft,
+            rpc,
+            clock,
+            applied,
+            gate,
+            bounds,
+            watermarks,
+            progress: Progress::default(),
+            recovery_state,
+            log: Mutex::new(Some(shared)),
+            rounds: Rounds::default(),
+            quiet: Quiet::new(watch),
+            pre_vote_sent,
+            stale_candidate: Notify::new(),
+            commit_wanted,
+            log_clock: Mutex::default(),
+            abstain_until,
+            proposed: PendingProposals::default(),
+            disk_space,
+            refused_for_disk_full: Notify::new(),
+            appends: Appends::default(),
+            incoming: Mutex::new(None),
+            installing: tokio::sync::Mutex::default(),
+            snapshots,
+            snapshot_write_failure: Mutex::new(None),
+            snapshot_bytes_sent,
+            is_removed: AtomicBool::new(false),
+        })))
+    }
+
+    /// The group's number.
+    pub(crate) fn group(&self) -> u64 {
+        self.0.group
+    }
+
+    pub(crate) fn me(&self) -> &NodeName {
+        &self.0.me
+    }
+
+    /// Returns the applied state of the group's machine.
+    pub(crate) fn applied(&self) -> &Arc<AppliedState> {
+        &self.0.applied
+    }
+
+    /// Initializes the group with these voters and log numbers, which include this member's. Does
+    /// nothing if the log is not empty.
+    pub(crate) async fn begin(&self, voters: &BTreeMap<NodeName, u64>) -> Result<(), ProposeError> {
+        let members: BTreeMap<u64, MemberNode> =
+            voters.iter().map(|(name, id)| (*id, MemberNode(name.clone()))).collect();
+        match self.0.raft.initialize(members).await {
+            // An API error means that this member has entries or a vote, which take precedence.
+            Ok(()) | Err(RaftError::APIError(_)) => Ok(()),
+            Err(RaftError::Fatal(_)) => Err(ProposeError::Stopped),
+        }
+    }
+
+    /// Wakes a quiet group and returns the term in which this node leads it. Waking is needed
+    /// because openraft refuses proposals unless a majority has replied recently.
+    async fn leader_term(&self) -> Result<u64, ProposeError> {
+        let gate = &self.0.gate;
+        self.mark_used().await;
+        let Some(status) = gate.leader_status() else {
+            return Err(match self.not_leader() {
+                ReadError::Stopped => ProposeError::Stopped,
+                ReadError::NotLeader(leader) => ProposeError::NotLeader(leader),
+                ReadError::NoQuorum => ProposeError::NoQuorum,
+            });
+        };
+        if !gate.has_quorum(status) && status.confirmed.is_some() && !self.regains_quorum().await {
+            return Err(ProposeError::NoQuorum);
+        }
+        Ok(status.term)
+    }
+
+    /// Whether the local disk has space for more entries.
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.0.disk_space.is_there()
+    }
+
+    /// Waits until a command is refused here because the disk is full.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    pub(crate) async fn disk_full(&self) {
+        while self.has_disk_space() {
+            self.0.refused_for_disk_full.notified().await;
+        }
+    }
+
+    /// Appends `request` to the log. Returns its index and the machine's reply.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the answer, not the proposal.
+    pub(crate) async fn propose(&self, request: &[u8]) -> Result<(u64, Bytes), ProposeError> {
+        let inner = &self.0;
+        let term = self.leader_term().await?;
+        // The remaining space is reserved for votes and purges. If the log refused an entry that
+        // openraft had accepted, the group would stop on this node.
+        if !self.has_disk_space() {
+            inner.refused_for_disk_full.notify_one();
+            return Err(ProposeError::NoSpace);
+        }
+        // The machine is not applying entries, so the proposal would never get a reply.
+        if self.overdue().is_some() {
+            return Err(ProposeError::Stopped);
+        }
+        self.0.applied.read_async().await.machine.check(request).map_err(ProposeError::Refused)?;
+        let stamp = self.stamp(term);
+        let entry = stamp.entry(request);
+        let waiting = self.reserve(entry.len())?;
+        let (done, answer) = oneshot::channel();
+        let responder = CallbackResponder::new(move |result: ClientWriteResult<Types>| {
+            drop(waiting);
+            // The caller may have stopped waiting.
+            drop(done.send(result));
+        });
+        let sent = inner.raft.client_write_ff(Proposal(entry), Some(responder)).await;
+        if sent.is_err() {
+            return Err(ProposeError::Stopped);
+        }
+        match answer.await {
+            Ok(Ok(written)) => Ok((written.log_id.index, written.data)),
+            Ok(Err(error)) => Err(self.refusal(error)),
+            // openraft stopped after it accepted the proposal.
+            Err(_) => Err(ProposeError::Lost),
+        }
+    }
+
+    /// Waits until a low-priority command may be proposed.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn wait_for_turn(&self) -> Result<(), ProposeError> {
+        self.leader_term().await?;
+        let max = WAITERS_MAX;
+        self.0.proposed.wait_for_turn().await.map_err(|waiting| ProposeError::Full { waiting, max })
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<Reservation, ProposeError> {
+        let max = self.0.config.proposed_bytes_max;
+        let waiting = self.0.proposed.add(bytes);
+        let reservation = Reservation { of: Arc::clone(&self.0), bytes };
+        // If nothing is pending, a proposal of any size is accepted.
+        match waiting > 0 && waiting.saturating_add(bytes) > max {
+            true => Err(ProposeError::Full { waiting, max }),
+            false => Ok(reservation),
+        }
+    }
+
+    fn refusal(&self, error: ClientWriteError<Types>) -> ProposeError {
+        match error {
+            ClientWriteError::ForwardToLeader(to) => match to.reason {
+                ForwardReason::LeaseExpired => ProposeError::NoQuorum,
+                ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
+                    ProposeError::NotLeader(self.other_leader(&to))
+                }
+            },
+            // Membership and precondition errors are handled in `Engine::changed`.
+            ClientWriteError::LogEntryDiscarded(_)
+            | ClientWriteError::ChangeMembershipError(_)
+            | ClientWriteError::PreconditionFailed(_) => ProposeError::Lost,
+        }
+    }
+
+    fn other_leader(&self, to: &ForwardToLeader<Types>) -> Option<NodeName> {
+        to.leader_node
+            .as_ref()
+            .map(|member_node| member_node.0.clone())
+            .filter(|name| *name != self.0.me)
+    }
+
+    /// Reads under this node's lease.
+    pub(crate) fn read_leased<R>(
+        &self,
+        read: impl FnOnce(&dyn ErasedMachine) -> R,
+    ) -> Result<(u64, R), ReadError> {
+        let state = self.0.applied.read();
+        // Check the lease while holding the state lock, so that it covers the state being read.
+        let leased = self.0.gate.leased();
+        match (leased, state.position()) {
+            // An entry of this term is applied, so everything before it is.
+            (Some(term), Some((applied, index))) if applied == term => {
+                Ok((index, read(&*state.machine)))
+            }
+            _ => {
+                drop(state);
+                Err(self.no_lease())
+            }
+        }
+    }
+
+    fn no_lease(&self) -> ReadError {
+        self.wake_in_background();
+        match self.0.gate.leader_status() {
+            Some(_) => ReadError::NoQuorum,
+            None => self.not_leader(),
+        }
+    }
+
+    fn not_leader(&self) -> ReadError {
+        match self.0.raft.metrics().borrow_watched().running_state {
+            Ok(()) if !self.is_excluded() => {}
+            _ => return ReadError::Stopped,
+        }
+        ReadError::NotLeader(self.leader())
+    }
+
+    /// Returns the index that a linearizable read must see. Works only on the leader, which first
+    /// confirms its leadership with a majority.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn read_index(&self) -> Result<u64, ReadError> {
+        let Some(status) = self.0.gate.leader_status() else { return Err(self.not_leader()) };
+        let position = self.0.applied.read_async().await.position();
+        let index = match position {
+            Some((term, index)) if term == status.term => index,
+            // A new leader must first apply the blank entry of its term.
+            _ => return Err(ReadError::NoQuorum),
+        };
+        if !status.is_sole_voter {
+            self.confirm(status.term).await?;
+        }
+        Ok(index)
+    }
+
+    /// As [`Engine::read_index`], for another member that will wait to apply that index.
+    pub(crate) async fn read_index_for_other(&self) -> Result<u64, ReadError> {
+        self.0.commit_wanted.notify_waiters();
+        self.read_index().await
+    }
+
+    /// Reads the local state, which may be stale.
+    pub(crate) fn read_local<R>(&self, read: impl FnOnce(&dyn ErasedMachine) -> R) -> (u64, R) {
+        self.0.applied.read().read_with(read)
+    }
+
+    /// As [`Engine::read_local`], for tasks: see [`AppliedState::read_async`].
+    pub(crate) async fn read_local_async<R>(
+        &self,
+        read: impl FnOnce(&dyn ErasedMachine) -> R,
+    ) -> (u64, R) {
+        self.0.applied.read_async().await.read_with(read)
+    }
+
+    /// Returns the current time on the group's clock, if this node is the leader.
+    pub(crate) fn log_time(&self) -> Option<crate::LogTime> {
+        let status = self.0.gate.leader_status()?;
+        Some(self.stamp(status.term).time)
+    }
+
+    fn stamp(&self, term: u64) -> Stamp {
+        let mut clock = self.0.log_clock.lock();
+        // The base is needed only once per term. See `LogClock`.
+        let base = match clock.0 == term {
+            true => crate::LogTime::ZERO,
+            false => self.0.applied.read().machine.status().time,
+        };
+        clock.0 = term;
+        let time = clock.1.read(term, base, self.0.clock.now());
+        Stamp { term, time, wall: self.0.clock.wall() }
+    }
+
+    /// Whether this member must neither vote nor start an election. See the module documentation.
+    fn abstains(&self) -> bool {
+        self.is_excluded() || self.0.abstain_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    fn vote(&self) -> Vote {
+        self.0.raft.metrics().borrow_watched().vote
+    }
+
+    /// Returns the log number of the voter `name`.
+    fn voter(&self, name: &NodeName) -> Option<u64> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        identity::ids_of(members, name).find(|id| members.voter_ids().any(|voter| voter == *id))
+    }
+
+    /// Takes a snapshot now.
+    pub(crate) async fn snapshot(&self) -> Result<(), ProposeError> {
+        check_running(&self.0.raft.trigger().snapshot().await)
+    }
+
+    /// Resets the replication backoff for `members`, which are reachable again.
+    pub(crate) async fn retry(&self, members: &[NodeName]) {
+        let ids: Vec<u64> = {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let known = metrics.membership_config.membership();
+            members.iter().flat_map(|name| identity::ids_of(known, name)).collect()
+        };
+        drop(self.0.raft.trigger().reset_backoff(ids).await);
+    }
+
+    /// Bytes of snapshots sent, and snapshots installed here.
+    pub(crate) fn snapshot_counters(&self) -> (u64, u64) {
+        let sent = self.0.snapshot_bytes_sent.load(Ordering::Relaxed);
+        (sent, self.0.applied.installed.load(Ordering::Relaxed))
+    }
+
+    /// Waits until the group has ended on this node, for whatever reason.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn ended(&self) {
+        let mut changes = self.0.raft.server_metrics();
+        while changes.changed().await.is_ok() {
+            changes.borrow_and_update();
+        }
+    }
+
+    /// Whether the group has ended on this node.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.ended().now_or_never().is_some()
+    }
+
+    /// Stops the group on this node and keeps its log.
+    pub(crate) async fn stop(&self) {
+        // An error is a task panic, which has already been reported.
+        drop(self.0.raft.shutdown().await);
+        self.0.rounds.end();
+        self.0.log.lock().take();
+    }
+}
+
+/// Counts a proposal against the limit on pending bytes until it is dropped.
+struct Reservation {
+    of: Arc<Inner>,
+    bytes: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.of.proposed.remove(self.bytes);
+    }
+}
+
+fn check_running<E>(sent: &Result<(), E>) -> Result<(), ProposeError> {
+    if sent.is_ok() { Ok(()) } else { Err(ProposeError::Stopped) }
+}

@@ -1,0 +1,75 @@
+//! Decides when to compact a group's log.
+//!
+//! openraft takes a snapshot after a fixed number of entries. Entries range from a hundred bytes to
+//! a million, so this module also counts bytes. openraft's automatic purging also counts only
+//! entries and must not be mixed with manual purges, so this module requests all purges.
+//!
+//! When the byte limit triggers a snapshot, the log keeps the entries since the previous snapshot.
+//! A member whose newest snapshot is damaged recovers from those.
+
+use std::sync::atomic::Ordering;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+
+use super::Engine;
+
+/// Minimum number of entries per purge, because each purge costs a flush. Does not apply once the
+/// byte limit is reached.
+const PURGED_MIN: u64 = 256;
+
+/// Returns the last index that can be purged, given a snapshot at index `snapshot`.
+fn purge_target(
+    snapshot: Option<u64>,
+    purged: Option<u64>,
+    keep_behind: u64,
+    exceeds_bytes: bool,
+) -> Option<u64> {
+    let snapshot = snapshot?;
+    let first = purged.map_or(0, |purged| purged + 1);
+    let (through, least) = match exceeds_bytes {
+        true => (snapshot, 1),
+        false => (snapshot.checked_sub(keep_behind)?, PURGED_MIN),
+    };
+    (through + 1 >= first + least).then_some(through)
+}
+
+impl Engine {
+    /// Purges unneeded entries, and triggers a snapshot if too many bytes were applied since the
+    /// last one. Call it periodically while entries are being applied.
+    pub(crate) async fn compact(&self) {
+        let inner = &self.0;
+        let bytes = inner.applied.bytes_since_snapshot.load(Ordering::Relaxed);
+        let exceeds_bytes = bytes >= inner.config.snapshot_every_bytes;
+        let (snapshot, purged) = {
+            let steps = inner.raft.data_metrics();
+            let steps = steps.borrow_watched();
+            (steps.snapshot.map(|id| id.index), steps.purged.map(|id| id.index))
+        };
+        let trigger = inner.raft.trigger();
+        // The triggers fail only if the group has stopped.
+        if let Some(through) =
+            purge_target(snapshot, purged, inner.config.keep_behind, exceeds_bytes)
+        {
+            drop(trigger.purge_log(through).await);
+        }
+        if exceeds_bytes {
+            drop(trigger.snapshot().await);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_purge_keeps_recent_entries_unless_the_byte_limit_is_reached() {
+        assert_eq!(purge_target(None, None, 0, true), None);
+        assert_eq!(purge_target(Some(999), None, 1_000, false), None);
+        assert_eq!(purge_target(Some(1_255), None, 1_000, false), Some(255));
+        assert_eq!(purge_target(Some(1_254), None, 1_000, false), None, "too few for a flush");
+        assert_eq!(purge_target(Some(1_400), Some(255), 1_000, false), None);
+        assert_eq!(purge_target(Some(20), Some(12), 1_000, true), Some(20));
+        assert_eq!(purge_target(Some(20), Some(20), 1_000, true), None);
+    }
+}

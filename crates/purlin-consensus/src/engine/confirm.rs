@@ -1,0 +1,198 @@
+//! Confirms leadership for linearizable reads by asking the voters directly.
+//!
+//! A read of the leader's state is linearizable if no newer leader existed when the read began.
+//! Every acknowledged command has then been applied by this leader. The paper confirms this with a
+//! round of heartbeats, which openraft routes through its own task on both sides. But the leader
+//! only needs to know whether a member has voted in a later term. That term is kept in an atomic
+//! ([`VoteAndLogBounds`]), which is raised before a vote is persisted or sent. The connection's
+//! reader task reads it directly.
+//!
+//! This is safe because an election and a confirmation each need a majority, so some member is in
+//! both. That member confirmed after the read began, and had not voted in a later term by then. No
+//! newer leader can therefore have been elected before the read began.
+//!
+//! # Source
+//! Ongaro 2014 §6.4 (read index).
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, Shared},
+    stream::FuturesUnordered,
+};
+use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use purlin_core::NodeName;
+use purlin_net::{ChannelId, PartitionKey, rpc::CallOptions};
+
+use super::{Engine, ReadError, wire};
+
+/// The highest term in which this member has voted, and the furthest its log has reached.
+#[derive(Debug, Default)]
+pub(super) struct VoteAndLogBounds {
+    term: AtomicU64,
+    next: AtomicU64,
+}
+
+impl VoteAndLogBounds {
+    /// A vote for `term` is about to be given, or was found on disk.
+    pub(super) fn raise(&self, term: u64) {
+        self.term.fetch_max(term, Ordering::SeqCst);
+    }
+
+    /// The entries before `next` are about to be written, or were found on disk.
+    pub(super) fn raise_next_index(&self, next: u64) {
+        self.next.fetch_max(next, Ordering::SeqCst);
+    }
+
+    /// The index after the highest entry that this log has held.
+    pub(super) fn next(&self) -> u64 {
+        self.next.load(Ordering::SeqCst)
+    }
+
+    /// Whether this member has no vote and no entries.
+    pub(super) fn is_empty(&self) -> bool {
+        self.follows(0) && self.next() == 0
+    }
+
+    /// Whether this member has not voted in any term after `term`.
+    pub(super) fn follows(&self, term: u64) -> bool {
+        self.term.load(Ordering::SeqCst) <= term
+    }
+}
+
+type Outcome = Shared<BoxFuture<'static, Result<(), ReadError>>>;
+
+/// Batches confirmations. All reads that arrive before a round starts share that round.
+#[derive(Default)]
+pub(super) struct Rounds(Mutex<Option<Round>>);
+
+#[derive(Clone)]
+struct Round {
+    term: u64,
+    /// Set just before the requests are sent. No read may join the round after that.
+    has_begun: Arc<AtomicBool>,
+    outcome: Outcome,
+}
+
+impl Rounds {
+    /// Drops the last round. An abandoned round and the engine would otherwise keep each other
+    /// alive.
+    pub(super) fn end(&self) {
+        let last = self.0.lock().take();
+        drop(last);
+    }
+}
+
+impl Engine {
+    /// Confirms with a majority that no leader after `term` had been elected when this was called.
+    pub(super) async fn confirm(&self, term: u64) -> Result<(), ReadError> {
+        let outcome = {
+            let mut latest = self.0.rounds.0.lock();
+            match latest.as_ref() {
+                Some(round) if round.term == term && !round.has_begun.load(Ordering::SeqCst) => {
+                    round.outcome.clone()
+                }
+                before => {
+                    // One round runs at a time. The next one collects reads in the meantime.
+                    let before = before.map(|round| round.outcome.clone());
+                    let round = self.round(term, before);
+                    latest.insert(round).outcome.clone()
+                }
+            }
+        };
+        outcome.await
+    }
+
+    fn round(&self, term: u64, before: Option<Outcome>) -> Round {
+        let has_begun = Arc::new(AtomicBool::new(false));
+        let (engine, begins) = (self.clone(), Arc::clone(&has_begun));
+        let outcome = async move {
+            if let Some(before) = before
+                && before.peek().is_none()
+            {
+                // The previous round's result does not apply to these reads.
+                drop(before.await);
+            }
+            begins.store(true, Ordering::SeqCst);
+            engine.confirm_with_voters(term).await
+        };
+        Round { term, has_begun, outcome: outcome.boxed().shared() }
+    }
+
+    async fn confirm_with_voters(&self, term: u64) -> Result<(), ReadError> {
+        let inner = &self.0;
+        let (configs, others): (Vec<BTreeSet<u64>>, Vec<(u64, NodeName)>) = {
+            let metrics = inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let members = metrics.membership_config.membership();
+            let others = members
+                .voter_ids()
+                .filter(|id| *id != inner.id)
+                .filter_map(|id| Some((id, members.get_node(&id)?.0.clone())))
+                .collect();
+            (members.get_joint_config().clone(), others)
+        };
+        let mut confirmed = BTreeSet::new();
+        if inner.bounds.follows(term) {
+            confirmed.insert(inner.id);
+        }
+        let mut calls: FuturesUnordered<_> = others
+            .into_iter()
+            .filter_map(|(id, name)| {
+                let answer = self.confirm_with(id, &name, term)?;
+                Some(answer.map(move |follows| (id, follows)))
+            })
+            .collect();
+        while !is_majority(&configs, &confirmed) {
+            match calls.next().await {
+                Some((id, true)) => drop(confirmed.insert(id)),
+                Some((_, false)) => {}
+                None => return Err(self.no_lease()),
+            }
+        }
+        // If leadership was transferred or lost during the round, the local state may be stale.
+        match inner.gate.leader_status() {
+            Some(status) if status.term == term => Ok(()),
+            _ => Err(self.not_leader()),
+        }
+    }
+
+    fn confirm_with(
+        &self,
+        log: u64,
+        name: &NodeName,
+        term: u64,
+    ) -> Option<impl Future<Output = bool> + use<>> {
+        let inner = &self.0;
+        let peer = inner.rpc.peer(name).ok()?;
+        let within: Duration = inner.config.election_max;
+        let key = PartitionKey(inner.group);
+        let options = CallOptions { within, trace: None, key, channel: ChannelId::RPC };
+        let to = self.address(log);
+        let call = inner
+            .rpc
+            .rpc()
+            .call_raw(&peer, wire::CONFIRM.id(), options, |into| {
+                wire::put_confirm(into, to, term);
+            })
+            .ok()?;
+        Some(call.map(|reply| {
+            reply.is_ok_and(|reply| postcard::from_bytes::<bool>(&reply).unwrap_or(false))
+        }))
+    }
+}
+
+/// Whether `confirmed` holds a majority of each set of voters.
+fn is_majority(configs: &[BTreeSet<u64>], confirmed: &BTreeSet<u64>) -> bool {
+    !configs.is_empty()
+        && configs.iter().all(|voters| voters.intersection(confirmed).count() * 2 > voters.len())
+}

@@ -1,0 +1,292 @@
+//! Identifies a member by its log instead of its node name.
+//!
+//! A voter's votes and acknowledged entries are in its log. A node that returns with an empty disk
+//! has the same name but none of that state. As the same voter, it could vote twice in a term, or
+//! elect a leader that lacks entries it once acknowledged. Each log therefore gets a random number
+//! when it is created, which serves as the member ID. Every message names its target log, and any
+//! other log rejects it.
+//!
+//! # Readmission
+//! A log with a new number is a new member. If its node's name is already in the group, the node
+//! asks the leader for readmission. It joins as a learner, catches up, and then replaces the old
+//! log in one membership change. This is Raft's ordinary replacement of a permanently failed
+//! server, so it is safe. Until then the lost log counts as a voter that is down. Two of five
+//! voters may thus lose their disks at once. If a majority does, the group can neither elect nor
+//! commit, and an operator must recover it.
+//!
+//! # Initializing a group
+//! A node without a log cannot tell whether the group is new or its own log was lost. Only the
+//! first founder by name initializes the group. It does so only when every other founder has
+//! reported an empty log, and no other visible node has a log. All founders must therefore be
+//! reachable once.
+//!
+//! # Source
+//! Ongaro 2014 §4 (changes of members) and §11.7.3 (what a server must not forget); Liskov and
+//! Cowling 2012 §4.3 (recovery without a disk), which keeps the identity and has to ask a majority
+//! instead.
+
+use std::{collections::BTreeSet, io, sync::atomic::Ordering, time::Duration};
+
+use bytes::Bytes;
+use openraft::{ChangeMembers, async_runtime::watch::WatchReceiver as _};
+use purlin_core::NodeName;
+use purlin_net::{
+    PartitionKey, Peer,
+    rpc::{CallOptions, Method},
+};
+use purlin_store::shared::{GroupLog, REPAIRED};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ChangeError, Engine,
+    log::durable,
+    recovery::Epoch,
+    types::{MemberNode, Membership},
+    wire,
+};
+
+/// Metadata key of the log's number.
+const ID: u8 = 2;
+
+/// Metadata key that marks a log whose entries were discarded, so that it is never treated as new.
+const DISCARDED: u8 = 6;
+
+/// Metadata key that marks the group as ended.
+const ENDED: u8 = 7;
+
+/// A member's description of its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    /// The number of the log.
+    pub(crate) id: u64,
+    /// Whether the log has never held an entry or a vote.
+    pub(crate) is_blank: bool,
+    /// The highest committed index that this member knows the requester's log to contain.
+    pub(crate) watermark: u64,
+    /// The term and the index of its last entry.
+    pub(crate) last: Option<(u64, u64)>,
+    pub(crate) epoch: Epoch,
+}
+
+/// Returns the number of `log`. A log without a number durably gets `random_id`.
+pub(super) async fn id_of(log: &GroupLog, random_id: u64) -> io::Result<u64> {
+    let is_repaired = log.meta(REPAIRED).is_some_and(|mark| !mark.is_empty());
+    let known = log.meta(ID).filter(|_| !is_repaired);
+    let Some(known) = known else {
+        if is_repaired {
+            // A repaired log may have lost votes or acknowledged entries, so it gets a new number.
+            log.note_meta(REPAIRED, Bytes::new());
+        }
+        // Persist the number first, because all later votes and acknowledgements depend on it.
+        let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
+        durable(|done| log.put_meta(ID, bytes, done)).await?;
+        return Ok(random_id);
+    };
+    let bytes: [u8; 8] = known[..].try_into().map_err(|_wrong_length| {
+        let text = format!("the number of a log has {} bytes, not 8", known.len());
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    })?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
+/// Gives `log` a new number, because it has lost state that it acknowledged under the old one.
+pub(crate) async fn renumber(log: &GroupLog, random_id: u64) -> io::Result<()> {
+    let bytes = Bytes::copy_from_slice(&random_id.to_le_bytes());
+    durable(|done| log.put_meta(ID, bytes, done)).await
+}
+
+/// Records that `log` is empty because its entries were discarded.
+pub(crate) async fn mark_discarded(log: &GroupLog) -> io::Result<()> {
+    durable(|done| log.put_meta(DISCARDED, Bytes::from_static(&[1]), done)).await
+}
+
+/// Records that the group has ended. `how` is the encoded record of the ending.
+pub(crate) async fn mark_ended(log: &GroupLog, how: Bytes) -> io::Result<()> {
+    durable(|done| log.put_meta(ENDED, how, done)).await
+}
+
+/// Returns the record of the group's ending, if it has ended.
+pub(crate) fn ended(log: &GroupLog) -> Option<Bytes> {
+    log.meta(ENDED)
+}
+
+/// Drops all entries of `log` and keeps its metadata.
+pub(crate) async fn drop_entries(log: &GroupLog) -> io::Result<()> {
+    let Some(last) = log.bounds().next_back() else { return Ok(()) };
+    durable(|done| log.purge_through(last, Bytes::new(), done)).await
+}
+
+pub(super) fn is_discarded(log: &GroupLog) -> bool {
+    log.meta(DISCARDED).is_some()
+}
+
+/// Returns the log numbers of the node `name`. It has two while one log replaces another.
+pub(super) fn ids_of<'a>(
+    members: &'a Membership,
+    name: &'a NodeName,
+) -> impl Iterator<Item = u64> + 'a {
+    members.nodes().filter(move |(_, member_node)| member_node.0 == *name).map(|(id, _)| *id)
+}
+
+/// Fails if the log `id` belongs to a member other than `name`, which means a disk was copied.
+pub(super) fn check_owner(
+    members: &Membership,
+    name: &NodeName,
+    id: u64,
+) -> Result<(), ChangeError> {
+    match members.get_node(&id) {
+        Some(MemberNode(owner)) if owner != name => {
+            Err(ChangeError::Refused(format!("{name} has the log of another member, {owner}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Engine {
+    /// Describes this member's log, and how far the requester's log `log` is known to reach.
+    pub(crate) fn identity(&self, log: u64) -> Identity {
+        let is_blank = self.is_new();
+        Identity {
+            id: self.0.id,
+            is_blank,
+            watermark: self.watermark_of(log),
+            last: self.last(),
+            epoch: self.epoch(),
+        }
+    }
+
+    /// Whether its log holds nothing: no entry, and no vote.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.0.bounds.is_empty() && self.0.applied.index() == 0
+    }
+
+    /// Whether the log is empty and not known to have held entries. Only such logs may found a
+    /// group.
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_blank() && !self.0.was_discarded
+    }
+
+    /// The number of this member's log.
+    pub(crate) fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    /// Returns the log numbers of all members in the local configuration.
+    pub(crate) fn logs(&self) -> Vec<u64> {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// Whether this log is a committed member, and the only one under this node's name.
+    pub(crate) fn is_admitted(&self) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.committed_membership_config.membership();
+        ids_of(members, &self.0.me).eq([self.0.id])
+    }
+
+    /// Whether the group lists this log under another node's name.
+    pub(crate) fn has_foreign_log(&self) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        check_owner(members, &self.0.me, self.0.id).is_err()
+    }
+
+    /// Whether the log `id` belongs to the member `name` in the local configuration.
+    pub(super) fn is_log_of(&self, id: u64, name: &NodeName) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.membership();
+        members.get_node(&id).is_some_and(|member_node| member_node.0 == *name)
+    }
+
+    /// Whether the local configuration has a member `name`.
+    pub(crate) fn has_member(&self, name: &NodeName) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let mut ids = ids_of(metrics.membership_config.membership(), name);
+        ids.next().is_some()
+    }
+
+    /// Records a leader's report that this node is not a member. Replication would not reveal that.
+    pub(crate) fn mark_removed(&self) {
+        self.0.is_removed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a leader has reported that this node is not a member.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.0.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Asks `name` to describe its log. Returns `None` if it does not reply or has no such group.
+    pub(crate) async fn identify(&self, name: &NodeName, within: Duration) -> Option<Identity> {
+        if *name == self.0.me {
+            return Some(self.identity(self.0.id));
+        }
+        let peer = self.0.rpc.peer(name).ok()?;
+        let reported = self.call_with_log_id(&peer, wire::IDENTIFY, within).await?;
+        let reported: Identity = postcard::from_bytes(&reported).ok()?;
+        // If a recovery has excluded either log, this notifies it.
+        let _is_same_epoch = reported.is_blank || self.check_epoch(reported.epoch, Some(&peer));
+        Some(reported)
+    }
+
+    /// Asks `name` to open a log for the group, and returns that log's description.
+    pub(crate) async fn invite(&self, name: &NodeName, within: Duration) -> Option<Identity> {
+        let peer = self.0.rpc.peer(name).ok()?;
+        self.call_with_log_id(&peer, wire::INVITE, within).await?;
+        self.identify(name, within).await
+    }
+
+    async fn call_with_log_id(
+        &self,
+        peer: &Peer,
+        what: Method<(), ()>,
+        within: Duration,
+    ) -> Option<Vec<u8>> {
+        let key = PartitionKey(self.0.group);
+        let options = CallOptions { within, key, ..CallOptions::default() };
+        let call = self.0.rpc.rpc().call_raw(peer, what.id(), options, |into| {
+            into.encode(&wire::Header { group: self.0.group });
+            into.encode(&self.0.id);
+        });
+        call.ok()?.await.ok()
+    }
+
+    /// Replaces the previous log of the member `name` with the log `id`.
+    pub(crate) async fn readmit(&self, name: &NodeName, id: u64) -> Result<(), ChangeError> {
+        let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
+        let members = {
+            let metrics = self.0.raft.metrics();
+            metrics.borrow_watched().membership_config.membership().clone()
+        };
+        check_owner(&members, name, id)?;
+        let old: BTreeSet<u64> = ids_of(&members, name).filter(|known| *known != id).collect();
+        if old.is_empty() {
+            return match members.get_node(&id) {
+                Some(_) => Ok(()),
+                None => Err(ChangeError::Refused(format!("{name} is not a member"))),
+            };
+        }
+        let voters = members.get_joint_config().last().cloned().unwrap_or_default();
+        let votes = old.iter().any(|old| voters.contains(old));
+        let group = self.0.group;
+        tracing::warn!(
+            group,
+            %name, votes,
+            "a member returned without its log: it will not vote until it has caught up"
+        );
+        let added = self.add(term, id, name, votes).await;
+        self.changed(added, &members).await?;
+        if votes {
+            let voters = voters.into_iter().filter(|voter| !old.contains(voter)).chain([id]);
+            let replace = ChangeMembers::ReplaceAllVoters(voters.collect());
+            let changed = self.step(term, replace).await;
+            self.changed(changed, &members).await?;
+        }
+        let removed = self.step(term, ChangeMembers::RemoveNodes(old)).await;
+        self.changed(removed, &members).await
+    }
+}

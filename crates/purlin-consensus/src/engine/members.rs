@@ -1,0 +1,194 @@
+//! Membership changes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use openraft::{
+    ChangeMembers, RaftState,
+    async_runtime::watch::WatchReceiver as _,
+    errors::{ClientWriteError, RaftError},
+    raft::{ClientWriteResponse, Precondition},
+};
+use purlin_core::NodeName;
+
+use super::{
+    Engine, ProposeError,
+    codec::term_of,
+    identity,
+    types::{CommittedLeaderId, LogId, MemberNode, Membership, Types},
+};
+
+/// How long to wait for a new member to report its log number.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of one step of a membership change.
+type Step = Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
+
+/// Why a membership change was not done or has an unknown outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ChangeError {
+    /// The engine refused the change. Nothing was done.
+    Refused(String),
+    Propose(ProposeError),
+}
+
+impl Engine {
+    /// Makes `voters` and `learners` the members.
+    pub(crate) async fn change(
+        &self,
+        voters: &BTreeSet<NodeName>,
+        learners: &BTreeSet<NodeName>,
+    ) -> Result<(), ChangeError> {
+        let term = self.own_term_applied().await.map_err(ChangeError::Propose)?;
+        let members = {
+            let metrics = self.0.raft.metrics();
+            metrics.borrow_watched().membership_config.membership().clone()
+        };
+        let ids = self.ids_for(&members, voters.union(learners)).await?;
+        // New voters first catch up as learners, because a lagging voter would delay commits.
+        for (new, id) in ids.iter().filter(|(_, id)| members.get_node(id).is_none()) {
+            let catches_up = voters.contains(new);
+            let added = self.add(term, *id, new, catches_up).await;
+            self.changed(added, &members).await?;
+        }
+        let voting: BTreeSet<u64> = voters.iter().map(|name| ids[name]).collect();
+        if *members.get_joint_config() != [voting.clone()] {
+            let changed = self.step(term, ChangeMembers::ReplaceAllVoters(voting)).await;
+            self.changed(changed, &members).await?;
+        }
+        let stays: BTreeSet<u64> = ids.into_values().collect();
+        let gone: BTreeSet<u64> =
+            members.nodes().map(|(id, _)| *id).filter(|id| !stays.contains(id)).collect();
+        if !gone.is_empty() {
+            let removed = self.step(term, ChangeMembers::RemoveNodes(gone)).await;
+            self.changed(removed, &members).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until an entry of this leader's term is applied, and returns the term. Membership may
+    /// change only after that. Until then the leader does not know which earlier change is
+    /// committed. It could append a configuration whose majority is disjoint from that of a
+    /// configuration that a later leader commits.
+    ///
+    /// # Source
+    /// Ongaro, "bug in single-server membership changes", raft-dev, 2015.
+    pub(super) async fn own_term_applied(&self) -> Result<u64, ProposeError> {
+        let (term, applied) = (self.leader_term().await?, self.applied());
+        let settled = async {
+            loop {
+                let seen = applied.index();
+                if applied.last().is_some_and(|id| term_of(&id) == term) {
+                    return;
+                }
+                applied.reached(seen.saturating_add(1)).await;
+            }
+        };
+        let settled = tokio::time::timeout(self.0.config.election_max, settled).await;
+        settled.map(|()| term).map_err(|_late| ProposeError::NoQuorum)
+    }
+
+    /// Changes members as the leader of `term`; in any other term it does nothing.
+    pub(super) async fn step(&self, term: u64, change: ChangeMembers<u64, MemberNode>) -> Step {
+        // A demoted voter stays as a learner until it is removed.
+        let retain = !matches!(change, ChangeMembers::RemoveNodes(_));
+        let committed_leader_id = CommittedLeaderId::new(term);
+        let leads = Precondition::CommittedLeaderId { committed_leader_id };
+        self.0.raft.change_membership_if(change, retain, [leads]).await
+    }
+
+    /// Adds the log `id` of `name` as a learner. If `catches_up`, waits until it is nearly current.
+    pub(super) async fn add(&self, term: u64, id: u64, name: &NodeName, catches_up: bool) -> Step {
+        let nodes = BTreeMap::from([(id, MemberNode(name.clone()))]);
+        let added = self.step(term, ChangeMembers::AddNodes(nodes)).await?;
+        if catches_up && id != self.0.id {
+            self.caught_up(id, added.log_id).await;
+        }
+        Ok(added)
+    }
+
+    /// Waits until the log `id`, added by the entry `since`, is nearly current. Also returns if it
+    /// is removed or this node loses leadership.
+    async fn caught_up(&self, id: u64, since: LogId) {
+        let mut changes = self.0.raft.metrics();
+        loop {
+            {
+                let metrics = changes.borrow_and_update();
+                let members = &metrics.membership_config;
+                let is_known = *members.log_id() >= Some(since);
+                let is_removed = is_known && members.membership().get_node(&id).is_none();
+                let Some(logs) = metrics.replication.as_ref().filter(|_| !is_removed) else {
+                    return;
+                };
+                let next = |last: Option<u64>| last.map_or(0, |last| last + 1);
+                let matched = logs.get(&id).copied().flatten().map(|id| id.index);
+                let lacks = next(metrics.last_log_index).saturating_sub(next(matched));
+                if is_known && lacks <= self.0.config.lag_max() {
+                    return;
+                }
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the log number of each node, asking the node unless the group knows exactly one.
+    async fn ids_for(
+        &self,
+        members: &Membership,
+        names: impl Iterator<Item = &NodeName>,
+    ) -> Result<BTreeMap<NodeName, u64>, ChangeError> {
+        let mut ids = BTreeMap::new();
+        for name in names {
+            let known: Vec<u64> = identity::ids_of(members, name).collect();
+            let id = match known[..] {
+                [one] => one,
+                _ => {
+                    let mut identity = self.identify(name, IDENTIFY_TIMEOUT).await;
+                    if identity.is_none() {
+                        identity = self.invite(name, IDENTIFY_TIMEOUT).await;
+                    }
+                    let Some(identity) = identity else {
+                        let why = format!("{name} did not reply or has not opened the group");
+                        return Err(ChangeError::Refused(why));
+                    };
+                    identity.id
+                }
+            };
+            identity::check_owner(members, name, id)?;
+            ids.insert(name.clone(), id);
+        }
+        Ok(ids)
+    }
+
+    /// Classifies the result of a step. `before` is the membership at the start of the change.
+    pub(super) async fn changed<T>(
+        &self,
+        step: Result<T, RaftError<Types, ClientWriteError<Types>>>,
+        before: &Membership,
+    ) -> Result<(), ChangeError> {
+        let Err(error) = step else { return Ok(()) };
+        // A step may write two entries and fail on the second, so check whether anything changed.
+        // If openraft has stopped, the outcome is unknown.
+        let members = |state: &RaftState<Types>| Arc::clone(state.membership_state.effective());
+        let now = self.0.raft.with_raft_state(members).await;
+        let is_unchanged = now.is_ok_and(|now| now.membership() == before);
+        Err(match error {
+            RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) if is_unchanged => {
+                ChangeError::Refused(error.to_string())
+            }
+            // The leader has changed since the membership change began.
+            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) if is_unchanged => {
+                ChangeError::Propose(ProposeError::NotLeader(self.leader()))
+            }
+            RaftError::APIError(error) if is_unchanged => ChangeError::Propose(self.refusal(error)),
+            RaftError::APIError(_) | RaftError::Fatal(_) => {
+                ChangeError::Propose(ProposeError::Lost)
+            }
+        })
+    }
+}

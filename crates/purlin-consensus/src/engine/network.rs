@@ -1,0 +1,431 @@
+//! openraft's network layer, built on RPC between cluster nodes.
+//!
+//! Each call looks up the member by name in the cluster view, so a node with a new address is
+//! reached immediately. Members that are down are not called. That is only an optimization: the
+//! view is local, and nothing here treats such a member as removed.
+//!
+//! # The leader applies first
+//! If the leader announced a commit immediately, a follower could apply the entry first. A client
+//! could then read the entry on the follower and miss it in a later read on the leader. The leader
+//! therefore announces a commit only after it has applied the entry.
+
+use std::{
+    future::Future,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::Either};
+use openraft::{
+    RaftNetworkFactory,
+    base::{BoxFuture, BoxStream},
+    errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
+    network::{
+        Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
+    },
+    raft::{
+        AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    },
+};
+use parking_lot::Mutex;
+use purlin_cluster::{MemberCallError, MembersRpc};
+use purlin_core::NodeName;
+use purlin_net::{
+    ChannelId, PartitionKey, PayloadBuf,
+    rpc::{CallOptions, Method, PendingCall},
+};
+use tokio::sync::Notify;
+
+use super::{
+    codec::encode_meta,
+    gate::LeaderGate,
+    machine::{AppliedState, Snapshot},
+    recovery::RecoveryState,
+    runtime::VOTE_TIMEOUT_FACTOR,
+    types::{LogId, MemberNode, Types, Vote},
+    wire::{
+        APPEND, Address, Chunk, ChunkReply, DecodeError, SNAPSHOT, TRANSFER, VOTE, put_append,
+        put_chunk, put_transfer, put_vote_request, take_append_response, take_vote_response,
+    },
+};
+
+/// Maximum in-flight append requests per member, enough to saturate a high-bandwidth link. The
+/// member answers each after one flush.
+const PIPELINE_MAX: usize = 64;
+
+/// How long a commit index update waits to piggyback on entries. Under load this saves one message
+/// per update. The value equals the timer resolution.
+const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(1);
+
+/// Initial and maximum backoff after a failed append.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// Maximum backoff while the member is down. The backoff is reset when it returns.
+const DOWN_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Maximum size of a snapshot chunk. Other messages on the channel are sent between chunks.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// Timeout for sending one snapshot chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates the links to the members of one group.
+pub(super) struct Network {
+    pub(super) group: u64,
+    pub(super) rpc: MembersRpc,
+    pub(super) gate: Arc<LeaderGate>,
+    pub(super) applied: Arc<AppliedState>,
+    pub(super) recovery_state: Arc<Mutex<RecoveryState>>,
+    /// Bytes of snapshots sent.
+    pub(super) snapshot_bytes: Arc<AtomicU64>,
+    /// Notified whenever this member sends a pre-vote request.
+    pub(super) pre_vote_sent: Arc<Notify>,
+    /// Notified when another member is waiting for the commit index.
+    pub(super) commit_wanted: Arc<Notify>,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Link;
+
+    async fn new_client(&mut self, target: u64, node: &MemberNode) -> Link {
+        self.link(target, node, ChannelId::RPC)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberNode) -> Link {
+        self.link(target, node, ChannelId::CONTROL)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &MemberNode) -> Link {
+        self.link(target, node, ChannelId::BULK)
+    }
+}
+
+impl Network {
+    fn link(&self, log: u64, node: &MemberNode, channel: ChannelId) -> Link {
+        Link {
+            group: self.group,
+            log,
+            recovery_state: Arc::clone(&self.recovery_state),
+            to: node.0.clone(),
+            channel,
+            rpc: self.rpc.clone(),
+            gate: Arc::clone(&self.gate),
+            applied: Arc::clone(&self.applied),
+            snapshot_bytes: Arc::clone(&self.snapshot_bytes),
+            pre_vote_sent: Arc::clone(&self.pre_vote_sent),
+            commit_wanted: Arc::clone(&self.commit_wanted),
+        }
+    }
+}
+
+/// An RPC client for one member.
+#[derive(Clone)]
+pub(super) struct Link {
+    group: u64,
+    /// The number of the target member's log.
+    log: u64,
+    recovery_state: Arc<Mutex<RecoveryState>>,
+    to: NodeName,
+    channel: ChannelId,
+    rpc: MembersRpc,
+    gate: Arc<LeaderGate>,
+    applied: Arc<AppliedState>,
+    snapshot_bytes: Arc<AtomicU64>,
+    pre_vote_sent: Arc<Notify>,
+    commit_wanted: Arc<Notify>,
+}
+
+impl Link {
+    fn address(&self) -> Address {
+        Address { group: self.group, log: self.log, epoch: self.recovery_state.lock().epoch }
+    }
+
+    fn call(
+        &self,
+        method: Method<(), ()>,
+        within: Duration,
+        write: impl FnOnce(&mut PayloadBuf<'_>),
+    ) -> Result<PendingCall, MemberCallError> {
+        let peer = self.rpc.peer(&self.to)?;
+        let options = CallOptions {
+            within,
+            trace: None,
+            // One key per group keeps its messages in order without blocking other groups.
+            key: PartitionKey(self.group),
+            channel: self.channel,
+        };
+        Ok(self.rpc.rpc().call_raw(&peer, method.id(), options, write)?)
+    }
+
+    fn append(
+        &self,
+        mut request: AppendEntriesRequest<Types>,
+        within: Duration,
+    ) -> impl Future<Output = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<>
+    {
+        // Announce only applied entries as committed. A later request has the rest: see
+        // `coalesce_commit_updates`.
+        request.leader_commit = request.leader_commit.min(self.applied.last());
+        let prev = request.prev_log_id;
+        let last = last_of(&request);
+        if !self.gate.may_send() {
+            let paused = Unreachable::from_string("sending is paused: the leader has no quorum");
+            return Either::Left(std::future::ready(Err(paused.into())));
+        }
+        let (term, log, gate) = (request.vote.leader_id.term, self.log, Arc::clone(&self.gate));
+        let sent_at = gate.now();
+        match self.call(APPEND, within, |into| put_append(into, self.address(), &request)) {
+            Ok(call) => Either::Right(call.map(move |reply| {
+                let answer = decode_append_reply(reply, prev, last);
+                if let Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) = answer {
+                    gate.record_ack(term, log, sent_at);
+                }
+                answer
+            })),
+            Err(error) => Either::Left(std::future::ready(Err(unreachable(&error)))),
+        }
+    }
+}
+
+/// Drops a request that only updates the commit index if the next request follows soon enough.
+/// Replies are cumulative, so openraft does not miss the dropped request's reply.
+fn coalesce_commit_updates<S>(
+    input: S,
+    commit_wanted: Arc<Notify>,
+    applied: Arc<AppliedState>,
+) -> impl Stream<Item = AppendEntriesRequest<Types>>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    // An empty first request probes where the logs match, so it is never dropped.
+    let state = (input.fuse(), None, commit_wanted, applied);
+    futures_util::stream::unfold(state, async move |(mut input, sent, commit_wanted, applied)| {
+        let mut request = input.next().await?;
+        let is_commit_update = |request: &AppendEntriesRequest<Types>| {
+            request.entries.is_empty() && sent == Some(request.prev_log_id)
+        };
+        if is_commit_update(&request) {
+            let mut waited = std::pin::pin!(tokio::time::sleep(COMMIT_UPDATE_DELAY));
+            while is_commit_update(&request) {
+                let committed = request.leader_commit.map_or(0, |id| id.index);
+                let is_time = async {
+                    tokio::select! {
+                        biased;
+                        () = commit_wanted.notified() => {}
+                        () = &mut waited => {}
+                    }
+                    applied.reached(committed).await;
+                };
+                tokio::select! {
+                    biased;
+                    next = input.next() => match next {
+                        Some(next) => request = next,
+                        None => break,
+                    },
+                    () = is_time => break,
+                }
+            }
+        }
+        let sent = Some(last_of(&request));
+        Some((request, (input, sent, commit_wanted, applied)))
+    })
+}
+
+/// Returns the last entry that the member has after it accepts `request`.
+fn last_of(request: &AppendEntriesRequest<Types>) -> Option<LogId> {
+    request.entries.last().map_or(request.prev_log_id, |entry| Some(entry.log_id))
+}
+
+fn decode_append_reply(
+    reply: Result<Vec<u8>, purlin_net::rpc::CallError>,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    let reply = reply.map_err(|error| failed(&error.into()))?;
+    let response = take_append_response(&reply).map_err(|error| decode_error(&error))?;
+    Ok(response.into_stream_result(prev, last))
+}
+
+/// Converts a call error. openraft retries at once if the outcome is unknown, and otherwise backs
+/// off.
+fn failed(error: &MemberCallError) -> RPCError<Types> {
+    match error.outcome() {
+        purlin_core::Outcome::NotDone => unreachable(error),
+        purlin_core::Outcome::Unknown => NetworkError::new(error).into(),
+    }
+}
+
+/// The member cannot be reached for now: try again in a while.
+fn unreachable(error: &MemberCallError) -> RPCError<Types> {
+    Unreachable::new(error).into()
+}
+
+fn decode_error(error: &DecodeError) -> RPCError<Types> {
+    NetworkError::new(error).into()
+}
+
+impl NetStreamAppend<Types> for Link {
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        // openraft's append timeout is one heartbeat interval. Allow longer, so that a full disk
+        // queue on the follower does not cause everything to be resent.
+        let within = match self.channel {
+            ChannelId::CONTROL => option.soft_ttl(),
+            _ => option.hard_ttl().max(Duration::from_secs(1)),
+        };
+        let link = self.clone();
+        let answers = coalesce_commit_updates(
+            input,
+            Arc::clone(&self.commit_wanted),
+            Arc::clone(&self.applied),
+        )
+        .map(move |request| link.append(request, within))
+        .buffered(PIPELINE_MAX)
+        .scan(false, |has_ended, answer| {
+            // End the stream at the first error, which invalidates all later requests.
+            if std::mem::replace(has_ended, !matches!(answer, Ok(Ok(_)))) {
+                return std::future::ready(None);
+            }
+            std::future::ready(Some(answer))
+        });
+        let answers: BoxStream<'s, _> = Box::pin(answers);
+        Box::pin(std::future::ready(Ok(answers)))
+    }
+}
+
+impl NetVote<Types> for Link {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(&request, option, false).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.request_vote(&request, option, true).await
+    }
+}
+
+impl Link {
+    async fn request_vote(
+        &self,
+        request: &VoteRequest<Types>,
+        option: RPCOption,
+        is_pre_vote: bool,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if is_pre_vote {
+            self.pre_vote_sent.notify_waiters();
+        }
+        let link = Self { channel: ChannelId::CONTROL, ..self.clone() };
+        let reply = link
+            .call(VOTE, option.hard_ttl() * VOTE_TIMEOUT_FACTOR, |into| {
+                put_vote_request(into, self.address(), request, is_pre_vote)
+            })
+            .map_err(|error| unreachable(&error))?
+            .await
+            .map_err(|error| failed(&error.into()))?;
+        take_vote_response(&reply).map_err(|error| decode_error(&error))
+    }
+
+    async fn send_chunk(
+        &self,
+        vote: &Vote,
+        meta: &Bytes,
+        bytes: &Bytes,
+        range: Range<usize>,
+    ) -> Result<ChunkReply, RPCError<Types>> {
+        let part = &bytes[range.clone()];
+        let chunk = Chunk::new(vote, meta, bytes.len() as u64, range.start as u64, part);
+        let reply = self
+            .call(SNAPSHOT, CHUNK_TIMEOUT, |into| {
+                put_chunk(into, self.address(), &chunk, part);
+            })
+            .map_err(|error| unreachable(&error))?
+            .await
+            .map_err(|error| failed(&error.into()))?;
+        self.snapshot_bytes.fetch_add(range.len() as u64, Ordering::Relaxed);
+        postcard::from_bytes(&reply).map_err(|error| decode_error(&error.into()))
+    }
+}
+
+impl NetSnapshot<Types> for Link {
+    type SnapshotData = Bytes;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let meta = encode_meta(&snapshot.meta);
+        let bytes = snapshot.snapshot;
+        let mut cancel = std::pin::pin!(cancel);
+        // A large transfer may have been interrupted, so an empty first chunk asks for the offset.
+        let mut range = if bytes.len() > CHUNK_BYTES { 0..0 } else { 0..bytes.len() };
+        loop {
+            let sent = self.send_chunk(&vote, &meta, &bytes, range);
+            let received = tokio::select! {
+                biased;
+                closed = &mut cancel => return Err(closed.into()),
+                received = sent => received?,
+            };
+            match received {
+                ChunkReply::Installed => return Ok(SnapshotResponse::new(vote)),
+                ChunkReply::Higher(higher) => return Ok(SnapshotResponse::new(higher.vote())),
+                // The member has `next` bytes, possibly from an interrupted transfer.
+                ChunkReply::Next(next) => {
+                    let from = usize::try_from(next).unwrap_or(usize::MAX).min(bytes.len());
+                    range = from..bytes.len().min(from + CHUNK_BYTES);
+                }
+            }
+        }
+    }
+}
+
+impl NetTransferLeader<Types> for Link {
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        // From now on another member may be elected before this leader's lease expires.
+        self.gate.give_up_lease(request.from_leader().leader_id.term);
+        let link = Self { channel: ChannelId::CONTROL, ..self.clone() };
+        link.call(TRANSFER, option.hard_ttl(), |into| put_transfer(into, self.address(), &request))
+            .map_err(|error| unreachable(&error))?
+            .await
+            .map_err(|error| failed(&error.into()))?;
+        Ok(Ok(()))
+    }
+}
+
+impl NetBackoff<Types> for Link {
+    fn backoff(&self) -> Option<Backoff> {
+        let (rpc, to) = (self.rpc.clone(), self.to.clone());
+        let delays = std::iter::successors(Some(BACKOFF.0), move |delay| {
+            let most = if rpc.peer(&to).is_ok() { BACKOFF.1 } else { DOWN_PAUSE_MAX };
+            Some((*delay * 2).min(most))
+        });
+        Some(Backoff::new(delays))
+    }
+}

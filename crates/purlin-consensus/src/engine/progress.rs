@@ -1,0 +1,99 @@
+//! Detects a member that has stopped applying committed entries.
+//!
+//! A member may append entries without applying them, because its machine hangs or its release is
+//! too old. Votes and heartbeats continue, so other members do not notice. Such a leader accepts
+//! commands but never replies. The check measures time instead of lag: a busy member may briefly
+//! lag by a thousand entries, while a stalled member leaves the same entry unapplied for long.
+
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Engine, runtime, types::Types};
+
+/// How long a committed entry may stay unapplied. Longer than installing a large snapshot takes.
+const OVERDUE_AFTER: Duration = Duration::from_secs(10);
+
+/// A committed index that is not yet applied, and when it was first observed.
+#[derive(Debug, Default)]
+pub(super) struct Progress(Mutex<Option<(Instant, u64)>>);
+
+impl Progress {
+    fn sample_progress(&self, now: Instant, committed: u64, applied: u64) {
+        let mut unapplied = self.0.lock();
+        if unapplied.is_none_or(|(_, entry)| applied >= entry) {
+            *unapplied = (applied < committed).then_some((now, committed));
+        }
+    }
+
+    fn has_unapplied(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    fn overdue(&self, now: Instant) -> Option<Duration> {
+        let since = (*self.0.lock())?.0;
+        Some(now.saturating_duration_since(since)).filter(|unapplied| *unapplied >= OVERDUE_AFTER)
+    }
+}
+
+/// Signals when entries are appended, committed or applied.
+pub(crate) struct LogChanges(runtime::ValueReceiver<openraft::metrics::RaftDataMetrics<Types>>);
+
+impl LogChanges {
+    /// Waits for the next change. Returns `false` when the group has ended.
+    ///
+    /// # Cancel safety
+    /// Safe: it changes nothing.
+    pub(crate) async fn next(&mut self) -> bool {
+        let runs = self.0.changed().await.is_ok();
+        if runs {
+            self.0.borrow_and_update();
+        }
+        runs
+    }
+}
+
+impl Engine {
+    pub(crate) fn log_changes(&self) -> LogChanges {
+        LogChanges(self.0.raft.data_metrics())
+    }
+
+    /// Samples this member's progress. Returns whether committed entries are unapplied.
+    pub(crate) fn sample_progress(&self) -> bool {
+        let committed = {
+            let metrics = self.0.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.cluster_committed.max(metrics.local_committed).map_or(0, |id| id.index)
+        };
+        self.0.progress.sample_progress(Instant::now(), committed, self.0.applied.index());
+        self.0.progress.has_unapplied()
+    }
+
+    /// Returns how long a committed entry has been unapplied, if that is `OVERDUE_AFTER` or more.
+    pub(crate) fn overdue(&self) -> Option<Duration> {
+        self.0.progress.overdue(Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stalled_member_is_overdue() {
+        let (start, progress) = (Instant::now(), Progress::default());
+        let at = |secs| start + Duration::from_secs(secs);
+        for second in 0..60 {
+            progress.sample_progress(at(second), 1_000 * (second + 2), 1_000 * second);
+            assert_eq!(progress.overdue(at(second)), None);
+        }
+        for second in 60..70 {
+            progress.sample_progress(at(second), 100_000, 59_000);
+        }
+        assert!(progress.overdue(at(70)).is_some());
+        progress.sample_progress(at(71), 100_000, 100_000);
+        assert_eq!((progress.overdue(at(99)), progress.has_unapplied()), (None, false));
+    }
+}

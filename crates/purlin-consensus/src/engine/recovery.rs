@@ -1,0 +1,268 @@
+//! Manual recovery after a majority of a group's logs is permanently lost.
+//!
+//! No leader can be elected then, and only an operator may decide that the other logs are lost. The
+//! operator makes one survivor the only member. This appends a membership entry as if a leader had
+//! sent it, in a term higher than any this member knows. That entry commits everything in the local
+//! log.
+//!
+//! # Epochs
+//! The lost members might return and form their own majority. Every message therefore carries an
+//! epoch, which counts the group's recoveries. A log that sees a later epoch is *excluded*: it
+//! stops immediately and permanently, and keeps its data until an operator discards it. An old
+//! majority that is partitioned from all recovered members keeps running, which is why the loss
+//! must be permanent.
+//!
+//! # Source
+//! Ongaro 2014 §4 (a configuration is in force once it is appended).
+
+use std::{collections::BTreeMap, io};
+
+use bytes::Bytes;
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    raft::{AppendEntriesRequest, AppendEntriesResponse},
+};
+use purlin_net::{Peer, rpc::CallOptions};
+use purlin_store::shared::GroupLog;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Engine, ProposeError,
+    codec::{log_id, term_of},
+    log::durable,
+    types::{Entry, LeaderId, LogId, MemberNode, Membership, Payload, Vote},
+    wire,
+};
+
+/// Metadata key of the epoch.
+const EPOCH: u8 = 4;
+/// Metadata key that marks this log as excluded by a recovery.
+const EXCLUDED: u8 = 5;
+
+/// Identifies the recovery of the group that a log belongs to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Epoch {
+    /// The number of manual recoveries of the group.
+    pub(crate) recoveries: u32,
+    /// Distinguishes recoveries made on different sides of a partition.
+    mark: u64,
+}
+
+impl Epoch {
+    fn encode(self) -> Bytes {
+        let mut bytes = self.mark.to_le_bytes().to_vec();
+        bytes.extend(self.recoveries.to_le_bytes());
+        bytes.into()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mark, recoveries) = bytes.split_first_chunk::<8>()?;
+        let recoveries = u32::from_le_bytes(recoveries.try_into().ok()?);
+        Some(Self { recoveries, mark: u64::from_le_bytes(*mark) })
+    }
+}
+
+/// The epoch of a log, and whether a recovery has excluded it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RecoveryState {
+    pub(super) epoch: Epoch,
+    pub(super) is_excluded: bool,
+}
+
+impl RecoveryState {
+    pub(super) fn of(log: &GroupLog) -> io::Result<Self> {
+        let Some(kept) = log.meta(EPOCH) else {
+            return Ok(Self { epoch: Epoch::default(), is_excluded: log.meta(EXCLUDED).is_some() });
+        };
+        let epoch = Epoch::decode(&kept).ok_or_else(|| {
+            let text = format!("the epoch of a log has {} bytes, not 12", kept.len());
+            io::Error::new(io::ErrorKind::InvalidData, text)
+        })?;
+        Ok(Self { epoch, is_excluded: log.meta(EXCLUDED).is_some() })
+    }
+
+    /// What to do about a message from a log of `epoch`.
+    fn action_for(self, epoch: Epoch, is_blank: bool) -> EpochAction {
+        match epoch.recoveries.cmp(&self.epoch.recoveries) {
+            _ if self.is_excluded => EpochAction::Refuse,
+            std::cmp::Ordering::Equal if epoch == self.epoch => EpochAction::Accept,
+            // Two members were recovered independently, and neither takes precedence.
+            std::cmp::Ordering::Equal => EpochAction::Refuse,
+            std::cmp::Ordering::Greater if is_blank => EpochAction::Adopt,
+            std::cmp::Ordering::Greater => EpochAction::Exclude,
+            std::cmp::Ordering::Less => EpochAction::NotifySender,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EpochAction {
+    Accept,
+    /// This log is empty and adopts the sender's epoch.
+    Adopt,
+    /// A recovery has excluded this log.
+    Exclude,
+    /// A recovery has excluded the sender's log, and the sender must be notified.
+    NotifySender,
+    Refuse,
+}
+
+impl Engine {
+    /// Returns the message address of the log `log`.
+    pub(super) fn address(&self, log: u64) -> wire::Address {
+        wire::Address { group: self.0.group, log, epoch: self.epoch() }
+    }
+
+    /// The term and the index of the last entry here.
+    pub(crate) fn last(&self) -> Option<(u64, u64)> {
+        self.last_log().map(|id| (term_of(&id), id.index))
+    }
+
+    pub(super) fn last_log(&self) -> Option<LogId> {
+        let steps = self.0.raft.data_metrics();
+        steps.borrow_watched().last_log
+    }
+
+    /// Whether the log `log` votes, as far as this member knows.
+    pub(crate) fn votes(&self, log: u64) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().voter_ids().any(|voter| voter == log)
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.0.recovery_state.lock().epoch
+    }
+
+    /// Whether the group was recovered without this log.
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.0.recovery_state.lock().is_excluded
+    }
+
+    /// Whether a log of `epoch` belongs to the same history. If a recovery has excluded this log,
+    /// stops it. If it has excluded the other log, notifies `peer`.
+    pub(super) fn check_epoch(&self, epoch: Epoch, peer: Option<&Peer>) -> bool {
+        let known = *self.0.recovery_state.lock();
+        if epoch == known.epoch && !known.is_excluded {
+            return true;
+        }
+        let is_blank = self.is_blank();
+        let mut recovery_state = self.0.recovery_state.lock();
+        match recovery_state.action_for(epoch, is_blank) {
+            EpochAction::Accept => true,
+            EpochAction::Adopt => {
+                recovery_state.epoch = epoch;
+                // The next vote flushes the epoch, so no vote is durable without it.
+                if let Some(log) = &*self.0.log.lock() {
+                    log.note_meta(EPOCH, epoch.encode());
+                }
+                true
+            }
+            EpochAction::Exclude => {
+                recovery_state.is_excluded = true;
+                drop(recovery_state);
+                self.exclude();
+                false
+            }
+            EpochAction::NotifySender => {
+                let epoch = recovery_state.epoch;
+                drop(recovery_state);
+                if let Some(peer) = peer {
+                    self.send_epoch(epoch, peer);
+                }
+                false
+            }
+            EpochAction::Refuse => false,
+        }
+    }
+
+    fn send_epoch(&self, epoch: Epoch, peer: &Peer) {
+        // If this is lost, the peer's next message triggers it again.
+        drop(self.0.rpc.rpc().call_raw(peer, wire::EPOCH.id(), CallOptions::default(), |into| {
+            into.encode(&wire::Header { group: self.0.group });
+            into.encode(&epoch);
+        }));
+    }
+
+    fn exclude(&self) {
+        let group = self.0.group;
+        tracing::error!(group, "stopping the group: it was recovered without this node's log");
+        self.0.gate.close();
+        self.0.raft.runtime_config().elect(false);
+        if let Some(log) = &*self.0.log.lock() {
+            log.put_meta(EXCLUDED, Bytes::from_static(&[1]), move |kept| {
+                if let Err(error) = kept {
+                    tracing::warn!(group, %error, "could not persist that this log is excluded");
+                }
+            });
+        }
+    }
+
+    /// Makes this member the only member and keeps its log. `mark` is a random ID for the recovery.
+    pub(crate) async fn recover(&self, mark: u64) -> Result<(), ProposeError> {
+        self.wake();
+        let inner = &self.0;
+        let Some(log) = inner.log.lock().clone() else { return Err(ProposeError::Stopped) };
+        let epoch = Epoch { recoveries: self.epoch().recoveries + 1, mark };
+        let kept = durable(|done| log.put_meta(EPOCH, epoch.encode(), done)).await;
+        kept.map_err(|_refused| match inner.disk_space.has_failed() {
+            // After a failed flush, the contents of the disk are unknown.
+            true => ProposeError::Lost,
+            false => ProposeError::NoSpace,
+        })?;
+        drop(log);
+        let is_blank = self.is_blank();
+        inner.recovery_state.lock().epoch = epoch;
+        if is_blank {
+            let begun = self.begin(&BTreeMap::from([(inner.me.clone(), inner.id)])).await;
+            return begun.map_err(|_stopped| ProposeError::Lost);
+        }
+        let (term, last) = {
+            let metrics = inner.raft.metrics();
+            let term = metrics.borrow_watched().vote.leader_id.term;
+            let steps = inner.raft.data_metrics();
+            let last = steps.borrow_watched().last_log;
+            (term.max(last.as_ref().map_or(0, term_of)) + 1, last)
+        };
+        let member_nodes = BTreeMap::from([(inner.id, MemberNode(inner.me.clone()))]);
+        let members = Membership::new(vec![[inner.id].into()], member_nodes)
+            .expect("the only voter has a node entry");
+        let next = last.map_or(0, |id| id.index + 1);
+        let entry = Entry { log_id: log_id(term, next), payload: Payload::Membership(members) };
+        let vote = Vote { leader_id: LeaderId { term, voted_for: mark }, committed: true };
+        let append = AppendEntriesRequest {
+            vote,
+            prev_log_id: last,
+            entries: vec![entry],
+            leader_commit: None,
+        };
+        match inner.raft.append_entries(append).await {
+            Ok(AppendEntriesResponse::Success) => {}
+            // Either a leader appended concurrently or the group stopped. The new epoch is already
+            // stored and excludes the other logs, so the outcome is unknown.
+            Ok(_) | Err(_) => return Err(ProposeError::Lost),
+        }
+        self.campaign().await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_of_an_earlier_epoch_is_excluded_permanently() {
+        let epoch = |recoveries, mark| Epoch { recoveries, mark };
+        let of = |epoch| RecoveryState { epoch, is_excluded: false };
+        let (old, new) = (epoch(0, 0), epoch(1, 7));
+        assert_eq!(of(old).action_for(old, false), EpochAction::Accept);
+        assert_eq!(of(old).action_for(new, false), EpochAction::Exclude);
+        assert_eq!(of(old).action_for(new, true), EpochAction::Adopt);
+        assert_eq!(of(new).action_for(old, false), EpochAction::NotifySender);
+        assert_eq!(of(new).action_for(epoch(1, 8), false), EpochAction::Refuse);
+        let given_up = RecoveryState { epoch: old, is_excluded: true };
+        assert_eq!(given_up.action_for(old, false), EpochAction::Refuse);
+        assert_eq!(Epoch::decode(&new.encode()), Some(new));
+    }
+}

@@ -1,0 +1,146 @@
+//! Dispatches incoming messages to their groups.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use purlin_core::Instant;
+use purlin_net::rpc::{RawHandler, RawRequest, Rejection};
+
+use super::{
+    Inner, Raft, admission, ending,
+    management::{ManageRequest, execute},
+};
+use crate::{
+    engine::{ProposeError, wire},
+    group::{ProposeReply, QueryMode, ReadIndexReply},
+};
+
+/// The type of an incoming message.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RequestKind {
+    Member(wire::Kind),
+    Propose,
+    Turn,
+    Index,
+    Query,
+    Supported,
+    DiskSpace,
+    Identity,
+    Invite,
+    Epoch,
+    Ended,
+    Manage,
+}
+
+/// The RPC handler for one message type.
+pub(super) struct Inbox {
+    pub(super) kind: RequestKind,
+    pub(super) owner: Weak<Inner>,
+}
+
+impl Inbox {
+    /// Returns the time left until the request's deadline.
+    fn left(&self, request: &RawRequest<'_, '_>) -> Duration {
+        let now = self.owner.upgrade().map_or(Instant::ZERO, |inner| inner.clock.now());
+        request.deadline.and_then(|at| at.remaining(now)).unwrap_or_default()
+    }
+}
+
+impl RawHandler for Inbox {
+    fn on_request(&self, mut request: RawRequest<'_, '_>) {
+        let reject = |request: &mut RawRequest<'_, '_>, why: String| {
+            if let Some(responder) = request.responder.take() {
+                responder.reject(&Rejection::here(why));
+            }
+        };
+        let (head, body) = match wire::take_header(request.body) {
+            Ok(taken) => taken,
+            Err(error) => return reject(&mut request, error.to_string()),
+        };
+        let inner = self.owner.upgrade();
+        let group_state = inner.as_ref().and_then(|inner| {
+            let groups = inner.groups.read();
+            groups.get(&head.group).map(|running| Arc::clone(&running.group_state))
+        });
+        if let (RequestKind::Invite, Some(inner), Some(_)) = (self.kind, &inner, &group_state) {
+            return admission::accept(Raft(Arc::clone(inner)), head.group, request);
+        }
+        if let (RequestKind::Ended, Some(inner)) = (self.kind, &inner) {
+            return ending::on_ended(Raft(Arc::clone(inner)), head.group, request, body);
+        }
+        if let (RequestKind::DiskSpace, Some(group_state)) = (self.kind, &group_state) {
+            if let Some(responder) = request.responder.take() {
+                // Sending fails only if the caller is no longer waiting.
+                drop(responder.reply(|into| into.encode(&group_state.disk_space.is_there())));
+            }
+            return;
+        }
+        let running =
+            group_state.and_then(|group_state| Some((group_state.engine()?, group_state)));
+        let Some((engine, group_state)) = running else {
+            if let Some(inner) = inner {
+                Raft(inner).notify_ended(head.group, request.peer);
+            }
+            return reject(&mut request, format!("no group {:016x} here", head.group));
+        };
+        match self.kind {
+            RequestKind::Member(kind) => engine.receive(kind, body, request),
+            RequestKind::Propose => {
+                let body = body.to_vec();
+                engine.serve(request, async move |engine| {
+                    ProposeReply::from(engine.propose(&body).await)
+                });
+            }
+            RequestKind::Turn => {
+                // Leave the queue at the caller's deadline, so that it does not delay later
+                // commands.
+                let within = self.left(&request);
+                engine.serve(request, async move |engine| {
+                    let turn = tokio::time::timeout(within, engine.wait_for_turn()).await;
+                    let turn = turn.unwrap_or(Err(ProposeError::NoQuorum));
+                    ProposeReply::from(turn.map(|()| (0, Bytes::new())))
+                });
+            }
+            RequestKind::Manage => match postcard::from_bytes::<ManageRequest>(body) {
+                Ok(operation) => {
+                    let within = self.left(&request);
+                    engine.serve(request, async move |engine| {
+                        execute(&group_state, &engine, &operation, within).await
+                    });
+                }
+                Err(error) => reject(&mut request, error.to_string()),
+            },
+            RequestKind::Query => match postcard::take_from_bytes::<QueryMode>(body) {
+                Ok((mode, query)) => {
+                    let query = query.to_vec();
+                    engine.serve(request, async move |engine| {
+                        group_state.answer(&engine, mode, &query).await
+                    });
+                }
+                Err(error) => reject(&mut request, error.to_string()),
+            },
+            RequestKind::Supported => engine.serve(request, async |engine| {
+                engine.applied().read_async().await.machine.status().supported
+            }),
+            RequestKind::Identity => match postcard::from_bytes::<u64>(body) {
+                Ok(log) => engine.serve(request, async move |engine| engine.identity(log)),
+                Err(error) => reject(&mut request, error.to_string()),
+            },
+            RequestKind::Invite | RequestKind::Ended | RequestKind::DiskSpace => {}
+            RequestKind::Epoch => match engine.on_epoch(body) {
+                Ok(()) => engine.serve(request, async |_| ()),
+                Err(error) => reject(&mut request, error.to_string()),
+            },
+            RequestKind::Index => {
+                let name = request.peer.name().clone();
+                engine.serve(request, async move |engine| {
+                    let index = ReadIndexReply::from(engine.read_index_for_other().await);
+                    (index, engine.has_member(&name))
+                });
+            }
+        }
+    }
+}

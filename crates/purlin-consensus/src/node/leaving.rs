@@ -1,0 +1,67 @@
+//! Removes this node from a group and deletes its data. The other members continue.
+
+use std::time::Duration;
+
+use purlin_core::NodeName;
+use purlin_store::shared::GroupId;
+
+use super::{
+    ManageError, Raft, group_id,
+    management::{ManageReply, ManageRequest},
+};
+use crate::engine::Engine;
+
+/// Removes `name` from the members, if this node is the leader.
+pub(super) async fn remove_member(engine: &Engine, name: &NodeName) -> ManageReply {
+    let status = engine.status();
+    let (mut voters, mut learners) = (status.voters, status.learners);
+    voters.remove(name);
+    learners.remove(name);
+    if voters.is_empty() {
+        return ManageReply::Refused(format!(
+            "{name} is the only voter of this group: end it instead"
+        ));
+    }
+    engine.change(&voters, &learners).await.into()
+}
+
+impl Raft {
+    /// Removes this node from group `name` and deletes its log, snapshots and state. Existing
+    /// handles keep working and forward requests to the other members.
+    ///
+    /// # Errors
+    /// [`ManageError`]. Refused if this node is the only voter. Such a group must be
+    /// [ended](Raft::end).
+    ///
+    /// # Guarantees
+    /// Nothing is deleted until the removal is committed. The node can be added again later.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the change may be partly done. Call again.
+    pub async fn leave(&self, name: &str, within: Duration) -> Result<(), ManageError> {
+        let (group_state, id) = (self.group_state(name)?, group_id(name));
+        let stopped = || ManageError::Stopped(name.to_owned());
+        let log = self.0.log.lock().clone().ok_or_else(stopped)?;
+        if group_state.engine().is_none() && !log.groups().contains(&GroupId(id)) {
+            return Err(ManageError::NoGroup(name.to_owned()));
+        }
+        self.manage(name, ManageRequest::Leave { name: self.0.me.clone() }, within).await?;
+        let _guard = self.0.opening.lock().await;
+        let mut running = self.0.groups.read().get(&id).cloned().ok_or_else(stopped)?;
+        let engine = running.group_state.leave();
+        running.founders = None;
+        // Stop the background tasks, which would reopen the group.
+        running.tasks = None;
+        self.0.groups.write().insert(id, running);
+        if let Some(engine) = engine {
+            engine.stop().await;
+        }
+        let dropped = match group_state.voters.contains(&self.0.me) {
+            // Mark the log as discarded, so that this founder never helps to recreate the group.
+            true => self.discard_log(&log, id).await,
+            false => self.drop_log(&log, id).await,
+        };
+        dropped
+            .map_err(|error| ManageError::Kept { group: name.to_owned(), why: error.to_string() })
+    }
+}

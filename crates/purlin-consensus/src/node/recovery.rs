@@ -1,0 +1,281 @@
+//! Manual recovery of a group that has permanently lost its majority.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use purlin_core::NodeName;
+use tokio::time::Instant;
+
+use super::{
+    GroupError, ManageError, Raft,
+    management::{ManageReply, into_result},
+    reopen::ReopenMode,
+};
+use crate::engine::{Engine, Identity, Role};
+
+/// Timeout for checking whether the group still has a quorum, and for querying members' logs.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to wait for this node to become the leader of the recovered group.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What a planned or completed recovery keeps and discards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Recovery {
+    /// The name of the group.
+    pub group: String,
+    /// The node whose log is kept, or discarded if `is_given_up` is set.
+    pub node: NodeName,
+    /// Whether the group was recovered elsewhere, without this node's log.
+    pub is_given_up: bool,
+    /// The index of the last entry in this node's log.
+    pub last: Option<u64>,
+    /// The last index known to be committed.
+    pub committed: Option<u64>,
+    /// The highest committed index that any member is known to have acknowledged.
+    pub confirmed: u64,
+    /// The voters that do not reply. The recovery excludes their logs.
+    pub silent: BTreeSet<NodeName>,
+    /// The other voters that reply, with their last log index. The recovery excludes their logs
+    /// too, so they must be added again.
+    pub answering: BTreeMap<NodeName, Option<u64>>,
+    /// Whether the recovery was performed. If not, nothing was changed.
+    pub is_done: bool,
+}
+
+impl Recovery {
+    /// Describes what survives and what may be lost, in human-readable sentences.
+    #[must_use]
+    pub fn findings(&self) -> Vec<String> {
+        let Self { group, node, .. } = self;
+        let last = self.last.map_or_else(|| "nothing".to_owned(), |last| format!("entry {last}"));
+        if self.is_given_up {
+            return vec![
+                format!("group {group} was recovered elsewhere, without the log of {node}"),
+                format!("that log ends at {last} and is discarded entirely"),
+                format!("{node} is then not a member until it is added again"),
+            ];
+        }
+        let committed = self.committed.unwrap_or(0);
+        let names = |names: Vec<&NodeName>| {
+            names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+        };
+        let mut findings = vec![format!("{node} becomes the only member; its log ends at {last}")];
+        if self.last.is_some_and(|last| last > committed) {
+            findings.push(format!(
+                "entries {} to {} were never known to be committed: they are applied now, \
+                 including commands whose outcome was reported as unknown",
+                committed + 1,
+                self.last.unwrap_or(0)
+            ));
+        }
+        if self.confirmed > self.last.unwrap_or(0) {
+            findings.push(format!(
+                "entries {} to {} were committed and are lost",
+                self.last.map_or(0, |last| last + 1),
+                self.confirmed
+            ));
+        }
+        if !self.silent.is_empty() {
+            findings.push(format!(
+                "other commands acknowledged after entry {committed} may be lost: only {} may \
+                 have them",
+                names(self.silent.iter().collect())
+            ));
+            findings.push(
+                "never restart the unreachable voters partitioned from this node: a majority of \
+                 them would run a second copy of the group"
+                    .to_owned(),
+            );
+        }
+        if !self.answering.is_empty() {
+            findings.push(format!(
+                "{} must be added as members again afterwards",
+                names(self.answering.keys().collect())
+            ));
+        }
+        findings
+    }
+}
+
+/// Returns the reason, if any, to refuse a recovery from the log `local`. `reported` holds all
+/// nodes' replies, `voters` is the number of voters, and `votes` tests whether a log is a voter.
+fn refusal_reason(
+    group: &str,
+    local: &Identity,
+    reported: &BTreeMap<NodeName, Option<Identity>>,
+    voters: usize,
+    votes: impl Fn(u64) -> bool,
+) -> Option<String> {
+    // Ignore logs of an earlier epoch. An interrupted recovery on this node has excluded them.
+    let counts = |reported: &Identity| reported.epoch.recoveries >= local.epoch.recoveries;
+    let reported =
+        reported.iter().filter_map(|(name, reported)| Some((name, reported.filter(counts)?)));
+    let reported: BTreeMap<&NodeName, Identity> = reported.collect();
+    if let Some((other, _)) = reported.iter().find(|(_, reported)| reported.last > local.last) {
+        return Some(format!("{other} has more of the log of group {group}: recover it there"));
+    }
+    let reachable: BTreeSet<u64> =
+        reported.values().map(|reported| reported.id).chain([local.id]).collect();
+    let reachable = reachable.into_iter().filter(|log| votes(*log)).count();
+    (reachable * 2 > voters).then(|| {
+        format!(
+            "{reachable} of {voters} voters of group {group} are reachable with their logs and \
+             can elect a leader"
+        )
+    })
+}
+
+impl Raft {
+    /// Recovers group `name` from this node's log after its majority is permanently lost. This node
+    /// becomes the only member. Without `yes_lose`, it only reports what would be kept and lost.
+    ///
+    /// If a recovery on another node has excluded this node's log, this discards the log so that
+    /// the node can be added again.
+    ///
+    /// # Errors
+    /// [`ManageError::Refused`] while the group has a majority, or if a reachable member has a more
+    /// up-to-date log. In that case, recover on that member.
+    ///
+    /// # Guarantees
+    /// Every entry in this log is kept. Entries committed without this node are lost, and
+    /// [`Recovery::findings`] reports them as far as they are known. An excluded member stops
+    /// permanently when it contacts a member that knows of the recovery.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the outcome is unknown. Call again.
+    pub async fn recover(&self, name: &str, yes_lose: bool) -> Result<Recovery, ManageError> {
+        let engine = self.engine(name)?;
+        if engine.is_excluded() {
+            return self.discard_excluded_log(name, &engine, yes_lose).await;
+        }
+        let refused = |why: String| Err(ManageError::Refused(why));
+        let group_state = self.group_state(name)?;
+        if group_state.has_quorum(Instant::now() + PROBE_TIMEOUT).await {
+            return refused(format!("group {name} has a leader and a majority: nothing is lost"));
+        }
+        let mut recovery = self.plan_recovery(name, &engine).await?;
+        if !yes_lose {
+            return Ok(recovery);
+        }
+        let mark = self.0.rng.lock().next_u64();
+        if let Err(error) = engine.recover(mark).await {
+            into_result(name, ManageReply::from(error))?;
+        }
+        let leads = async {
+            while engine.status().role != Role::Leader {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        if tokio::time::timeout(LEAD_TIMEOUT, leads).await.is_err() {
+            return Err(ManageError::Unknown(name.to_owned()));
+        }
+        tracing::warn!(group = name, findings = ?recovery.findings(), "the group was recovered manually");
+        recovery.is_done = true;
+        Ok(recovery)
+    }
+
+    async fn plan_recovery(&self, name: &str, engine: &Engine) -> Result<Recovery, ManageError> {
+        let configured = &self.group_state(name)?.voters;
+        let mut voters = engine.status().voters;
+        let reported = self.identify_all(engine, &(&voters | configured), PROBE_TIMEOUT).await;
+        // A reply may have revealed that an earlier recovery excluded this log.
+        let status = engine.status();
+        if status.role == Role::Stopped {
+            return Err(ManageError::Stopped(name.to_owned()));
+        }
+        let local = engine.identity(engine.id());
+        let votes = |log| engine.votes(log);
+        if let Some(why) = refusal_reason(name, &local, &reported, voters.len(), votes) {
+            return Err(ManageError::Refused(why));
+        }
+        if voters.is_empty() {
+            // An empty log lists no voters, so use the configured ones.
+            voters.clone_from(configured);
+        }
+        voters.remove(&self.0.me);
+        let (mut silent, mut answering) = (BTreeSet::new(), BTreeMap::new());
+        for voter in voters {
+            match reported.get(&voter).copied().flatten() {
+                Some(reported) => {
+                    answering.insert(voter, reported.last.map(|(_, index)| index));
+                }
+                None => drop(silent.insert(voter)),
+            }
+        }
+        Ok(Recovery {
+            group: name.to_owned(),
+            node: self.0.me.clone(),
+            is_given_up: false,
+            last: status.last,
+            committed: status.committed,
+            confirmed: status.witnessed.values().copied().max().unwrap_or(0),
+            silent,
+            answering,
+            is_done: false,
+        })
+    }
+
+    async fn discard_excluded_log(
+        &self,
+        name: &str,
+        engine: &Engine,
+        yes_lose: bool,
+    ) -> Result<Recovery, ManageError> {
+        let status = engine.status();
+        if yes_lose {
+            let discarded = self.reopen(engine.group(), ReopenMode::Discard).await;
+            discarded.map_err(|error| match error {
+                GroupError::Stopped => ManageError::Stopped(name.to_owned()),
+                error => ManageError::Refused(error.to_string()),
+            })?;
+        }
+        Ok(Recovery {
+            group: name.to_owned(),
+            node: self.0.me.clone(),
+            is_given_up: true,
+            last: status.last,
+            committed: status.committed,
+            confirmed: 0,
+            silent: BTreeSet::new(),
+            answering: BTreeMap::new(),
+            is_done: yes_lose,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Describes the log `id` with this recovery count and last index.
+    fn log(id: u64, recoveries: u32, last: Option<u64>) -> Identity {
+        let mut log = Identity { id, last: last.map(|index| (1, index)), ..Identity::default() };
+        log.epoch.recoveries = recoveries;
+        log
+    }
+
+    /// Returns the objection to recovering from `local` when logs 1 to 3 are the voters.
+    fn refusal_for(local: Identity, others: &[Identity]) -> Option<String> {
+        let name = |log: &Identity| NodeName::parse(&format!("n{}", log.id)).unwrap();
+        let reported = others.iter().map(|log| (name(log), Some(*log))).collect();
+        refusal_reason("main", &local, &reported, 3, |log| log <= 3)
+    }
+
+    #[test]
+    fn a_recovery_is_refused_while_a_longer_log_or_a_majority_is_reachable() {
+        assert_eq!(refusal_for(log(1, 0, Some(5)), &[]), None);
+        let more = refusal_for(log(1, 0, Some(5)), &[log(4, 0, Some(6))]);
+        assert!(more.is_some_and(|why| why.starts_with("n4 has more")));
+        let elect = refusal_for(log(1, 0, Some(5)), &[log(2, 0, Some(5))]);
+        assert!(elect.is_some_and(|why| why.starts_with("2 of 3 voters")));
+    }
+
+    #[test]
+    fn an_interrupted_recovery_can_be_repeated() {
+        let given_up = [log(2, 0, Some(6)), log(3, 0, Some(5))];
+        assert_eq!(refusal_for(log(1, 1, Some(5)), &given_up), None);
+    }
+}
