@@ -1,60 +1,18 @@
-//! Cluster-wide process names, groups and presences that are removed when their owners exit.
+//! Cluster-wide process names, groups, presence, supervisors and programs.
 //!
-//! In most distributed registries a writer cannot read its own registration, a slow node loses its
-//! names, and both holders of a name are killed when a partition heals. Here each registration is a
-//! row owned by the node incarnation that wrote it. Rows are hidden while their node is down and
-//! reappear, without being resent, when it returns. Other nodes delete them only when the
-//! incarnation has ended. Watchers receive a reason with every change.
+//! | items | purpose | crate | cargo feature |
+//! |---|---|---|---|
+//! | [`Registry`], [`Groups`], [`Presence`] | find processes and users on any node | `purlin-names` | always on |
+//! | `supervisor`, `singleton` | processes that survive the loss of their node | `purlin-supervisor` | `supervisor` |
+//! | `exec` | supervised operating-system programs (Unix only) | `purlin-programs` | `programs` |
 //!
-//! In reading order:
-//! - [`row`]: the replicated data; [`directory`]: the pure state machine that decides visibility
-//! - `index`: lock-free lookups for readers; [`history`]: change events for watchers
-//! - [`dist`]: [`Dist`], the I/O shell; `news`: batches of remote changes; `confirm`: waiting for
-//!   replication
-//! - [`registry`]: [`Registry`], process names; [`leased`]: [`LeasedNames`], exclusive names;
-//!   [`groups`]: [`Groups`]; [`error`]: error types
-//! - [`supervisor`]: processes that survive their node; [`singleton`]: work that runs once;
-//!   [`lease`]: leases and fencing tokens
-//! - `exec`: operating-system programs as supervised processes (Unix only)
-//! - [`presence`]: [`Presence`]; [`diffs`]: joins and leaves, debounced during a drain (pure)
-//! - [`feed`]: streams of a topic's presences or counts; [`fetch`]: batched loading of external
-//!   data
+//! This crate only re-exports those three. Both features are on by default.
 
-mod confirm;
-pub mod diffs;
-pub mod directory;
-pub mod dist;
-pub mod error;
-#[cfg(unix)]
-pub mod exec;
-pub mod feed;
-pub mod fetch;
-pub mod groups;
-pub mod history;
-mod index;
-pub mod lease;
-pub mod leased;
-pub mod merge;
-mod news;
-pub mod presence;
-pub mod registry;
-pub mod row;
-pub mod singleton;
-pub mod supervisor;
-
-pub use confirm::SyncTo;
-pub use diffs::{Diff, Field, Update};
-pub use directory::{Change, Why};
-pub use dist::{Dist, DistConfig, DistStats, Ground, Lost, ROWS};
-pub use error::{DistError, SyncError};
-pub use feed::{Counted, Counts, Fed, Feed, FeedOptions, Page, TopicCount};
-pub use fetch::{FetchConfig, FetchError, Fetched, Fetcher};
-pub use groups::{Groups, Published};
-pub use history::{Event, Watch};
-pub use leased::{LeaseLost, LeaseNameError, Leased, LeasedNames};
-pub use merge::Merge;
-pub use presence::{CALM_FOR, Handling, Presence, Tracked};
-pub use registry::{
-    AnotherKind, Cursor, CursorError, NameLost, OnConflict, ProcessOf, RegisterOptions, Registry,
-};
-pub use row::{Entry, RowKey, Space};
+#[doc(inline)]
+pub use purlin_names::*;
+#[cfg(all(unix, feature = "programs"))]
+#[doc(inline)]
+pub use purlin_programs as exec;
+#[cfg(feature = "supervisor")]
+#[doc(inline)]
+pub use purlin_supervisor::{self as supervisor, singleton};

@@ -1,0 +1,182 @@
+//! Errors of the registry, groups and presence.
+
+use purlin_core::{Advice, HlcTimestamp, NodeId, Outcome};
+use purlin_process::{Pid, ProcessId};
+use purlin_replica::StateError;
+
+use crate::row::{KEY_BYTES_MAX, SCOPE_BYTES_MAX};
+
+/// The reason why a write was rejected. Nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DistError {
+    /// A key, scope, group or topic is empty or too long.
+    #[error("{field} of {bytes} bytes is outside 1 to {max}")]
+    Length {
+        /// The invalid field.
+        field: &'static str,
+        /// Its length in bytes.
+        bytes: usize,
+        /// The maximum length.
+        max: usize,
+    },
+    /// A key, scope, group or topic contains a zero byte, which is reserved as a separator.
+    #[error("{field} holds a zero byte")]
+    ZeroByte {
+        /// The invalid field.
+        field: &'static str,
+    },
+    /// The metadata is too large.
+    #[error("metadata of {bytes} bytes exceeds limit {max}")]
+    Metadata {
+        /// The total size of all names and values, in bytes.
+        bytes: usize,
+        /// The maximum size.
+        max: usize,
+    },
+    /// This node has reached its entry limit.
+    #[error("{count} entries of this node reach the limit {max}")]
+    TooMany {
+        /// The current number of entries.
+        count: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The key has reached its limit of presences in the topic.
+    #[error("{count} presences of {key:?} in one topic reach the limit {max}")]
+    TooManyOfKey {
+        /// The presence key.
+        key: String,
+        /// The current number of presences.
+        count: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The limit on the number of scopes has been reached.
+    #[error("{count} scopes reach the limit {max}")]
+    TooManyScopes {
+        /// The current number of scopes.
+        count: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The scope has reached its quota.
+    #[error("{count} entries of scope {scope:?} reach the limit {max}")]
+    ScopeFull {
+        /// The scope's name.
+        scope: String,
+        /// The number of entries in the scope, across all nodes.
+        count: usize,
+        /// The quota.
+        max: usize,
+    },
+    /// A process holds the name. If that process is remote, the information may be stale.
+    #[error("name {key:?} is taken by process {by}")]
+    NameTaken {
+        /// The name.
+        key: String,
+        /// The holder.
+        by: Pid,
+    },
+    /// The process has ended.
+    #[error("process {0} has ended")]
+    NoProcess(ProcessId),
+    /// The entry or process belongs to another node, and only that node may change it.
+    #[error("{key:?} belongs to node {node}, which alone may change it")]
+    Elsewhere {
+        /// The key or process id.
+        key: String,
+        /// The owning node.
+        node: NodeId,
+    },
+    /// No entry exists for the key.
+    #[error("there is nothing under {0:?}")]
+    Absent(String),
+    /// The entry changed since the caller read it. Read it again.
+    #[error("{key:?} was changed at {is}, not at {expected}")]
+    Overwritten {
+        /// The entry's key.
+        key: String,
+        /// The current version.
+        is: HlcTimestamp,
+        /// The version that the caller expected.
+        expected: HlcTimestamp,
+    },
+    /// The replica or its clock refused the row.
+    #[error(transparent)]
+    State(#[from] StateError),
+}
+
+impl DistError {
+    /// Always "not done".
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        Outcome::NotDone
+    }
+
+    /// Returns the recommended next action.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::Overwritten { .. } => Advice::Retry,
+            Self::Elsewhere { node, .. } => Advice::RetryElsewhere(Some(node.name.clone())),
+            Self::State(error) => error.advice(),
+            Self::Length { .. }
+            | Self::ZeroByte { .. }
+            | Self::Metadata { .. }
+            | Self::TooMany { .. }
+            | Self::TooManyOfKey { .. }
+            | Self::TooManyScopes { .. }
+            | Self::ScopeFull { .. }
+            | Self::NameTaken { .. }
+            | Self::NoProcess(_)
+            | Self::Absent(_) => Advice::GiveUp,
+        }
+    }
+}
+
+/// Checks a key of any kind.
+#[doc(hidden)]
+pub fn check_key(field: &'static str, key: &str) -> Result<(), DistError> {
+    check(field, key, KEY_BYTES_MAX)
+}
+
+/// Checks the name of a scope or topic.
+#[doc(hidden)]
+pub fn check_scope(field: &'static str, scope: &str) -> Result<(), DistError> {
+    check(field, scope, SCOPE_BYTES_MAX)
+}
+
+fn check(field: &'static str, text: &str, max: usize) -> Result<(), DistError> {
+    if text.is_empty() || text.len() > max {
+        return Err(DistError::Length { field, bytes: text.len(), max });
+    }
+    if text.contains('\0') {
+        return Err(DistError::ZeroByte { field });
+    }
+    Ok(())
+}
+
+/// Too few nodes confirmed this node's writes in time. The others may still have received them.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{} of {wanted} nodes confirmed in time", confirmed.len())]
+pub struct SyncError {
+    /// The nodes that confirmed.
+    pub confirmed: Vec<NodeId>,
+    /// The number of confirmations required.
+    pub wanted: usize,
+}
+
+impl SyncError {
+    /// Always "unknown": nodes that did not confirm may have received the writes.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        Outcome::Unknown
+    }
+
+    /// Always "retry": waiting again is safe.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        Advice::Retry
+    }
+}

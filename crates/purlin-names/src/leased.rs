@@ -1,0 +1,398 @@
+//! Names that only one process may have at a time: each registration is a fenced lease.
+//!
+//! [`Registry`] stays available on both sides of a partition, so two processes can get the same
+//! name. Here the name is first leased from a service that grants it to one node at a time, and the
+//! holder is stopped before the lease can pass to another node. Each registration has a *fencing
+//! token*, greater than that of every earlier registration of the name. A system that rejects
+//! tokens below the greatest it has seen is safe from a paused process that resumes after its lease
+//! has expired.
+//!
+//! Registering costs one request to the service and fails while the service is unreachable. Lookups
+//! are local and may be slightly stale, because they read the entry that the holder publishes in
+//! the registry. [`LeasedNames::holder`] asks the service instead.
+//!
+//! # Engines
+//! Any implementation of [`Leases`](crate::lease::Leases). This crate provides only
+//! [`SoleLeases`](crate::lease::SoleLeases), for one OS process. Safety across nodes, partitions
+//! and restarts requires consensus, as in `Node::leases` of the `purlin` crate.
+//!
+//! # Source
+//! Leases: Gray and Cheriton 1989. Tokens: Burrows 2006 ("sequencers"); Kleppmann 2016.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use purlin_core::{Advice, NodeId, Outcome, watch};
+use purlin_process::{AnyProcess, ExitReason, Metadata, ProcessId};
+
+use crate::{
+    dist::{Draft, Inner},
+    error::{DistError, check_key, check_scope},
+    lease::{ASK_EVERY, Fencing, HeldLease, LeaseError},
+    registry::{OnConflict, ProcessOf, RegisterOptions, Registry},
+    row::{Entry, Space},
+};
+
+/// Prefix of the registry scopes in which the holders of leased names are published.
+const SCOPE_PREFIX: &str = "leased/";
+/// The metadata key that stores the fencing token of a leased name.
+pub const TOKEN: &str = "purlin.token";
+
+/// The leased names of one scope, each held by one process at a time. Cheap to clone. Created by
+/// [`Registry::linearizable`].
+///
+/// # Guarantees
+/// If the service meets the guarantees of [`Leases`](crate::lease::Leases), at most one running
+/// process holds a name at a time. The exceptions are a process that chose [`OnConflict::Tell`],
+/// never reaches an await point, or was paused with its whole node. Its fencing token then
+/// identifies it as stale. Partitioned: on a side that cannot reach the service, registration fails
+/// and holders lose their names within the TTL. Node killed: the name is freed when the lease
+/// expires. Node drained or process exited: the name is freed immediately. Restarted: nothing is
+/// persisted, so processes must register again.
+///
+/// ```no_run
+/// # mod purlin { pub use purlin_names as dist; }
+/// # use std::{sync::Arc, time::Duration};
+/// use purlin::dist::{Registry, lease::{Fencing, Leases}};
+/// # use purlin_process::{AnyProcess, Metadata};
+/// # async fn example(registry: &Registry, leases: Arc<dyn Leases>, ledger: &AnyProcess)
+/// # -> Result<(), Box<dyn std::error::Error>> {
+/// let names = registry.linearizable(Fencing { leases, ttl: Duration::from_secs(10) })?;
+/// let held = names.register("ledger", ledger, Metadata::default()).await?;
+/// println!("what {ledger:?} writes carries {}", held.token);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct LeasedNames {
+    inner: Arc<Inner>,
+    /// The registry scope in which holders are published.
+    said: Registry,
+    fencing: Fencing,
+}
+
+impl fmt::Debug for LeasedNames {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeasedNames")
+            .field("scope", &self.said.scope_name())
+            .field("fencing", &self.fencing)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A process with a leased name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leased {
+    /// The holder's registry entry. Its metadata includes the token under [`TOKEN`].
+    pub entry: Arc<Entry>,
+    /// The fencing token, greater than that of every earlier registration of the name.
+    pub token: u64,
+}
+
+impl Leased {
+    fn of(entry: Arc<Entry>) -> Option<Self> {
+        let token = entry.metadata.get(TOKEN)?.parse().ok()?;
+        Some(Self { entry, token })
+    }
+}
+
+/// Sent as [`Info::Message`](purlin_process::Info::Message) to a process that lost the lease of its
+/// name, if it registered with [`OnConflict::Tell`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseLost {
+    /// The lost name.
+    pub key: Arc<str>,
+    /// The fencing token of the lost lease.
+    pub token: u64,
+    /// The reason why the lease was lost.
+    pub why: String,
+}
+
+/// Why a process was not given a leased name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaseNameError {
+    /// The key, metadata or process is invalid, or a limit was reached. Nothing was changed.
+    #[error(transparent)]
+    Refused(#[from] DistError),
+    /// Another process holds the name, or its lease is still being released. Nothing was changed.
+    #[error("name {key:?} is leased to node {by}")]
+    Taken {
+        /// The requested name.
+        key: String,
+        /// The node that holds the lease.
+        by: NodeId,
+    },
+    /// The service did not reply in time. This node may hold the lease until it expires, but the
+    /// process was not registered.
+    #[error("name {key:?} may have been leased: {why}")]
+    Unknown {
+        /// The requested name.
+        key: String,
+        /// The underlying error.
+        why: String,
+    },
+}
+
+impl LeaseNameError {
+    /// Whether the service may have changed something.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        match self {
+            Self::Refused(_) | Self::Taken { .. } => Outcome::NotDone,
+            Self::Unknown { .. } => Outcome::Unknown,
+        }
+    }
+
+    /// Returns the recommended next action.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::Refused(error) => error.advice(),
+            Self::Taken { .. } => Advice::GiveUp,
+            // If the lease was granted, a retry from this node gets the same lease.
+            Self::Unknown { .. } => Advice::Retry,
+        }
+    }
+}
+
+/// The leased names that this node holds, is acquiring or is releasing.
+#[derive(Default)]
+pub(crate) struct OwnNames(Mutex<BTreeMap<Name, Own>>);
+
+/// Scope and key.
+type Name = (Arc<str>, Arc<str>);
+
+/// The local state of one leased name.
+struct Own {
+    /// The holding process, or `None` while the lease is being acquired or released.
+    holder: Option<ProcessId>,
+    /// Set to `true` to request a release.
+    stop: watch::Sender<bool>,
+}
+
+/// Prevents other local callers from requesting a name, until dropped.
+struct Reserved {
+    inner: Weak<Inner>,
+    name: Name,
+}
+
+impl Reserved {
+    fn new(inner: &Arc<Inner>, name: Name) -> Option<Self> {
+        let mut own = inner.leased.0.lock();
+        if own.contains_key(&name) {
+            return None;
+        }
+        own.insert(name.clone(), Own { holder: None, stop: watch::Sender::new(false) });
+        Some(Self { inner: Arc::downgrade(inner), name })
+    }
+
+    /// Sets or clears the holder. Returns a receiver for release requests.
+    fn set_holder(&self, holder: Option<ProcessId>) -> Option<watch::Receiver<bool>> {
+        let inner = self.inner.upgrade()?;
+        let mut own = inner.leased.0.lock();
+        let own = own.get_mut(&self.name)?;
+        own.holder = holder;
+        Some(own.stop.subscribe())
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        if let Some(inner) = self.inner.upgrade() {
+            inner.leased.0.lock().remove(&self.name);
+        }
+    }
+}
+
+impl LeasedNames {
+    pub(crate) fn new(
+        inner: &Arc<Inner>,
+        scope: &str,
+        fencing: Fencing,
+    ) -> Result<Self, DistError> {
+        let scope = format!("{SCOPE_PREFIX}{scope}");
+        check_scope("scope", &scope)?;
+        let said = Registry::new(Arc::clone(inner), &scope);
+        Ok(Self { inner: Arc::clone(inner), said, fencing: fencing.checked() })
+    }
+
+    fn name(&self, key: &str) -> Name {
+        (self.said.scope_name().into(), key.into())
+    }
+
+    /// Returns the lease name for `key`.
+    fn leased_as(&self, key: &str) -> String {
+        format!("name/{}/{key}", self.said.scope_name())
+    }
+
+    /// Registers a local process as `key` until it exits, is unregistered or loses the lease.
+    ///
+    /// The lease is renewed five times per TTL. If renewal fails, the process is stopped with the
+    /// reason, without handling its queued messages, and killed if it does not stop. Both happen
+    /// before another node can acquire the lease. With [`OnConflict::Tell`], the process receives
+    /// [`LeaseLost`] instead.
+    ///
+    /// # Units and limits
+    /// As [`Registry::register`]. The request times out after the usable part of the TTL. Each name
+    /// costs one task and five renewals per TTL, so this suits hundreds of names, not millions.
+    ///
+    /// # Errors
+    /// [`LeaseNameError`]; no process has been given the name.
+    ///
+    /// # Cancel safety
+    /// Dropping the future registers nothing. If the service has already granted the lease, other
+    /// nodes can get the name once it expires.
+    pub async fn register<'a>(
+        &self,
+        key: &str,
+        process: impl Into<ProcessOf<'a>>,
+        options: impl Into<RegisterOptions>,
+    ) -> Result<Leased, LeaseNameError> {
+        let (process, options) = (process.into().0.into_owned(), options.into());
+        check_key("key", key)?;
+        // Run the local checks before contacting the service.
+        self.inner.check_metadata(&options.metadata)?;
+        if process.pid().node != self.inner.me {
+            let node = process.pid().node.clone();
+            return Err(DistError::Elsewhere { key: process.pid().to_string(), node }.into());
+        }
+        let taken = |by: NodeId| LeaseNameError::Taken { key: key.to_owned(), by };
+        let Some(reserved) = Reserved::new(&self.inner, self.name(key)) else {
+            return Err(taken(self.inner.me.clone()));
+        };
+        let lease = self.lease(key).await.map_err(|error| match error {
+            LeaseError::Held { by, .. } => taken(by),
+            LeaseError::Over(_) | LeaseError::Unreachable(_) => {
+                LeaseNameError::Unknown { key: key.to_owned(), why: error.to_string() }
+            }
+        })?;
+        let token = (TOKEN.to_owned(), lease.token().to_string());
+        let said = options.metadata.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let metadata: Metadata = said.filter(|(key, _)| key != TOKEN).chain([token]).collect();
+        let on_conflict = options.on_conflict;
+        let scope = Arc::clone(&reserved.name.0);
+        let draft = Draft { space: Space::Shared, scope: &scope, key, metadata, on_conflict };
+        let weak = Arc::downgrade(&self.inner);
+        let entry = match self.inner.add(&draft, &process) {
+            Ok(entry) => entry,
+            Err(error) => {
+                tokio::spawn(give_back(weak, lease, reserved));
+                return Err(error.into());
+            }
+        };
+        let stop = reserved.set_holder(Some(process.id())).expect("the node is there");
+        let leased = Leased { entry, token: lease.token() };
+        tokio::spawn(hold(weak, lease, reserved, process, on_conflict, stop));
+        Ok(leased)
+    }
+
+    async fn lease(&self, key: &str) -> Result<HeldLease, LeaseError> {
+        let (name, fencing, clock) = (self.leased_as(key), &self.fencing, &self.inner.clock);
+        let asked_at = clock.continuous();
+        let asked = fencing.leases.acquire(&name, &self.inner.me, fencing.ttl);
+        let late = || LeaseError::Unreachable("no answer in time".to_owned());
+        let lease =
+            tokio::time::timeout(fencing.of_use(), asked).await.map_err(|_late| late())??;
+        let held = HeldLease::new(fencing, clock, lease, asked_at);
+        if held.is_held() { Ok(held) } else { Err(late()) }
+    }
+
+    /// Unregisters the locally held name `key` and waits until its lease is released, so that any
+    /// node can acquire it.
+    ///
+    /// # Errors
+    /// [`DistError::Absent`] if no local process holds the name.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not cancel the release.
+    pub async fn unregister(&self, key: &str) -> Result<(), DistError> {
+        let mut stopped = {
+            let own = self.inner.leased.0.lock();
+            let own = own.get(&self.name(key)).filter(|own| own.holder.is_some());
+            let own = own.ok_or_else(|| DistError::Absent(key.to_owned()))?;
+            own.stop.send_replace(true);
+            own.stop.subscribe()
+        };
+        // The sender is dropped once the name is released.
+        while stopped.changed().await.is_ok() {}
+        Ok(())
+    }
+
+    /// Returns the holder of `key` from local state, without locking. If several entries exist,
+    /// returns the one with the greatest token.
+    ///
+    /// The result lags registration and removal by a round trip, and a failed node's holder stays
+    /// visible until that node is down. Pass the token with every request made under the name.
+    #[must_use]
+    pub fn lookup(&self, key: &str) -> Option<Leased> {
+        let said = self.said.lookup_shared(key, None, usize::MAX).into_iter();
+        said.filter_map(Leased::of).max_by_key(|leased| leased.token)
+    }
+
+    /// Asks the lease service which node currently holds `key`.
+    ///
+    /// # Errors
+    /// [`LeaseError`].
+    pub async fn holder(&self, key: &str) -> Result<Option<NodeId>, LeaseError> {
+        self.fencing.leases.holder(&self.leased_as(key)).await
+    }
+}
+
+/// Renews the lease while the process holds the name, then unregisters it and releases the lease.
+async fn hold(
+    inner: Weak<Inner>,
+    lease: HeldLease,
+    reserved: Reserved,
+    process: AnyProcess,
+    on_conflict: OnConflict,
+    mut stop: watch::Receiver<bool>,
+) {
+    let lost = tokio::select! {
+        biased;
+        // Polled first, so that the process is stopped as soon as the lease is lost.
+        why = lease.keep() => Some(why),
+        _stop = stop.wait_for(|stop| *stop) => None,
+        _ended = process.exited() => None,
+    };
+    let (scope, key) = reserved.name.clone();
+    if let Some(inner) = inner.upgrade() {
+        inner.remove(Space::Shared, &scope, &key, process.id());
+    }
+    if let Some(why) = lost {
+        tracing::warn!(%scope, %key, ?process, %why, "lease of a name lost");
+        match on_conflict {
+            OnConflict::Tell => {
+                // Fails if the process is exiting or its mailbox is full. Fencing still applies.
+                process.send_info(LeaseLost { key, token: lease.token(), why }).ok();
+            }
+            OnConflict::Stop => {
+                let why = format!("the lease of its name {key:?} is over: {why}");
+                // Use a stop signal: a message would let the queued messages be handled first.
+                process.stop(ExitReason::stopped(why));
+                let within = lease.last_chance();
+                if tokio::time::timeout(within, process.exited()).await.is_err() {
+                    process.kill();
+                    process.exited().await;
+                }
+            }
+        }
+    }
+    reserved.set_holder(None);
+    give_back(inner, lease, reserved).await;
+}
+
+/// Releases a lease, and frees the name locally only after the service confirms. Otherwise the next
+/// local process could get the same lease and token.
+async fn give_back(inner: Weak<Inner>, lease: HeldLease, reserved: Reserved) {
+    while lease.release().await.is_err() {
+        tokio::time::sleep(ASK_EVERY).await;
+        if inner.strong_count() == 0 {
+            break;
+        }
+    }
+    drop(reserved);
+}

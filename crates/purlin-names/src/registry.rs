@@ -1,0 +1,483 @@
+//! Names of processes, known on every node.
+//!
+//! A registry that queries another node for each lookup depends on that node's latency and
+//! availability. A registry without read-your-writes forces callers to retry. Here lookups are
+//! local and lock-free, and a registration is immediately visible on its own node. Each result
+//! includes its node's incarnation, which identifies processes from before a restart.
+
+use std::{
+    borrow::Cow,
+    fmt,
+    ops::Bound,
+    str::FromStr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use purlin_core::{HlcTimestamp, NodeId};
+use purlin_process::{Address, AnyProcess, Metadata, Pid, RemoteServer};
+
+use crate::{
+    confirm::SyncTo,
+    dist::{Draft, Inner, Lost},
+    error::{DistError, SyncError, check_scope},
+    history::{Filter, Watch},
+    index::Shelf,
+    lease::Fencing,
+    leased::LeasedNames,
+    merge::Merge,
+    row::{Entry, RowKey, Space},
+};
+
+/// What happens to a process that loses its name to a process on another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum OnConflict {
+    /// The process receives [`NameLost`] and is stopped, so that only one copy keeps running.
+    #[default]
+    Stop,
+    /// The process is notified and keeps running.
+    Tell,
+}
+
+/// Sent as [`Info::Message`](purlin_process::Info::Message) to a process that lost a name conflict.
+#[derive(Debug, Clone)]
+pub struct NameLost {
+    /// The loser's registration.
+    pub mine: Arc<Entry>,
+    /// The winner's registration.
+    pub winner: Arc<Entry>,
+}
+
+/// Options for registering a name.
+#[derive(Debug, Clone, Default)]
+pub struct RegisterOptions {
+    /// Metadata that lookups return with the process.
+    pub metadata: Metadata,
+    /// What happens to the process if it loses the name.
+    pub on_conflict: OnConflict,
+}
+
+impl From<Metadata> for RegisterOptions {
+    fn from(metadata: Metadata) -> Self {
+        Self { metadata, ..Self::default() }
+    }
+}
+
+/// The registered process is not of the requested kind.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("process {pid} under {key:?} is a {found}, not a {wanted}")]
+pub struct AnotherKind {
+    /// The name.
+    pub key: String,
+    /// The process.
+    pub pid: Pid,
+    /// The actual kind.
+    pub found: String,
+    /// The requested kind.
+    pub wanted: &'static str,
+}
+
+/// A position in a listing of entries with non-unique keys. Converts to and from a string.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cursor {
+    key: Arc<str>,
+    at: RowKey,
+}
+
+impl Cursor {
+    /// Returns the cursor that continues after `entry`.
+    #[must_use]
+    pub fn after(entry: &Entry) -> Self {
+        Self { key: Arc::clone(&entry.key), at: entry.at.clone() }
+    }
+
+    pub(crate) fn place(&self) -> (&str, &RowKey) {
+        (&self.key, &self.at)
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.at.owner, self.at.number, self.key)
+    }
+}
+
+/// A string is not a valid [`Cursor`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no place in a listing; use one that a listing gave")]
+pub struct CursorError(String);
+
+impl FromStr for Cursor {
+    type Err = CursorError;
+
+    fn from_str(text: &str) -> Result<Self, CursorError> {
+        let parse = || {
+            let (owner, rest) = text.split_once('/')?;
+            let (number, key) = rest.split_once('/')?;
+            let at = RowKey { owner: owner.parse().ok()?, number: number.parse().ok()? };
+            Some(Self { key: key.into(), at })
+        };
+        parse().ok_or_else(|| CursorError(text.to_owned()))
+    }
+}
+
+/// The names of one scope. Cheap to clone.
+///
+/// A name belongs to one process, and a *shared* key to any number. Both kinds of registration are
+/// visible on every node and are removed when their process exits.
+///
+/// # Guarantees
+/// Healthy: a registration is visible locally when the call returns, and on other nodes a round
+/// trip later ([`Registry::sync_to`] waits for that). A lookup never returns a local process that
+/// has stopped accepting messages. Partitioned: each side keeps registering names, and hides those
+/// of the other side once it is down. After the heal they reappear without being resent. If a name
+/// has two holders, the later one wins on all nodes ([`directory`](crate::directory#conflicts)).
+/// Node killed: its names disappear when the membership declares it down. Drained: they disappear
+/// when it leaves. Restarted: nothing is persisted, so processes must register again.
+///
+/// Do not use a name for mutual exclusion: both sides of a partition may hold it. Use the leased
+/// names of [`Registry::linearizable`], or consensus-based locks and elections.
+///
+/// ```
+/// # mod purlin { pub use purlin_names as dist; }
+/// use purlin::dist::Registry;
+/// # use purlin_process::{AnyProcess, Metadata};
+/// fn enlist(registry: &Registry, cart: &AnyProcess) -> Result<(), purlin::dist::DistError> {
+///     registry.register("cart:42", cart, Metadata::from_iter([("shop", "oslo")]))?;
+///     let found = registry.lookup("cart:42").expect("a writer reads what it wrote");
+///     assert_eq!(found.metadata.get("shop"), Some("oslo"));
+///     Ok(())
+/// }
+/// ```
+#[derive(Clone)]
+pub struct Registry {
+    inner: Arc<Inner>,
+    scope: Arc<str>,
+    /// The scope's index, cached once the scope has entries. Reads never create a scope.
+    shelf: OnceLock<Arc<Shelf>>,
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registry").field("scope", &self.scope).finish_non_exhaustive()
+    }
+}
+
+impl Registry {
+    pub(crate) fn new(inner: Arc<Inner>, scope: &str) -> Self {
+        Self { inner, scope: scope.into(), shelf: OnceLock::new() }
+    }
+
+    fn shelf(&self) -> Option<Cow<'_, Arc<Shelf>>> {
+        self.inner.index.get_known(Space::Unique, &self.scope, &self.shelf)
+    }
+
+    /// Returns the registry for `scope`. Each scope is a separate namespace.
+    ///
+    /// # Errors
+    /// [`DistError::Length`] or [`DistError::ZeroByte`]. A scope is created by its first entry, so
+    /// the limit on scopes is checked at registration.
+    pub fn scope(&self, scope: &str) -> Result<Self, DistError> {
+        check_scope("scope", scope)?;
+        Ok(Self::new(Arc::clone(&self.inner), scope))
+    }
+
+    /// Returns this scope's leased names, a separate namespace in which each name has one holder at
+    /// a time. All nodes must use the same lease service in `fencing`. See
+    /// [`leased`](crate::leased) for the available services.
+    ///
+    /// # Errors
+    /// [`DistError::Length`] if the scope's name is too long once prefixed with `leased/`.
+    pub fn linearizable(&self, fencing: Fencing) -> Result<LeasedNames, DistError> {
+        LeasedNames::new(&self.inner, &self.scope, fencing)
+    }
+
+    /// Returns the scope's name.
+    #[must_use]
+    pub fn scope_name(&self) -> &str {
+        &self.scope
+    }
+
+    /// Lists up to `limit` scopes that begin with `prefix`, after `after`.
+    #[must_use]
+    pub fn scopes(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<str>> {
+        let scopes = self.inner.index.list(Space::Unique, prefix, after, limit);
+        scopes.into_iter().map(|(scope, _)| scope).collect()
+    }
+
+    /// Limits the scope's names and shared-key entries, counted across all nodes and checked when
+    /// this node adds one. Existing entries are kept. Each node enforces only its own quota, so set
+    /// it on all nodes. With `None`, the default, only the per-node limits apply.
+    pub fn set_quota(&self, max: Option<usize>) {
+        self.inner.set_quota(Space::Unique, &self.scope, max);
+    }
+
+    /// Registers a local process as `key` until it exits or is unregistered.
+    ///
+    /// `options` is either [`Metadata`] or [`RegisterOptions`]. Only local state is checked for an
+    /// existing holder, so two nodes may succeed concurrently. The later registration then wins.
+    ///
+    /// # Units and limits
+    /// `key` has 1 to 1,024 bytes and no zero byte. [`DistConfig`](crate::DistConfig) limits the
+    /// metadata and the entries per node.
+    ///
+    /// # Errors
+    /// [`DistError`]; nothing was changed.
+    pub fn register<'a>(
+        &self,
+        key: &str,
+        process: impl Into<ProcessOf<'a>>,
+        options: impl Into<RegisterOptions>,
+    ) -> Result<Arc<Entry>, DistError> {
+        let RegisterOptions { metadata, on_conflict } = options.into();
+        let draft = Draft { space: Space::Unique, scope: &self.scope, key, metadata, on_conflict };
+        self.inner.add(&draft, &process.into().0)
+    }
+
+    /// Unregisters the name `key`, which a local process must hold.
+    ///
+    /// # Errors
+    /// [`DistError::Absent`], or [`DistError::Elsewhere`] when another node's process has it.
+    pub fn unregister(&self, key: &str) -> Result<(), DistError> {
+        self.inner.remove_name(&self.scope, key)
+    }
+
+    /// Registers a local process under the shared key `key` until it exits or is unregistered.
+    /// Calling it again replaces the metadata.
+    ///
+    /// # Errors
+    /// [`DistError`], but never [`DistError::NameTaken`]; nothing was changed.
+    pub fn register_shared<'a>(
+        &self,
+        key: &str,
+        process: impl Into<ProcessOf<'a>>,
+        metadata: Metadata,
+    ) -> Result<Arc<Entry>, DistError> {
+        let (space, on_conflict) = (Space::Shared, OnConflict::Tell);
+        let draft = Draft { space, scope: &self.scope, key, metadata, on_conflict };
+        self.inner.add(&draft, &process.into().0)
+    }
+
+    /// Removes a local process from the shared key `key`. Returns whether it was registered.
+    pub fn unregister_shared<'a>(&self, key: &str, process: impl Into<ProcessOf<'a>>) -> bool {
+        self.inner.remove(Space::Shared, &self.scope, key, process.into().0.id())
+    }
+
+    /// Replaces the metadata of a local process under the shared key `key`, if its version is still
+    /// `expected`. Returns the updated entry.
+    ///
+    /// # Errors
+    /// [`DistError::Overwritten`] if the version differs, [`DistError::Absent`] or
+    /// [`DistError::Metadata`]. Nothing was changed.
+    pub fn update_shared<'a>(
+        &self,
+        key: &str,
+        process: impl Into<ProcessOf<'a>>,
+        expected: HlcTimestamp,
+        metadata: Metadata,
+    ) -> Result<Arc<Entry>, DistError> {
+        let place = (Space::Shared, &self.scope, key);
+        self.inner.update_shared(place, process.into().0.id(), expected, metadata)
+    }
+
+    /// Replaces the metadata of the locally held name `key`, if its version is still `expected`.
+    /// Returns the updated entry.
+    ///
+    /// # Errors
+    /// [`DistError::Overwritten`] if the version differs, [`DistError::Absent`],
+    /// [`DistError::Elsewhere`] or [`DistError::Metadata`]. Nothing was changed.
+    pub fn update(
+        &self,
+        key: &str,
+        expected: HlcTimestamp,
+        metadata: Metadata,
+    ) -> Result<Arc<Entry>, DistError> {
+        self.inner.update_name(&self.scope, key, Some(expected), |_| metadata)
+    }
+
+    /// Atomically updates the metadata of the locally held name `key`. `change` runs under a lock,
+    /// so it must be short and must not call this registry.
+    ///
+    /// # Errors
+    /// As [`Registry::update`], but never [`DistError::Overwritten`].
+    pub fn update_with(
+        &self,
+        key: &str,
+        change: impl FnOnce(&Metadata) -> Metadata,
+    ) -> Result<Arc<Entry>, DistError> {
+        self.inner.update_name(&self.scope, key, None, change)
+    }
+
+    /// Returns the entry of the name `key`. Local; takes no lock.
+    #[must_use]
+    pub fn lookup(&self, key: &str) -> Option<Arc<Entry>> {
+        self.shelf()?.name(key)
+    }
+
+    /// The process with the name `key`. Local; takes no lock.
+    #[must_use]
+    pub fn whereis(&self, key: &str) -> Option<Pid> {
+        self.lookup(key)?.pid()
+    }
+
+    /// Returns the address of the local or remote process named `key`, or `None` if there is none.
+    ///
+    /// The result may be slightly stale. Messages to a process that has exited, or to an earlier
+    /// incarnation of its node, are rejected with that reason.
+    ///
+    /// # Errors
+    /// [`AnotherKind`] when it is not an `S`.
+    pub fn address<S: RemoteServer>(&self, key: &str) -> Result<Option<Address<S>>, AnotherKind> {
+        self.lookup(key).map(|entry| self.inner.address(&entry)).transpose()
+    }
+
+    /// Lists up to `limit` processes under the shared key `key`, ordered by node, after the cursor
+    /// `after`.
+    #[must_use]
+    pub fn lookup_shared(
+        &self,
+        key: &str,
+        after: Option<&Cursor>,
+        limit: usize,
+    ) -> Vec<Arc<Entry>> {
+        let after = after.map(|cursor| &cursor.at);
+        self.shelf().map(|shelf| shelf.of_key(key, after, limit)).unwrap_or_default()
+    }
+
+    /// How many processes are under the shared key `key`. Costs one lookup.
+    #[must_use]
+    pub fn count_shared(&self, key: &str) -> usize {
+        self.shelf().map_or(0, |shelf| shelf.count(key))
+    }
+
+    /// Lists up to `limit` names that begin with `prefix`, in order, after the name `after`. Reads
+    /// local state and is not a consistent snapshot.
+    #[must_use]
+    pub fn scan(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<Entry>> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let until = Bound::Unbounded;
+        self.shelf().map(|shelf| shelf.names(prefix, from, until, limit)).unwrap_or_default()
+    }
+
+    /// Up to `limit` names from `from` to `until`, in order.
+    #[must_use]
+    pub fn range(&self, from: Bound<&str>, until: Bound<&str>, limit: usize) -> Vec<Arc<Entry>> {
+        self.shelf().map(|shelf| shelf.names("", from, until, limit)).unwrap_or_default()
+    }
+
+    /// Lists up to `limit` entries of shared keys that begin with `prefix`, after the cursor
+    /// `after`.
+    #[must_use]
+    pub fn scan_shared(
+        &self,
+        prefix: &str,
+        after: Option<&Cursor>,
+        limit: usize,
+    ) -> Vec<Arc<Entry>> {
+        let after = after.map(Cursor::place);
+        self.shelf().map(|shelf| shelf.entries(prefix, after, limit)).unwrap_or_default()
+    }
+
+    /// Returns each node's number of names across all scopes. The counts are maintained
+    /// incrementally, so the cost is linear in the number of nodes.
+    #[must_use]
+    pub fn counts(&self) -> Vec<(NodeId, usize)> {
+        self.inner.counts(Space::Unique).into_iter().collect()
+    }
+
+    /// Returns the revision of the latest name event. Watch from it to receive only new events.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.inner.names.last()
+    }
+
+    /// Watches the names and shared keys that begin with `prefix`, after revision `after`. Pass 0
+    /// for all retained events.
+    ///
+    /// A revision is valid only for the node incarnation that issued it.
+    #[must_use]
+    pub fn watch(&self, prefix: &str, after: u64) -> Watch {
+        let filter = Filter::Prefix(Arc::clone(&self.scope), prefix.into());
+        Watch::new(&self.inner.names, filter, after)
+    }
+
+    /// Watches the single key `key`, like [`Registry::watch`].
+    #[must_use]
+    pub fn watch_key(&self, key: &str, after: u64) -> Watch {
+        let filter = Filter::Key(Arc::clone(&self.scope), key.into());
+        Watch::new(&self.inner.names, filter, after)
+    }
+
+    /// Waits until this node's registrations, joins and presences so far are visible on other
+    /// nodes. Returns the nodes that confirmed.
+    ///
+    /// # Errors
+    /// [`SyncError`] if too few nodes confirm within `within`. It lists those that did. The others
+    /// may still have received the writes.
+    ///
+    /// # Cancel safety
+    /// Safe: dropping it only stops waiting.
+    pub async fn sync_to(&self, to: SyncTo, within: Duration) -> Result<Vec<NodeId>, SyncError> {
+        self.inner.sync_to(to, within).await
+    }
+
+    /// Sets the callback that runs when a local process loses a name conflict in this scope.
+    /// Replaces any previous callback. See [`Merge`].
+    pub fn on_conflict(&self, merge: impl Merge<Lost>) {
+        self.inner.on_conflict(&self.scope, Arc::new(merge));
+    }
+}
+
+/// A process of this node, by value or by reference, typed or not.
+#[derive(Debug)]
+pub struct ProcessOf<'a>(pub(crate) Cow<'a, AnyProcess>);
+
+impl<'a> From<&'a AnyProcess> for ProcessOf<'a> {
+    fn from(process: &'a AnyProcess) -> Self {
+        Self(Cow::Borrowed(process))
+    }
+}
+
+impl From<AnyProcess> for ProcessOf<'_> {
+    fn from(process: AnyProcess) -> Self {
+        Self(Cow::Owned(process))
+    }
+}
+
+impl<S: purlin_process::Server> From<&purlin_process::ProcessRef<S>> for ProcessOf<'_> {
+    fn from(process: &purlin_process::ProcessRef<S>) -> Self {
+        AnyProcess::from(process).into()
+    }
+}
+
+impl Inner {
+    /// Returns the address of an entry's process.
+    pub(crate) fn address<S: RemoteServer>(
+        &self,
+        entry: &Entry,
+    ) -> Result<Address<S>, AnotherKind> {
+        let pid = entry.pid().expect("names and groups are of processes");
+        if &*entry.kind == S::KIND {
+            return Ok(self.remote.address(&pid));
+        }
+        let (key, found) = (entry.key.to_string(), entry.kind.to_string());
+        Err(AnotherKind { key, pid, found, wanted: S::KIND })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use purlin_core::{Incarnation, NodeName};
+
+    use super::*;
+
+    #[test]
+    fn a_cursor_reads_back_whatever_the_key() {
+        let owner = NodeId::new(NodeName::parse("n-1").unwrap(), Incarnation(3));
+        let cursor = Cursor { key: "a/b/ c".into(), at: RowKey { owner, number: 9 } };
+        assert_eq!(cursor.to_string().parse(), Ok(cursor));
+        for text in ["", "a/b", "n1@x/1/k", "n1@1/x/k"] {
+            assert!(text.parse::<Cursor>().is_err(), "{text}");
+        }
+    }
+}

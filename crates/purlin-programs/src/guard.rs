@@ -1,0 +1,445 @@
+//! The guard: a helper process that kills a program when its node cannot.
+//!
+//! A node killed with `kill -9` runs no cleanup. Its children would keep running unnoticed,
+//! alongside the replacements that other nodes start. There are four ways to prevent this:
+//!
+//! - The parent-death signal (`PR_SET_PDEATHSIG`). It fires when the spawning *thread* exits, and
+//!   runtime threads can exit at any time. It must be set between fork and exec, which is `unsafe`
+//!   in Rust. It does not reach grandchildren, and it is specific to Linux.
+//! - Cleanup by the node's next incarnation, from a list of programs. The node may never restart.
+//! - cgroups. Few nodes have permission to create them.
+//! - A second process, which is the approach used here. The node starts its own executable again,
+//!   connected by a socket. When the node dies, the kernel closes the socket, and the guard kills
+//!   the program and its descendants. The guard spawns from a thread that lives as long as the
+//!   guard, so the parent-death signal reliably covers the guard's own death. The guard adopts
+//!   orphans (`PR_SET_CHILD_SUBREAPER`), so it also kills processes that left the group with
+//!   `setsid`.
+//!
+//! The guard launches the program through a third instance of the executable. That instance sets
+//! the directory, user, limits and parent-death signal, then calls `exec`. No `unsafe` is needed.
+//!
+//! Limitation: if node and guard are killed simultaneously, the program dies but its descendants
+//! survive. If they are in a cgroup (`exec.cgroup`), the next start of the same program kills them.
+
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    io::{self, Read as _, Write as _},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::{
+            ffi::OsStringExt as _,
+            net::UnixStream,
+            process::{CommandExt as _, ExitStatusExt as _},
+        },
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitCode, ExitStatus, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use nix::{sys::signal::Signal, unistd::Pid};
+use parking_lot::Mutex;
+use purlin_core::{Clock as _, Instant, SystemClock};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    os,
+    server::HostError,
+    wire::{self, Ask, End, Order, Told},
+};
+
+/// Heartbeat timeout after which the guard kills a singleton that has no lease. The guard cannot
+/// know whether other nodes have replaced a paused node. The value is well above the 500 ms
+/// heartbeat interval, and is meant to expire before other nodes react to the pause.
+pub const SILENT_MAX: Duration = Duration::from_secs(5);
+
+const GUARD: &str = "__exec-guard";
+const START: &str = "__exec-start";
+/// Maximum length of a start error message.
+const REFUSAL_BYTES_MAX: u64 = 4 << 10;
+
+/// Whether `main` has called [`guarded`].
+static PASSED: AtomicBool = AtomicBool::new(false);
+
+/// Runs the guard if this process was started as one, and returns its exit code.
+///
+/// Call it first in the `main` of any executable whose nodes run programs:
+///
+/// ```no_run
+/// # mod purlin { pub mod dist { pub use purlin_programs as exec; } }
+/// fn main() -> std::process::ExitCode {
+///     if let Some(code) = purlin::dist::exec::guarded() {
+///         return code;
+///     }
+///     // a node, and whatever else
+///     std::process::ExitCode::SUCCESS
+/// }
+/// ```
+///
+/// Call it before creating a runtime or parsing arguments, because a guard is the same executable
+/// with special arguments. In any other process it returns `None` immediately.
+#[must_use]
+pub fn guarded() -> Option<ExitCode> {
+    let mut args = env::args_os().skip(1);
+    let role = args.next();
+    match role.as_deref().and_then(OsStr::to_str) {
+        Some(GUARD) => Some(settle(guard())),
+        Some(START) => Some(settle(start(args))),
+        Some(_) | None => {
+            PASSED.store(true, Ordering::Relaxed);
+            None
+        }
+    }
+}
+
+/// The command that starts a guard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuardCommand {
+    program: PathBuf,
+    name: OsString,
+}
+
+impl GuardCommand {
+    /// Uses the current executable as the guard.
+    ///
+    /// # Errors
+    /// [`HostError::NotGuarded`] if `main` has not called [`guarded`]. Such an executable would run
+    /// its normal `main` instead of the guard.
+    pub fn this_program() -> Result<Self, HostError> {
+        if !PASSED.load(Ordering::Relaxed) {
+            return Err(HostError::NotGuarded);
+        }
+        Ok(Self { program: own_program(), name: own_name() })
+    }
+
+    /// Uses another executable whose `main` calls [`guarded`], such as `purlin`.
+    #[must_use]
+    pub fn program(path: impl Into<PathBuf>) -> Self {
+        let program = path.into();
+        Self { name: program.clone().into_os_string(), program }
+    }
+
+    pub(crate) fn command(&self, of: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg0(&self.name).arg(GUARD).arg(of);
+        command
+    }
+}
+
+/// Returns the path of the running executable. Prefers `/proc/self/exe`, which stays correct after
+/// an in-place upgrade replaces the file.
+fn own_program() -> PathBuf {
+    let own = Path::new("/proc/self/exe");
+    if own.exists() { own.to_owned() } else { env::current_exe().unwrap_or_default() }
+}
+
+fn own_name() -> OsString {
+    env::args_os().next().unwrap_or_else(|| "purlin".into())
+}
+
+fn settle(done: io::Result<()>) -> ExitCode {
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // Standard error is the program's log.
+            drop(writeln!(io::stderr(), "purlin guard: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// The program's pid, cleared before the pid can be reused. Hold the lock while signalling it.
+type Running = Arc<Mutex<Option<Pid>>>;
+
+fn guard() -> io::Result<()> {
+    // Signals sent to a whole service or terminal also reach the guard. If the guard died, the
+    // program would be killed without its grace period. So the guard ignores them and reacts to the
+    // node's exit instead.
+    catch_stop_signals()?;
+    let mut node = own_stdin()?;
+    let order = match wire::read(&mut node)? {
+        Ask::Run(order) => order,
+        other => return Err(io::Error::other(format!("expected an order, got {other:?}"))),
+    };
+    os::adopt_orphans();
+    let told = run(&order, &node).unwrap_or_else(Told::Refused);
+    // The node may have exited, in which case the result is not needed.
+    wire::write(&mut node, &told).ok();
+    Ok(())
+}
+
+/// Runs the program until it and all its descendants have exited.
+fn run(order: &Order, node: &UnixStream) -> Result<Told, String> {
+    let limits = &order.limits;
+    let base = limits.cgroup.as_deref().map(Path::new);
+    let cgroup = base.map(|base| os::Cgroup::make(base, &order.name, limits)).transpose()?;
+    let ended = start_and_wait(order, node, cgroup.as_ref());
+    if let Some(cgroup) = cgroup {
+        cgroup.remove();
+    }
+    ended
+}
+
+fn start_and_wait(
+    order: &Order,
+    node: &UnixStream,
+    cgroup: Option<&os::Cgroup>,
+) -> Result<Told, String> {
+    let failed = |error: io::Error| format!("cannot start a process: {error}");
+    let (mut report, theirs) = UnixStream::pair().map_err(failed)?;
+    let mut node = node.try_clone().map_err(failed)?;
+    let listener = node.try_clone().map_err(failed)?;
+    let child = spawn(order, cgroup, theirs).map_err(failed)?;
+    let pid = Pid::from_raw(i32::try_from(child.id()).expect("process numbers are positive i32"));
+    let running = Arc::new(Mutex::new(Some(pid)));
+    let silent_max = order.silent_max_ms.map(Duration::from_millis);
+    // Listen before any blocking wait: the start can hang, and the node can die meanwhile.
+    let listening = Arc::clone(&running);
+    thread::spawn(move || listen(listener, silent_max, &listening));
+    let refusal = refusal(&mut report);
+    if refusal.is_none() {
+        wire::write(&mut node, &Told::Started(pid.as_raw())).ok();
+    }
+    let (status, left) = end(child, pid, &running).map_err(failed)?;
+    Ok(match refusal {
+        Some(refusal) => Told::Refused(refusal),
+        None => Told::Ended(End {
+            status: status.code(),
+            signal: status.signal(),
+            dumped: status.core_dumped(),
+            // After a death by signal, the descendants were killed with the program and do not
+            // count as left behind.
+            left: status.code().map_or(0, |_| left),
+        }),
+    })
+}
+
+fn spawn(order: &Order, cgroup: Option<&os::Cgroup>, report: UnixStream) -> io::Result<Child> {
+    let settings = Settings {
+        cwd: order.cwd.clone(),
+        user: order.user.clone(),
+        cgroup: cgroup.map(|cgroup| cgroup.dir().to_string_lossy().into_owned()),
+        address_space_max: order.limits.memory_max.filter(|_| cgroup.is_none()),
+        guard: i32::try_from(std::process::id()).expect("process numbers are positive i32"),
+    };
+    let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
+    let child = Command::new(own_program())
+        .arg0(own_name())
+        .args([START, &settings.encode()?, &order.command])
+        .args(&order.args)
+        .env_clear()
+        .envs(order.env.iter().map(|(name, value)| (text(name), text(value))))
+        .stdin(Stdio::from(OwnedFd::from(report)))
+        .process_group(0)
+        .spawn()?;
+    Ok(child)
+}
+
+/// Waits for the program to exit, then kills its remaining descendants.
+fn end(mut child: Child, pid: Pid, running: &Running) -> io::Result<(ExitStatus, u32)> {
+    os::wait_until_ended(pid);
+    #[cfg(not(target_os = "linux"))]
+    let early = child.wait()?;
+    // Clear the pid first: it can be reused as soon as the process is reaped.
+    *running.lock() = None;
+    os::signal_group(pid, Signal::SIGKILL);
+    let status = child.wait()?;
+    Ok((status, os::kill_orphans()))
+}
+
+/// Handles the node's requests until the node disconnects or times out.
+fn listen(node: UnixStream, silent_max: Option<Duration>, running: &Running) {
+    let signal = |signal| {
+        if let Some(group) = *running.lock() {
+            os::signal_group(group, signal);
+        }
+    };
+    let mut node = Until::new(node, silent_max);
+    while let Ok(ask) = wire::read::<Ask>(&mut node) {
+        match ask {
+            Ask::Signal(number) => {
+                if let Ok(known) = Signal::try_from(number) {
+                    signal(known);
+                }
+            }
+            Ask::Beat(silent_max_ms) => node.wait_for(Duration::from_millis(silent_max_ms)),
+            Ask::Run(_) => {}
+        }
+    }
+    // The node died or timed out. Skip the grace period: another node may be starting the program.
+    signal(Signal::SIGKILL);
+}
+
+/// Reads from the node with a deadline that interrupted reads do not extend. Time spent suspended
+/// counts, because other nodes may have replaced this one meanwhile.
+struct Until {
+    node: UnixStream,
+    clock: SystemClock,
+    until: Option<Instant>,
+}
+
+impl Until {
+    fn new(node: UnixStream, silent_max: Option<Duration>) -> Self {
+        let clock = SystemClock::new();
+        let until = silent_max.map(|silence| clock.continuous() + silence);
+        Self { node, clock, until }
+    }
+
+    /// Sets the deadline to `silence` from now.
+    fn wait_for(&mut self, silence: Duration) {
+        self.until = Some(self.clock.continuous() + silence);
+    }
+}
+
+impl io::Read for Until {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // Socket timeouts do not count suspended time, so check the clock this often.
+        const SLICE: Duration = Duration::from_millis(250);
+        loop {
+            let left = self.until.map(|until| (until - self.clock.continuous()).min(SLICE));
+            // A zero timeout is an error, which ends the read once the deadline has passed.
+            self.node.set_read_timeout(left)?;
+            match self.node.read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && left == Some(SLICE) => {}
+                read => return read,
+            }
+        }
+    }
+}
+
+/// Waits for the program to start. Returns the error message if it failed to.
+fn refusal(report: &mut UnixStream) -> Option<String> {
+    let mut text = Vec::new();
+    // The kernel closes the other end when `exec` succeeds.
+    drop(report.take(REFUSAL_BYTES_MAX).read_to_end(&mut text));
+    (!text.is_empty()).then(|| String::from_utf8_lossy(&text).into_owned())
+}
+
+fn own_stdin() -> io::Result<UnixStream> {
+    Ok(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))
+}
+
+/// Settings that the launcher process applies before `exec`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Settings {
+    cwd: String,
+    user: Option<String>,
+    cgroup: Option<String>,
+    address_space_max: Option<u64>,
+    guard: i32,
+}
+
+impl Settings {
+    fn encode(&self) -> io::Result<String> {
+        let bytes = postcard::to_stdvec(self).map_err(io::Error::other)?;
+        Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let digits = text.as_bytes().chunks(2);
+        let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+        postcard::from_bytes(&digits.map(byte).collect::<Option<Vec<u8>>>()?).ok()
+    }
+}
+
+/// Executes the program, or writes the error to the socket passed as standard input.
+fn start(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
+    let mut report = own_stdin()?;
+    let settings = args.next().and_then(|text| Settings::decode(text.to_str()?));
+    let (Some(settings), Some(command)) = (settings, args.next()) else {
+        return Err(io::Error::other("this is for guards to start"));
+    };
+    let error = become_program(&settings, &command, args);
+    report.write_all(error.as_bytes())
+}
+
+fn become_program(
+    settings: &Settings,
+    command: &OsStr,
+    args: impl Iterator<Item = OsString>,
+) -> String {
+    let mut program = Command::new(command);
+    if let Err(error) = prepare(settings, &mut program) {
+        return error;
+    }
+    // `exec` resets caught signals but not ignored ones. A node started in the background of a
+    // script ignores `SIGINT`, and a shell that inherited this could not even trap the signal.
+    if let Err(error) = catch_stop_signals() {
+        return format!("cannot reset its signals: {error}");
+    }
+    let error = program.args(args).stdin(Stdio::null()).exec();
+    format!("cannot run {}: {error}", command.display())
+}
+
+/// Installs no-op handlers for all catchable stop signals.
+///
+/// The handlers remain after the temporary runtime is dropped.
+fn catch_stop_signals() -> io::Result<()> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _entered = runtime.enter();
+    for kind in [
+        SignalKind::hangup(),
+        SignalKind::interrupt(),
+        SignalKind::quit(),
+        SignalKind::terminate(),
+        SignalKind::user_defined1(),
+        SignalKind::user_defined2(),
+    ] {
+        drop(signal(kind)?);
+    }
+    Ok(())
+}
+
+fn prepare(settings: &Settings, program: &mut Command) -> Result<(), String> {
+    if let Some(dir) = &settings.cgroup {
+        os::join_cgroup(dir)?;
+    }
+    if let Some(user) = &settings.user {
+        let account = os::Account::find(user)?;
+        account.become_it()?;
+        if let Some(entry) = &account.entry {
+            let home = [("HOME", entry.dir.as_os_str()), ("SHELL", entry.shell.as_os_str())];
+            let name = OsStr::new(&entry.name);
+            let all = home.into_iter().chain([("USER", name), ("LOGNAME", name)]);
+            program.envs(all.filter(|(variable, _)| env::var_os(variable).is_none()));
+        }
+    }
+    env::set_current_dir(&settings.cwd)
+        .map_err(|error| format!("cannot start in {:?}: {error}", settings.cwd))?;
+    os::die_with(settings.guard)?;
+    // Set this limit last, because it also applies to the launcher.
+    settings.address_space_max.map_or(Ok(()), os::limit_address_space)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_survive_the_command_line() {
+        let settings = Settings {
+            cwd: "/tmp/grün".to_owned(),
+            user: Some("nobody".to_owned()),
+            cgroup: None,
+            address_space_max: Some(1 << 30),
+            guard: 4711,
+        };
+        assert_eq!(Settings::decode(&settings.encode().unwrap()), Some(settings));
+        for bad in ["", "zz", "0", "ffffffffff", "grün"] {
+            assert_eq!(Settings::decode(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_program_that_never_passed_through_it_is_not_started_again() {
+        // The test harness's `main` does not call `guarded`.
+        assert!(matches!(GuardCommand::this_program(), Err(HostError::NotGuarded)));
+    }
+}

@@ -1,0 +1,420 @@
+//! The node's side of the connection to a guard, and the readers of the program's output.
+
+use std::{
+    future::pending,
+    io,
+    os::{fd::OwnedFd, unix::net::UnixStream as StdStream},
+    pin::pin,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use nix::{sys::signal::Signal, unistd::Pid};
+use purlin_core::watch;
+use purlin_names::lease::HeldLease;
+use purlin_process::ExitReason;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    net::{
+        UnixStream,
+        unix::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    process::{Child, Command},
+    sync::mpsc,
+    task::JoinHandle,
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
+};
+
+use crate::{
+    lines::Lines,
+    log::LogStream,
+    logs::Writer,
+    os,
+    wire::{self, Ask, End, Order, Told},
+};
+
+/// Heartbeat interval. Short enough that a few missed heartbeats do not cause a timeout.
+const BEAT_EVERY: Duration = Duration::from_millis(500);
+/// Write timeout. A guard reads immediately unless its process has been suspended.
+const WRITE_WITHIN: Duration = Duration::from_secs(1);
+/// How long to wait for remaining output, and for the guard to exit, after the program exits. An
+/// escaped descendant could keep the pipes open forever.
+const LAST_WORDS_WITHIN: Duration = Duration::from_secs(2);
+/// Delay after which an unterminated line, such as a prompt, is logged.
+const LINE_WITHIN: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 32 << 10;
+/// Rate-limit windows per second.
+const SLICES: usize = 10;
+
+/// Why a program did not start.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    /// The guard failed to start or exited, typically because system resources are exhausted.
+    #[error("no guard: {0}")]
+    Guard(#[from] io::Error),
+    /// The guard reported that the program cannot run as specified.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// How a program's run ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The program exited or was killed by a signal.
+    Ended(End),
+    /// The guard died, and the program was killed with it.
+    GuardLost,
+}
+
+impl Outcome {
+    /// Converts the outcome to a process exit reason.
+    pub(crate) fn reason(&self) -> ExitReason {
+        match self {
+            Self::Ended(End { status: Some(0), .. }) => ExitReason::Normal,
+            Self::Ended(_) | Self::GuardLost => ExitReason::failed(self),
+        }
+    }
+}
+
+impl std::fmt::Display for Outcome {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self::Ended(end) = self else { return f.write_str("its guard was killed") };
+        match (end.status, end.signal) {
+            (Some(status), _) => write!(f, "exit status {status}"),
+            (None, Some(signal)) => match Signal::try_from(signal) {
+                Ok(known) => write!(f, "killed by {}", known.as_str()),
+                Err(_) => write!(f, "killed by signal {signal}"),
+            },
+            (None, None) => f.write_str("ended"),
+        }?;
+        if end.dumped {
+            f.write_str(", core dumped")?;
+        }
+        match end.left {
+            0 => Ok(()),
+            1 => f.write_str("; a process it had left behind was killed"),
+            left => write!(f, "; {left} processes it had left behind were killed"),
+        }
+    }
+}
+
+/// A running program. Dropping this handle kills it.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) pid: i32,
+    signals: mpsc::Sender<Signal>,
+    ended: watch::Receiver<Option<Outcome>>,
+}
+
+impl Running {
+    /// Sends `signal` to the program and its group.
+    pub(crate) async fn signal(&self, signal: Signal) {
+        // Fails only if the program has already exited.
+        self.signals.send(signal).await.ok();
+    }
+
+    /// Returns a weak handle that can stop the program with `stop_signal`.
+    pub(crate) fn watched(&self, stop_signal: Signal) -> Watched {
+        Watched { signals: self.signals.downgrade(), stop_signal, ended: self.ended.clone() }
+    }
+
+    /// Waits up to `within` for the program to exit.
+    pub(crate) async fn ended(&mut self, within: Duration) -> Option<Outcome> {
+        let ended = timeout(within, self.ended.wait_for(Option::is_some)).await;
+        ended.ok()?.ok().and_then(|outcome| *outcome)
+    }
+}
+
+/// A weak handle to a running program. It does not keep the program alive.
+#[derive(Debug)]
+pub(crate) struct Watched {
+    signals: mpsc::WeakSender<Signal>,
+    stop_signal: Signal,
+    ended: watch::Receiver<Option<Outcome>>,
+}
+
+impl Watched {
+    /// Waits for the program to exit.
+    pub(crate) async fn ended(&mut self) {
+        // An error means that the monitoring task was dropped, which kills the program.
+        self.ended.wait_for(Option::is_some).await.ok();
+    }
+
+    /// Sends the stop signal, kills the program after `grace`, and waits for it to exit.
+    pub(crate) async fn end_within(&mut self, grace: Duration) {
+        for signal in [self.stop_signal, Signal::SIGKILL] {
+            if let Some(signals) = self.signals.upgrade() {
+                signals.send(signal).await.ok();
+            }
+            if signal != Signal::SIGKILL && timeout(grace, self.ended()).await.is_ok() {
+                return;
+            }
+        }
+        self.ended().await;
+    }
+}
+
+/// How long a program may run without a heartbeat from its node.
+#[derive(Debug, Clone)]
+pub(crate) enum Holds {
+    /// Indefinitely. The guard still detects the node's exit.
+    Always,
+    /// For this long after each heartbeat.
+    Beating(Duration),
+    /// Until the lease is no longer usable, plus the time allowed for stopping.
+    Leased(Arc<HeldLease>),
+}
+
+impl Holds {
+    /// Returns the time allowed from now, in milliseconds.
+    pub(crate) fn silent_max_ms(&self) -> Option<u64> {
+        let left = match self {
+            Self::Always => return None,
+            Self::Beating(silent_max) => *silent_max,
+            Self::Leased(lease) => lease.ends_in(),
+        };
+        Some(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
+/// Spawns `guard`, sends it `order`, and returns once the program runs. `holds` sets the heartbeat
+/// timeout. `at_end` is called after the program has exited and its output and exit are logged.
+///
+/// # Cancel safety
+/// Dropping the future kills what was started.
+pub(crate) async fn start(
+    guard: std::process::Command,
+    order: Order,
+    holds: Holds,
+    log: Arc<Writer>,
+    at_end: impl FnOnce(Outcome) + Send + 'static,
+) -> Result<Running, StartError> {
+    let (ours, theirs) = StdStream::pair()?;
+    ours.set_nonblocking(true)?;
+    let (mut reader, mut writer) = UnixStream::from_std(ours)?.into_split();
+    let mut guard = spawn(guard, theirs)?;
+    let readers = [
+        guard.stdout.take().map(|out| tokio::spawn(read_output(out, LogStream::Out, log.clone()))),
+        guard.stderr.take().map(|out| tokio::spawn(read_output(out, LogStream::Err, log.clone()))),
+    ];
+    writer.write_all(&wire::encode(&Ask::Run(Box::new(order)))?).await?;
+    let pid = match read_told(&mut reader).await? {
+        Told::Started(pid) => pid,
+        Told::Refused(why) => return Err(StartError::Refused(why)),
+        Told::Ended(_) => return Err(io::Error::other("it spoke out of turn").into()),
+    };
+    let (signals, to_send) = mpsc::channel(8);
+    let (end, ended) = watch::channel(None);
+    let attending = Attending { pid, reader, writer: Some(writer), to_send, holds, guard, readers };
+    tokio::spawn(async move {
+        let outcome = attending.until_end().await;
+        log.note(format_args!("ended: {outcome}"));
+        end.send_replace(Some(outcome));
+        at_end(outcome);
+    });
+    Ok(Running { pid, signals, ended })
+}
+
+fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
+    // The command owns the guard's end of the socket, so it must not outlive this function. Each
+    // side detects the other's exit by the socket closing.
+    Command::from(guard)
+        .env_clear()
+        .current_dir("/")
+        .stdin(Stdio::from(OwnedFd::from(theirs)))
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        // A separate process group, so that a terminal's Ctrl-C reaches only the node.
+        .process_group(0)
+        .spawn()
+}
+
+struct Attending {
+    pid: i32,
+    reader: OwnedReadHalf,
+    /// `None` once the program's handle is dropped. The guard then reads end-of-file.
+    writer: Option<OwnedWriteHalf>,
+    to_send: mpsc::Receiver<Signal>,
+    holds: Holds,
+    guard: Child,
+    readers: [Option<JoinHandle<()>>; 2],
+}
+
+impl Attending {
+    async fn until_end(mut self) -> Outcome {
+        let outcome = self.until_told().await;
+        if outcome == Outcome::GuardLost {
+            // The kernel killed the program with its guard, but not the program's descendants.
+            os::signal_group(Pid::from_raw(self.pid), Signal::SIGKILL);
+        }
+        for mut reader in self.readers.into_iter().flatten() {
+            if timeout(LAST_WORDS_WITHIN, &mut reader).await.is_err() {
+                reader.abort();
+            }
+        }
+        // Tokio would reap the guard eventually. Wait, so that it has exited when the outcome is
+        // reported.
+        drop(timeout(LAST_WORDS_WITHIN, self.guard.wait()).await);
+        outcome
+    }
+
+    async fn until_told(&mut self) -> Outcome {
+        let mut told = pin!(read_told(&mut self.reader));
+        let beats = self.holds.silent_max_ms().is_some();
+        let mut beat = interval(BEAT_EVERY);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let ask = tokio::select! {
+                biased;
+                told = &mut told => return match told {
+                    Ok(Told::Ended(end)) => Outcome::Ended(end),
+                    Ok(Told::Started(_) | Told::Refused(_)) | Err(_) => Outcome::GuardLost,
+                },
+                signal = self.to_send.recv(), if self.writer.is_some() => match signal {
+                    Some(signal) => Ask::Signal(signal as i32),
+                    None => {
+                        self.writer = None;
+                        continue;
+                    }
+                },
+                _ = beat.tick(), if beats && self.writer.is_some() => {
+                    Ask::Beat(self.holds.silent_max_ms().unwrap_or_default())
+                }
+            };
+            if let (Some(writer), Ok(bytes)) = (&mut self.writer, wire::encode(&ask)) {
+                // The read side detects a dead guard. A suspended guard reads the message later.
+                drop(timeout(WRITE_WITHIN, writer.write_all(&bytes)).await);
+            }
+        }
+    }
+}
+
+async fn read_told(reader: &mut OwnedReadHalf) -> io::Result<Told> {
+    let mut head = [0; 4];
+    reader.read_exact(&mut head).await?;
+    let mut body = vec![0; wire::length(head)?];
+    reader.read_exact(&mut body).await?;
+    wire::decode(&body)
+}
+
+/// Copies one output stream to the log until end-of-file, subject to the rate limit.
+async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: Arc<Writer>) {
+    let limits = *log.log().limits();
+    let mut lines = Lines::new(limits.line_bytes_max);
+    let mut buffer = vec![0; READ_BYTES];
+    let mut rate = Rate::new(limits.bytes_per_second);
+    loop {
+        let line_ends = async {
+            match lines.is_waiting() {
+                true => sleep(LINE_WITHIN).await,
+                false => pending().await,
+            }
+        };
+        let read = tokio::select! {
+            biased;
+            read = from.read(&mut buffer) => read,
+            () = line_ends => {
+                if let Some(cut) = lines.rest(false) {
+                    log.push(stream, cut.is_part, cut.text);
+                }
+                continue;
+            }
+        };
+        let bytes = match read {
+            Ok(0) | Err(_) => break,
+            Ok(bytes) => bytes,
+        };
+        lines.push(&buffer[..bytes], |cut| log.push(stream, cut.is_part, cut.text));
+        rate.took(bytes).await;
+    }
+    if let Some(cut) = lines.rest(true) {
+        log.push(stream, cut.is_part, cut.text);
+    }
+}
+
+/// A fixed-window rate limiter. A reader that uses up a window's bytes waits for the next window.
+struct Rate {
+    per_slice: usize,
+    taken: usize,
+    slice_ends: Instant,
+}
+
+impl Rate {
+    fn new(bytes_per_second: usize) -> Self {
+        let per_slice = (bytes_per_second / SLICES).max(1);
+        Self { per_slice, taken: 0, slice_ends: Instant::now() }
+    }
+
+    async fn took(&mut self, bytes: usize) {
+        let now = Instant::now();
+        if now >= self.slice_ends {
+            self.slice_ends = now + Duration::from_secs(1) / u32::try_from(SLICES).unwrap_or(1);
+            self.taken = 0;
+        }
+        self.taken += bytes;
+        if self.taken >= self.per_slice {
+            sleep_until(self.slice_ends).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LogLimits, Logs};
+
+    #[test]
+    fn an_end_is_named_by_status_or_signal() {
+        let end = |status, signal| Outcome::Ended(End { status, signal, dumped: false, left: 0 });
+        assert_eq!(end(Some(0), None).reason(), ExitReason::Normal);
+        assert_eq!(end(Some(3), None).reason().to_string(), "failed: exit status 3");
+        assert_eq!(end(None, Some(9)).reason().to_string(), "failed: killed by SIGKILL");
+        assert_eq!(end(None, Some(64)).reason().to_string(), "failed: killed by signal 64");
+        let dumped = Outcome::Ended(End { status: None, signal: Some(11), dumped: true, left: 2 });
+        assert_eq!(
+            dumped.to_string(),
+            "killed by SIGSEGV, core dumped; 2 processes it had left behind were killed"
+        );
+    }
+
+    async fn writer() -> Arc<Writer> {
+        let clock = Arc::new(purlin_core::SystemClock::new());
+        Arc::new(Logs::new(LogLimits::default(), None, clock).open("job").await)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_is_slowed_and_bounded_and_never_stops_being_read() {
+        let log = writer().await;
+        let (mut program, output) = tokio::io::duplex(64 << 10);
+        let reading = tokio::spawn(read_output(output, LogStream::Out, Arc::clone(&log)));
+        let began = Instant::now();
+        let garbage: Vec<u8> = (0..=255).cycle().take(1 << 20).collect();
+        for _ in 0..32 {
+            program.write_all(&garbage).await.unwrap();
+        }
+        drop(program);
+        reading.await.unwrap();
+        // 32 MiB at 8 MiB per second, minus an allowance for the window size.
+        assert!(began.elapsed() >= Duration::from_millis(3_700), "{:?}", began.elapsed());
+        let page = log.log().after(0, usize::MAX);
+        assert!(page.missed > 0);
+        let bytes: usize = page.lines.iter().map(|line| line.text.len()).sum();
+        assert!(bytes <= log.log().limits().memory_bytes_max);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_prompt_is_shown_before_its_line_ends() {
+        let log = writer().await;
+        let (mut program, output) = tokio::io::duplex(1 << 10);
+        let reading = tokio::spawn(read_output(output, LogStream::Err, Arc::clone(&log)));
+        program.write_all(b"continue? ").await.unwrap();
+        log.log().wait(0).await;
+        program.write_all(b"yes\nbye").await.unwrap();
+        drop(program);
+        reading.await.unwrap();
+        let page = log.log().after(0, usize::MAX);
+        let lines: Vec<_> = page.lines.iter().map(|line| (&*line.text, line.is_part)).collect();
+        assert_eq!(lines, [("continue? ", true), ("yes", false), ("bye", false)]);
+    }
+}

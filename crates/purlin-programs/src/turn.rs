@@ -1,0 +1,148 @@
+//! Leases for singleton programs. A turn is one run of a program under its lease.
+//!
+//! The node renews the lease and stops the program if renewal fails. A paused node can do neither,
+//! so the guard also receives the lease's remaining time and enforces it with its own clock.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use purlin_core::{Clock, NodeId};
+use purlin_names::lease::{Fencing, HeldLease, LeaseError};
+use purlin_supervisor::Needs;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::run::{Holds, Watched};
+
+/// How long a start waits for the lease. Long enough for a crashed node's lease to expire, and
+/// shorter than the start timeout.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+
+/// Timeout for releasing a lease.
+const GIVE_BACK_WITHIN: Duration = Duration::from_secs(1);
+
+/// Prefix of the lease names.
+const LEASED_AS: &str = "program/";
+
+/// Manages the leases of one node's singleton programs.
+///
+/// Each start of a singleton requires a new lease, whose fencing token is greater than that of
+/// every earlier start on any node.
+#[derive(Debug)]
+pub struct Turns {
+    fencing: Fencing,
+    /// The token of each program's last lease on this node, or 0 once it is released. The inner
+    /// lock is held until the program exits.
+    last: Mutex<BTreeMap<Arc<str>, Arc<tokio::sync::Mutex<u64>>>>,
+    /// Publishes why a program is waiting for its lease.
+    needs: Arc<OnceLock<Needs>>,
+}
+
+/// The lease for one run of a program.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    lease: Arc<HeldLease>,
+    last: OwnedMutexGuard<u64>,
+}
+
+impl Turns {
+    /// Creates a manager that acquires leases from `fencing`.
+    #[must_use]
+    pub fn new(fencing: Fencing) -> Self {
+        let needs: Arc<OnceLock<Needs>> = Arc::default();
+        let say = Arc::clone(&needs);
+        let fencing = fencing.checked().explained(move |lease, missing| {
+            if let (Some(needs), Some(program)) = (say.get(), lease.strip_prefix(LEASED_AS)) {
+                needs.set(program, missing);
+            }
+        });
+        Self { fencing, last: Mutex::default(), needs }
+    }
+
+    /// Sets `needs` as the channel that reports to all nodes why a program is waiting for its
+    /// lease.
+    pub(crate) fn explain(&self, needs: Needs) {
+        // Once per node.
+        self.needs.set(needs).ok();
+    }
+
+    fn last_of(&self, name: &Arc<str>) -> Arc<tokio::sync::Mutex<u64>> {
+        let mut all = self.last.lock();
+        // Drop the entries of programs that are not running and whose last lease was released.
+        all.retain(|_, last| {
+            Arc::strong_count(last) > 1 || last.try_lock().is_ok_and(|token| *token > 0)
+        });
+        Arc::clone(all.entry(Arc::clone(name)).or_default())
+    }
+
+    /// Waits until the node `holder` has acquired the lease of `name`.
+    ///
+    /// # Errors
+    /// The reason why the lease was not acquired within [`WAIT_MAX`].
+    pub(crate) async fn take(
+        &self,
+        name: &Arc<str>,
+        holder: &NodeId,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Turn, String> {
+        let leased = format!("{LEASED_AS}{name}");
+        let mut refused = None;
+        let waiting = async {
+            // Wait for the previous run, which may just have been killed.
+            let mut last = self.last_of(name).lock_owned().await;
+            let fencing = &self.fencing;
+            let asked = HeldLease::acquire(fencing, clock, &leased, holder, *last, &mut refused);
+            let lease = Arc::new(asked.await);
+            *last = lease.token();
+            Turn { lease, last }
+        };
+        tokio::time::timeout(WAIT_MAX, waiting).await.map_err(|_late| {
+            let why = refused.as_ref().map_or_else(
+                || "the one before has not ended here".to_owned(),
+                LeaseError::to_string,
+            );
+            format!("it had no turn within {WAIT_MAX:?}: {why}")
+        })
+    }
+}
+
+impl Turn {
+    /// Returns the fencing token, which is passed in `PURLIN_FENCE`.
+    pub(crate) fn token(&self) -> u64 {
+        self.lease.token()
+    }
+
+    /// Returns the program's deadline, which each renewal extends.
+    pub(crate) fn holds(&self) -> Holds {
+        Holds::Leased(Arc::clone(&self.lease))
+    }
+
+    /// Renews the lease until the program exits, then releases it. Stops the program if the lease
+    /// is lost.
+    pub(crate) async fn last(self, mut program: Watched, lost: impl FnOnce(&str)) {
+        let why = tokio::select! {
+            biased;
+            () = program.ended() => None,
+            why = self.lease.keep() => Some(why),
+        };
+        if let Some(why) = why {
+            lost(&why);
+            program.end_within(self.lease.last_chance()).await;
+        }
+        self.give_back().await;
+    }
+
+    /// Releases the lease. The program must not be running.
+    pub(crate) async fn give_back(mut self) {
+        // If the release fails, the lease expires, and `last` keeps its token for the next run. Use
+        // a timeout because the next run waits for this one, and a service without quorum replies
+        // slowly.
+        let released = self.lease.release();
+        if matches!(tokio::time::timeout(GIVE_BACK_WITHIN, released).await, Ok(Ok(()))) {
+            *self.last = 0;
+        }
+    }
+}

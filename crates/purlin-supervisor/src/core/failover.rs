@@ -1,0 +1,173 @@
+//! The planner: the one host that places children that are unplaced or whose node is lost.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_core::{Instant, NodeId, NodeName};
+use purlin_process::Restart;
+
+use super::{Core, Gate, Output, SPECLESS_FOR, once::UNPLACED_FOR};
+use crate::record::{Cause, Outlook, Place, PlaceState, Spec};
+
+/// Maximum children placed per step, so that the loss of a node with a million children does not
+/// block other work.
+const PLAN_AT_ONCE: usize = 500;
+
+/// Failover.
+impl Core {
+    /// Returns the planner: the live host that has been a host for longest.
+    #[must_use]
+    pub fn planner(&self) -> Option<&NodeId> {
+        let present = self.hosts.iter().filter(|(node, _)| self.is_present(node));
+        present.min_by_key(|(node, host)| (host.since, *node)).map(|(node, _)| node)
+    }
+
+    pub(super) fn may_plan(&self) -> bool {
+        self.complete && self.gate == Gate::Open && self.planner() == Some(&self.me)
+    }
+
+    /// Queues the children that are unplaced, refused or on a lost node.
+    pub(super) fn plan_lost(&mut self) {
+        if !self.may_plan() {
+            return;
+        }
+        for (id, child) in self.children.iter() {
+            let is_lost = match (&child.spec, &child.place) {
+                (Some((version, _)), Some((_, place))) => {
+                    place.spec != *version
+                        || matches!(place.state, PlaceState::Refused { .. })
+                        || self.lost_from(&place.node).is_some()
+                }
+                (Some(_), None) | (None, Some(_)) => true,
+                (None, None) => false,
+            };
+            if is_lost {
+                self.to_plan.insert(Arc::clone(id));
+            }
+        }
+    }
+
+    pub(super) fn plan_some(&mut self, now: Instant, out: &mut Vec<Output>) {
+        if !self.may_plan() {
+            self.to_plan.clear();
+            return;
+        }
+        for _ in 0..PLAN_AT_ONCE {
+            let Some(id) = self.to_plan.pop_first() else { return };
+            self.plan_child(now, &id, out);
+            self.reconcile(now, &id, out);
+            self.reschedule_later(now, &id);
+        }
+    }
+
+    /// Places a child if it needs the planner and the applicable delay has elapsed.
+    fn plan_child(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
+        let Some(child) = self.children.get(id) else { return };
+        if child.local.is_some() {
+            return;
+        }
+        let waited = child.lacking.map(|since| now.saturating_since(since)).unwrap_or_default();
+        let Some((version, spec)) = child.spec.clone() else {
+            if waited >= SPECLESS_FOR {
+                self.erase(id, out);
+            }
+            return;
+        };
+        let place = child.place.as_ref().map(|(_, place)| place.clone());
+        let Some(place) = place.filter(|place| place.spec == version) else {
+            if self.is_once(&spec) {
+                // It may have started on a node that could not publish the placement.
+                if waited >= UNPLACED_FOR {
+                    self.interrupt(id, "not known to have begun", out);
+                }
+            } else if waited >= self.config.orphan_after {
+                self.give(id, &spec, 0, Vec::new(), Cause::Asked, out);
+            }
+            return;
+        };
+        match place.state {
+            PlaceState::Refused { refused } => {
+                let quarantines = self.outlook(id).map_or(0, |outlook| outlook.quarantines);
+                if self.give(id, &spec, place.restarts, refused, place.cause.clone(), out) {
+                    self.set_outlook(id, Outlook { quarantines, ..Outlook::default() });
+                } else {
+                    let Place { node, fence, restarts, cause, .. } = place;
+                    self.quarantine(id, node, fence, restarts, cause, quarantines, out);
+                }
+            }
+            PlaceState::Running(_) | PlaceState::Assigned { .. } => {
+                if self.lost_from(&place.node).is_none_or(|from| from > now) {
+                    return;
+                }
+                if self.is_once(&spec) {
+                    let why = format!("{} {}", place.node.name, self.absence(&place.node));
+                    return self.interrupt(id, &why, out);
+                }
+                if spec.options.restart == Restart::Temporary {
+                    self.over(now, id, Cause::NodeLost(place.node), out);
+                    self.erase(id, out);
+                    return;
+                }
+                let refused = match place.state {
+                    PlaceState::Assigned { refused } => refused,
+                    _ => Vec::new(),
+                };
+                let (restarts, cause) = (place.restarts + 1, Cause::NodeLost(place.node));
+                self.give(id, &spec, restarts, refused, cause, out);
+            }
+            PlaceState::Quarantined => {
+                if self.lost_from(&place.node).is_some_and(|from| from <= now) {
+                    // Each node counts its own failures.
+                    let cause = Cause::NodeLost(place.node);
+                    self.give(id, &spec, place.restarts + 1, Vec::new(), cause, out);
+                } else if waited >= self.children[id].quarantined_for() {
+                    let quarantines = self.outlook(id).map_or(1, |outlook| outlook.quarantines);
+                    if self.give(id, &spec, place.restarts, Vec::new(), Cause::Released, out) {
+                        self.set_outlook(id, Outlook { quarantines, ..Outlook::default() });
+                    }
+                }
+            }
+            PlaceState::Asleep(_) | PlaceState::Interrupted => {}
+        }
+    }
+
+    /// Ends the quarantine of children that every node refused. Called when a new host joins.
+    pub(super) fn release_refused(&mut self) {
+        if !self.may_plan() {
+            return;
+        }
+        let is_refused = |place: &Place| {
+            place.state == PlaceState::Quarantined && matches!(place.cause, Cause::Refused(_))
+        };
+        let refused = self
+            .children
+            .iter()
+            .filter(|(_, child)| child.place.as_ref().is_some_and(|(_, place)| is_refused(place)));
+        let refused: Vec<Arc<str>> = refused.map(|(id, _)| Arc::clone(id)).collect();
+        for id in refused {
+            let child = self.children.of(&id);
+            child.outlook.get_or_insert_default().pause = Some(Duration::ZERO);
+            self.to_plan.insert(id);
+        }
+    }
+
+    /// Assigns the child to an eligible node. Returns whether one was found.
+    fn give(
+        &mut self,
+        id: &Arc<str>,
+        spec: &Spec,
+        restarts: u32,
+        refused: Vec<NodeName>,
+        cause: Cause,
+        out: &mut Vec<Output>,
+    ) -> bool {
+        let wish = &spec.options.wish;
+        let chosen = if refused.is_empty() {
+            self.choose(id, &spec.kind, wish)
+        } else {
+            self.choose_fixed(id, &spec.kind, wish, &refused)
+        };
+        let Ok(to) = chosen else { return false };
+        self.assign(id, to, restarts, refused, cause, out);
+        true
+    }
+}

@@ -1,0 +1,1115 @@
+//! Seeded simulation of many supervisors over real replica cores, with message loss, partitions,
+//! kills, restarts, graceful leaves, drains, and delayed or wrong membership views.
+//!
+//! Safety is checked at every step while faults are injected. After the network heals, each child
+//! must run exactly once, removed children must not run, and unstartable children must be
+//! quarantined. Children that failed because of an unavailable dependency must run again, even if
+//! they were quarantined. A failure prints its seed:
+//! `PURLIN_SIM_SEED=7 cargo test -p purlin-supervisor core::simulation`.
+
+#[path = "../../../purlin-names/src/directory/simulation/view.rs"]
+mod view;
+
+use bytes::Bytes;
+use purlin_core::{Hlc, Incarnation, Rng, WallTime};
+use purlin_process::{Backoff, ExitReason, Intensity};
+use purlin_replica::{
+    Cell, Written,
+    slot::Slot,
+    sync::{self, Sync, SyncConfig},
+    wire::Message,
+};
+
+use self::view::View;
+use super::*;
+use crate::{
+    kind::KindError,
+    record::{self, ChildOptions, PlaceState, RecordKey, SpecReader},
+};
+
+/// Maximum duration of a start, stop or handoff.
+const WORK: Duration = Duration::from_millis(80);
+/// The number of trace lines printed on failure.
+const TOLD: usize = 25;
+/// Timeout of a start request.
+const ASK_WITHIN: Duration = Duration::from_secs(2);
+
+/// An RPC message between nodes.
+#[derive(Debug, Clone)]
+enum Word {
+    Start { id: Arc<str>, ask: StartHere, number: u64 },
+    Answer { number: u64, outcome: Result<(HlcTimestamp, Place), String> },
+    Removed { id: Arc<str>, version: HlcTimestamp },
+}
+
+/// An asynchronous operation on a node.
+#[derive(Debug, Clone)]
+enum Task {
+    Start {
+        id: Arc<str>,
+        spec: Arc<Spec>,
+        fence: Fence,
+        state: Option<Handed>,
+    },
+    Stop(ProcessId),
+    HandOff {
+        id: Arc<str>,
+        process: ProcessId,
+        fence: Fence,
+    },
+    /// A start request times out.
+    GiveUp(u64),
+}
+
+struct Process {
+    id: Arc<str>,
+    fence: Fence,
+    /// The number of handoffs that its state has been through.
+    moves: u32,
+    /// The number of its handoffs that timed out.
+    late: u32,
+}
+
+/// A pending start request.
+struct Asked {
+    id: Arc<str>,
+    /// Whether the request moves a child, as opposed to starting a new one.
+    is_move: bool,
+    version: HlcTimestamp,
+}
+
+struct Node {
+    id: NodeId,
+    sync: Sync,
+    hlc: Hlc,
+    core: Core,
+    reader: SpecReader,
+    is_up: bool,
+    has_left: bool,
+    draining: bool,
+    view: View,
+    processes: BTreeMap<ProcessId, Process>,
+    next_process: u64,
+    asked: BTreeMap<u64, Asked>,
+    /// The requesters waiting for each local start.
+    answers: BTreeMap<Arc<str>, Vec<(NodeId, u64)>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Happened {
+    starts: u64,
+    failed_over: u64,
+    moved: u64,
+    lost: u64,
+    crashes: u64,
+    quarantined: u64,
+    refused: u64,
+    removed: u64,
+    drained: u64,
+    replaced: u64,
+    /// Starts that failed because a dependency was unavailable.
+    unavailable: u64,
+    /// Children that were started again after a quarantine.
+    released: u64,
+}
+
+/// A message in the network: replication or RPC.
+enum Frame {
+    Record(Vec<u8>),
+    Word(Word),
+}
+
+struct World {
+    rng: Rng,
+    now: Instant,
+    nodes: Vec<Node>,
+    wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Frame)>,
+    tasks: BTreeMap<(Instant, u64), (NodeId, Task)>,
+    tie: u64,
+    cut: BTreeSet<(usize, usize)>,
+    loss: f64,
+    /// By how many milliseconds the clock of each node is ahead.
+    ahead: Vec<u64>,
+    /// The greatest fencing token that any process of each child has had.
+    fences: BTreeMap<Arc<str>, Fence>,
+    happened: Happened,
+    trace: Vec<String>,
+    next_child: u64,
+    kills: bool,
+    /// Whether a dependency is unavailable. `needy` children then return an error, and `moody` ones
+    /// panic.
+    outage: bool,
+}
+
+impl World {
+    fn new(seed: u64, size: usize) -> Self {
+        let mut world = Self {
+            rng: Rng::from_seed(seed),
+            now: Instant::from_start(Duration::from_secs(1)),
+            nodes: Vec::new(),
+            wire: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            tie: 0,
+            cut: BTreeSet::new(),
+            loss: 0.0,
+            ahead: Vec::new(),
+            fences: BTreeMap::new(),
+            happened: Happened::default(),
+            trace: Vec::new(),
+            next_child: 0,
+            kills: false,
+            outage: false,
+        };
+        for n in 0..size {
+            let ahead = world.rng.jitter(Duration::from_secs(2)).as_millis();
+            world.ahead.push(u64::try_from(ahead).unwrap());
+            let node = world.born(n, 1);
+            world.nodes.push(node);
+        }
+        for n in 0..size {
+            world.connect(n);
+        }
+        world.perceive(true);
+        for n in 0..size {
+            world.announce(n);
+        }
+        world
+    }
+
+    fn born(&mut self, n: usize, life: u64) -> Node {
+        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(life));
+        let sync = SyncConfig { log_bytes_max: 3_000, batch_bytes: 500, ..SyncConfig::default() };
+        let config = CoreConfig { moves_per_second: 20, ..CoreConfig::default() };
+        Node {
+            sync: Sync::new(sync, &id, self.now, self.rng.fork()),
+            hlc: Hlc::new(&id),
+            core: Core::new(id.clone(), config),
+            reader: SpecReader::default(),
+            is_up: true,
+            has_left: false,
+            draining: false,
+            view: View::default(),
+            processes: BTreeMap::new(),
+            next_process: 1,
+            asked: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            id,
+        }
+    }
+
+    /// Publishes the host record of `n`. All nodes list `picky`, but only n0 can start it.
+    fn announce(&mut self, n: usize) {
+        let wall = self.wall(n);
+        let since = self.nodes[n].hlc.now(wall).unwrap();
+        let kinds = ["plain", "poison", "picky", "needy", "moody"].map(Arc::from).into();
+        let host = Host { since, kinds, cost: None };
+        let me = self.nodes[n].id.clone();
+        let key = RecordKey::Host("s".into(), me.clone());
+        self.put(n, &key, record::encode(&host));
+        let now = self.now;
+        self.step(n, |core, out| {
+            core.host_changed(now, &me, Some(host));
+            core.woke(now, out);
+        });
+    }
+
+    /// Returns the wall time of node `n`. Clocks differ by up to 2 s.
+    fn wall(&self, n: usize) -> WallTime {
+        let millis = u64::try_from(self.now.since_start().as_millis()).unwrap();
+        WallTime::from_millis(1_000_000 + millis + self.ahead[n])
+    }
+
+    fn find(&self, id: &NodeId) -> Option<usize> {
+        self.nodes.iter().position(|node| node.id == *id && node.is_up)
+    }
+
+    fn connect(&mut self, n: usize) {
+        for other in 0..self.nodes.len() {
+            if other != n && self.nodes[other].is_up && self.nodes[n].is_up {
+                let (one, two) = (self.nodes[n].id.clone(), self.nodes[other].id.clone());
+                self.hear(n, sync::Input::Up(two));
+                self.hear(other, sync::Input::Up(one));
+            }
+        }
+    }
+
+    fn disconnect(&mut self, n: usize) {
+        let id = self.nodes[n].id.clone();
+        for other in 0..self.nodes.len() {
+            if other != n && self.nodes[other].is_up {
+                self.hear(other, sync::Input::Down(id.clone()));
+            }
+        }
+    }
+
+    fn reaches(&self, a: usize, b: usize) -> bool {
+        self.nodes[a].is_up
+            && self.nodes[b].is_up
+            && !self.cut.contains(&(a, b))
+            && !self.cut.contains(&(b, a))
+    }
+
+    /// Updates the membership views, with random delays unless `at_once` is set.
+    fn perceive(&mut self, at_once: bool) {
+        for n in 0..self.nodes.len() {
+            if !self.nodes[n].is_up {
+                continue;
+            }
+            let mut changed = false;
+            for other in 0..self.nodes.len() {
+                if !at_once && !self.rng.chance(0.2) {
+                    continue;
+                }
+                let reaches = n == other || self.reaches(n, other);
+                let (id, has_left) = (self.nodes[other].id.clone(), self.nodes[other].has_left);
+                changed |= self.nodes[n].view.look_at(&id, has_left, reaches, self.now);
+            }
+            if changed {
+                self.tell_members(n);
+            }
+        }
+    }
+
+    fn tell_members(&mut self, n: usize) {
+        let members = self.nodes[n].view.0.values().map(|(id, standing, _)| {
+            let drains = self.nodes.iter().any(|node| node.id == *id && node.draining);
+            let fits = *standing == Standing::Present && !drains;
+            let candidate = fits.then(|| Candidate::new(id.clone()));
+            Seen { node: id.clone(), standing: *standing, candidate }
+        });
+        let members = members.collect();
+        let now = self.now;
+        self.step(n, |core, out| core.members_changed(now, members, out));
+    }
+
+    fn hear(&mut self, n: usize, input: sync::Input) {
+        let (now, wall) = (self.now, self.wall(n));
+        let mut out = Vec::new();
+        self.nodes[n].sync.step(now, wall, input, &mut out);
+        self.replicate(n, out);
+    }
+
+    fn replicate(&mut self, n: usize, out: Vec<sync::Output>) {
+        for output in out {
+            match output {
+                sync::Output::Send(to, message) => {
+                    self.send(n, &to, || Frame::Record(message.encode()));
+                }
+                sync::Output::Changed { changed, .. } => {
+                    let wall = self.wall(n);
+                    let mut keys = BTreeSet::new();
+                    for one in &changed {
+                        if let Some(written) = one.now.as_ref().and_then(Cell::register) {
+                            self.nodes[n].hlc.observe(written.at, wall).unwrap();
+                        }
+                        keys.insert(one.slot.key().to_vec());
+                    }
+                    for key in keys {
+                        self.take_in(n, &key);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn send(&mut self, n: usize, to: &NodeId, frame: impl Fn() -> Frame) {
+        let Some(m) = self.nodes.iter().position(|node| node.id == *to) else { return };
+        if self.cut.contains(&(n, m)) || self.rng.chance(self.loss) {
+            return;
+        }
+        let frame = frame();
+        let copies = if matches!(frame, Frame::Record(_)) && self.rng.chance(self.loss / 4.0) {
+            2
+        } else {
+            1
+        };
+        let from = self.nodes[n].id.clone();
+        if let (2, Frame::Record(bytes)) = (copies, &frame) {
+            self.put_on_wire(&from, to, Frame::Record(bytes.clone()));
+        }
+        self.put_on_wire(&from, to, frame);
+    }
+
+    fn put_on_wire(&mut self, from: &NodeId, to: &NodeId, frame: Frame) {
+        let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
+        self.tie += 1;
+        self.wire.insert((arrives, self.tie), (from.clone(), to.clone(), frame));
+    }
+
+    fn later(&mut self, n: usize, most: Duration, task: Task) {
+        let at = self.now + self.rng.jitter(most);
+        self.tie += 1;
+        self.tasks.insert((at, self.tie), (self.nodes[n].id.clone(), task));
+    }
+
+    fn held(&self, n: usize, key: &RecordKey) -> Option<(HlcTimestamp, Bytes)> {
+        let slot = Slot::new(key.to_bytes()).unwrap();
+        let written = self.nodes[n].sync.store().get(&slot).and_then(Cell::register)?;
+        Some((written.at, written.value.clone()))
+    }
+
+    /// Passes a changed replica key to the core, as the shell does.
+    fn take_in(&mut self, n: usize, key: &[u8]) {
+        let key = RecordKey::from_bytes(key).expect("only records are written");
+        let held = self.held(n, &key);
+        let now = self.now;
+        match key {
+            RecordKey::Spec(_, id) => {
+                let spec = held.map(|(version, value)| {
+                    (version, Arc::new(self.nodes[n].reader.read(&value).unwrap()))
+                });
+                self.step(n, |core, out| core.spec_changed(now, &id, spec, out));
+            }
+            RecordKey::Place(_, id) => {
+                let place = held.map(|(at, value)| (at, record::decode_place(&value).unwrap()));
+                if place.as_ref().is_some_and(|(at, _)| self.nodes[n].core.place_held(&id, *at)) {
+                    return;
+                }
+                self.step(n, |core, out| core.place_read(now, &id, place, out));
+            }
+            RecordKey::Host(_, node) => {
+                let host = held.map(|(_, value)| record::decode(&value).unwrap());
+                let gone = host.is_none() && node == self.nodes[n].id;
+                self.step(n, |core, out| {
+                    core.host_changed(now, &node, host);
+                    core.woke(now, out);
+                });
+                if gone {
+                    self.announce(n);
+                }
+            }
+            RecordKey::Control(_) => {}
+        }
+    }
+
+    fn put(&mut self, n: usize, key: &RecordKey, value: Bytes) -> HlcTimestamp {
+        let (now, wall) = (self.now, self.wall(n));
+        let stamp = self.nodes[n].hlc.now(wall).unwrap();
+        let written = Written { at: stamp, expires: None, value };
+        let slot = Slot::new(key.to_bytes()).unwrap();
+        let mut out = Vec::new();
+        let sync = &mut self.nodes[n].sync;
+        sync.write(now, &slot, |store| store.put(slot.clone(), written).map(Some), &mut out)
+            .unwrap();
+        self.send_only(n, out);
+        stamp
+    }
+
+    fn remove(&mut self, n: usize, key: &RecordKey) {
+        let slot = Slot::new(key.to_bytes()).unwrap();
+        let now = self.now;
+        let mut out = Vec::new();
+        let sync = &mut self.nodes[n].sync;
+        sync.write(now, &slot, |store| Ok(store.remove(&slot)), &mut out).unwrap();
+        self.send_only(n, out);
+    }
+
+    /// Sends replication messages but skips change notifications: the core already has its own
+    /// writes.
+    fn send_only(&mut self, n: usize, out: Vec<sync::Output>) {
+        for output in out {
+            if let sync::Output::Send(to, message) = output {
+                self.send(n, &to, || Frame::Record(message.encode()));
+            }
+        }
+    }
+
+    fn step<T>(&mut self, n: usize, step: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
+        let mut out = Vec::new();
+        let answer = step(&mut self.nodes[n].core, &mut out);
+        self.carry_out(n, out);
+        answer
+    }
+
+    fn carry_out(&mut self, n: usize, out: Vec<Output>) {
+        let now = self.now;
+        let mut todo: VecDeque<Output> = out.into();
+        while let Some(output) = todo.pop_front() {
+            let mut more = Vec::new();
+            match output {
+                Output::Write(id, place) => {
+                    let key = RecordKey::Place("s".into(), Arc::clone(&id));
+                    let value = record::encode_place(&place, self.nodes[n].core.outlook(&id));
+                    let version = self.put(n, &key, value);
+                    let node = &mut self.nodes[n];
+                    let is_up = matches!(place.state, PlaceState::Running(_));
+                    if is_up && place.node == node.id {
+                        for (to, number) in node.answers.remove(&id).unwrap_or_default() {
+                            let outcome = Ok((version, place.clone()));
+                            self.say(n, &to, Word::Answer { number, outcome });
+                        }
+                    }
+                    let core = &mut self.nodes[n].core;
+                    core.place_written(now, &id, version, place, &mut more);
+                }
+                Output::Erase(id) => self.remove(n, &RecordKey::Place("s".into(), id)),
+                Output::Remove(id, version) => {
+                    let key = RecordKey::Spec("s".into(), id);
+                    if self.held(n, &key).is_some_and(|(held, _)| held == version) {
+                        self.remove(n, &key);
+                    }
+                }
+                Output::Start { id, spec, fence, state, .. } => {
+                    self.later(n, WORK, Task::Start { id, spec, fence, state });
+                }
+                Output::Stop(_, process, _) => self.later(n, WORK, Task::Stop(process)),
+                Output::Lose { process, winner, .. } => {
+                    assert_ne!(winner.node, self.nodes[n].id, "a copy loses to itself");
+                    self.happened.lost += 1;
+                    self.later(n, WORK, Task::Stop(process));
+                }
+                Output::HandOff { id, process, fence, .. } => {
+                    self.later(n, WORK, Task::HandOff { id, process, fence });
+                }
+                Output::Deliver { id, to, ask } => {
+                    let version = ask.version;
+                    self.ask(n, &to, id, ask, Asked { id: "".into(), is_move: true, version });
+                }
+                Output::Look(id) => {
+                    self.take_in(n, &RecordKey::Place("s".into(), id).to_bytes());
+                }
+                Output::Probe(..) => {}
+                Output::RequestMove(plan) => {
+                    // Move requests and their replies are modelled as instantaneous.
+                    let from = self.find(&plan.from);
+                    if let Some(m) = from.filter(|&m| m == n || self.reaches(n, m)) {
+                        let id: Arc<str> = plan.id.as_str().into();
+                        if m == n {
+                            let core = &mut self.nodes[n].core;
+                            core.move_here(now, &id, &plan.to, &mut more);
+                        } else {
+                            self.step(m, |core, out| core.move_here(now, &id, &plan.to, out));
+                        }
+                    }
+                    self.nodes[n].core.move_done(now, &mut more);
+                }
+                Output::AskAbout { id, version, asker } => {
+                    let asked = self.find(&asker).filter(|&m| m != n && self.reaches(n, m));
+                    let known = asked.map(|m| self.nodes[m].core.version(&id));
+                    let known = known.map(|known| known.is_some_and(|known| known >= version));
+                    self.nodes[n].core.knows(now, &id, version, known, &mut more);
+                }
+                Output::Adopt(id, version, spec) => {
+                    let key = RecordKey::Spec("s".into(), Arc::clone(&id));
+                    if self.held(n, &key).is_none_or(|(held, _)| held < version) {
+                        let version = self.put(n, &key, spec.to_bytes());
+                        let core = &mut self.nodes[n].core;
+                        core.spec_changed(now, &id, Some((version, spec)), &mut more);
+                    }
+                }
+                Output::Forget(node) => self.remove(n, &RecordKey::Host("s".into(), node)),
+                Output::Event(event) => self.note(n, &event),
+            }
+            todo.extend(more);
+        }
+    }
+
+    fn note(&mut self, n: usize, event: &Event) {
+        if event.what == What::Quarantined {
+            assert!(
+                !event.id.contains("needy"),
+                "what it needs is away, it did not fail: {event:?}"
+            );
+        }
+        self.happened.released += u64::from(event.cause == Some(Cause::Released));
+        match event.what {
+            What::Quarantined => self.happened.quarantined += 1,
+            What::Refused => self.happened.refused += 1,
+            What::Moved => match event.cause {
+                Some(Cause::NodeLost(_)) => self.happened.failed_over += 1,
+                _ => self.happened.moved += 1,
+            },
+            What::Replaced => self.happened.replaced += 1,
+            _ => {}
+        }
+        let line = format!("{:?} {} {event:?}", self.now, self.nodes[n].id);
+        self.trace.push(line);
+    }
+
+    /// Asks `to` to start a child, which may be the node itself.
+    fn ask(&mut self, n: usize, to: &NodeId, id: Arc<str>, ask: StartHere, mut asked: Asked) {
+        self.tie += 1;
+        let number = self.tie;
+        asked.id = Arc::clone(&id);
+        self.nodes[n].asked.insert(number, asked);
+        self.later(n, Duration::ZERO, Task::GiveUp(number));
+        let (_, given) = self.tasks.pop_last().expect("it was just put in");
+        self.tasks.insert((self.now + ASK_WITHIN, number), given);
+        self.say(n, to, Word::Start { id, ask, number });
+    }
+
+    fn say(&mut self, n: usize, to: &NodeId, word: Word) {
+        if *to == self.nodes[n].id {
+            let me = to.clone();
+            self.put_on_wire(&me, to, Frame::Word(word));
+        } else {
+            self.send(n, to, || Frame::Word(word.clone()));
+        }
+    }
+
+    fn heard(&mut self, n: usize, from: &NodeId, word: Word) {
+        let now = self.now;
+        match word {
+            Word::Start { id, ask, number } => {
+                let wall = self.wall(n);
+                self.nodes[n].hlc.observe(ask.version, wall).unwrap();
+                let held = self.held(n, &RecordKey::Spec("s".into(), Arc::clone(&id)));
+                let is_written = held.is_some_and(|(version, _)| version >= ask.version);
+                let asker = (!is_written).then_some(from);
+                let waiting = self.nodes[n].answers.entry(Arc::clone(&id)).or_default();
+                waiting.push((from.clone(), number));
+                let answer = self.step(n, |core, out| core.start_here(now, &id, ask, asker, out));
+                let outcome = match answer {
+                    StartAnswer::Starting => return,
+                    StartAnswer::At(place) => {
+                        Ok((self.nodes[n].core.place_version(&id).unwrap(), place))
+                    }
+                    StartAnswer::Refused(refusal) => Err(refusal.to_string()),
+                };
+                if let Some(waiting) = self.nodes[n].answers.get_mut(&id) {
+                    waiting.retain(|(_, it)| *it != number);
+                }
+                self.say(n, from, Word::Answer { number, outcome });
+            }
+            Word::Answer { number, outcome } => self.answered(n, number, outcome),
+            Word::Removed { id, version } => {
+                let key = RecordKey::Spec("s".into(), Arc::clone(&id));
+                if self.held(n, &key).is_some_and(|(held, _)| held == version) {
+                    self.remove(n, &key);
+                }
+                self.step(n, |core, out| core.removed(now, &id, version, out));
+            }
+        }
+    }
+
+    fn answered(&mut self, n: usize, number: u64, outcome: Result<(HlcTimestamp, Place), String>) {
+        let now = self.now;
+        let Some(asked) = self.nodes[n].asked.remove(&number) else { return };
+        let (id, version) = (asked.id, asked.version);
+        match outcome {
+            outcome if asked.is_move => {
+                let outcome = outcome.map_err(Arc::from);
+                self.step(n, |core, out| core.delivered(now, &id, outcome, out));
+            }
+            Ok(place) => {
+                self.step(n, |core, out| core.place_answered(now, &id, place, out));
+            }
+            Err(why) if why == "late" => {}
+            // The caller gets an error, so the child is removed.
+            Err(_) => self.stop_child(n, &id, version),
+        }
+    }
+
+    fn work(&mut self, n: usize, task: Task) {
+        let now = self.now;
+        match task {
+            Task::Start { id, spec, fence, state } => {
+                let name = self.nodes[n].id.name.as_str().to_owned();
+                let error = match &*spec.kind {
+                    "poison" => Some(KindError::Start("poison".to_owned())),
+                    "moody" if self.outage => Some(KindError::Start("panicked".to_owned())),
+                    "needy" if self.outage => Some(KindError::unavailable("no majority")),
+                    "picky" if name != "n0" => Some(KindError::Refused("not here".to_owned())),
+                    _ => None,
+                };
+                if let Some(error) = error {
+                    for (to, number) in self.nodes[n].answers.remove(&id).unwrap_or_default() {
+                        let outcome = Err(error.to_string());
+                        self.say(n, &to, Word::Answer { number, outcome });
+                    }
+                    let is_needy = &*spec.kind == "needy";
+                    self.happened.unavailable += u64::from(is_needy);
+                    self.step(n, |core, out| match is_needy {
+                        true => core.start_unavailable(now, &id, fence, &error, out),
+                        false => core.start_failed(now, &id, fence, &error, out),
+                    });
+                    return;
+                }
+                self.happened.starts += 1;
+                let node = &mut self.nodes[n];
+                let process = ProcessId(node.next_process);
+                node.next_process += 1;
+                let moves = state.map_or(0, |state| state.version) + 1;
+                node.processes
+                    .insert(process, Process { id: Arc::clone(&id), fence, moves, late: 0 });
+                let greatest = self.fences.entry(Arc::clone(&id)).or_default();
+                *greatest = fence.max(*greatest);
+                self.step(n, |core, out| core.started(now, &id, fence, process, out));
+            }
+            Task::Stop(process) => {
+                let reason = ExitReason::Shutdown;
+                let Some(it) = self.nodes[n].processes.remove(&process) else { return };
+                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+            }
+            Task::HandOff { id, process, fence } => {
+                let late = self.rng.chance(0.1);
+                let given = match self.nodes[n].processes.get_mut(&process) {
+                    None => Err(("gone".into(), false)),
+                    // Stay below the attempt limit, or the process would keep its stale fencing
+                    // token.
+                    Some(it) if late && it.late + 1 < HAND_OFFS_MAX => {
+                        it.late += 1;
+                        Err(("late".into(), true))
+                    }
+                    Some(it) => Ok(Some(Handed { version: it.moves, bytes: Bytes::new() })),
+                };
+                if given.is_ok() {
+                    self.nodes[n].processes.remove(&process);
+                }
+                self.step(n, |core, out| core.handed(now, &id, fence, given, out));
+                if !self.nodes[n].processes.contains_key(&process) {
+                    let reason = ExitReason::Shutdown;
+                    self.step(n, |core, out| core.ended(now, &id, process, &reason, out));
+                }
+            }
+            Task::GiveUp(number) => self.answered(n, number, Err("late".to_owned())),
+        }
+    }
+
+    fn stop_child(&mut self, n: usize, id: &Arc<str>, version: HlcTimestamp) {
+        let now = self.now;
+        if self.nodes[n].core.version(id) != Some(version) {
+            return;
+        }
+        let at = self.nodes[n].core.child(id).and_then(|(_, place)| place.cloned());
+        self.remove(n, &RecordKey::Spec("s".into(), Arc::clone(id)));
+        self.step(n, |core, out| core.removed(now, id, version, out));
+        if let Some(place) = at {
+            self.say(n, &place.node, Word::Removed { id: Arc::clone(id), version });
+        }
+    }
+
+    fn start_child(&mut self, n: usize, id: &str, kind: &str) {
+        let id: Arc<str> = id.into();
+        if self.nodes[n].core.child(&id).is_some() {
+            return;
+        }
+        let options = ChildOptions {
+            backoff: Backoff { first: Duration::from_millis(50), most: Duration::from_secs(1) },
+            quarantine: Intensity { restarts_max: 3, within: Duration::from_secs(60) },
+            ..ChildOptions::default()
+        };
+        let args = Bytes::from(vec![u8::try_from(n).unwrap()]);
+        let spec = Spec { kind: kind.into(), args, options: Arc::new(options) };
+        let Ok(to) = self.nodes[n].core.choose(&id, kind, &spec.options.wish) else { return };
+        let spec = Arc::new(spec);
+        let key = RecordKey::Spec("s".into(), Arc::clone(&id));
+        let version = self.put(n, &key, spec.to_bytes());
+        let now = self.now;
+        let known = Some((version, Arc::clone(&spec)));
+        self.step(n, |core, out| core.spec_changed(now, &id, known, out));
+        // Let the planner start failing kinds. A direct start would return the error instead.
+        if kind != "plain" {
+            return;
+        }
+        let (restarts, state, cause) = (0, None, Cause::Asked);
+        let fence = self.nodes[n].core.next_fence(&id);
+        let ask = StartHere { version, spec, fence, restarts, state, cause };
+        let asked = Asked { id: Arc::clone(&id), is_move: false, version };
+        self.ask(n, &to, id, ask, asked);
+    }
+
+    /// Lets time pass until `until`, delivering and waking in order.
+    fn run(&mut self, until: Instant) {
+        let (mut perceive_at, mut repeats) = (self.now, 0);
+        loop {
+            let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
+            let wake = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
+            let due = up().filter_map(|n| Some((self.nodes[n].core.wake_at()?, n))).min();
+            let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
+            let task = self.tasks.first_key_value().map(|(&(at, _), _)| at);
+            let times = [arrival, wake.map(|(at, _)| at), due.map(|(at, _)| at), task];
+            let next = times.into_iter().flatten().chain([perceive_at]).min().unwrap();
+            let next = next.max(self.now);
+            if next > until {
+                self.now = until;
+                return;
+            }
+            self.now = next;
+            if arrival.is_some_and(|at| at <= next) {
+                let (_, (from, to, frame)) = self.wire.pop_first().unwrap();
+                let Some(n) = self.find(&to) else { continue };
+                match frame {
+                    Frame::Record(bytes) => {
+                        self.hear(n, sync::Input::Heard(from, Message::decode(&bytes).unwrap()));
+                    }
+                    Frame::Word(word) => self.heard(n, &from, word),
+                }
+            } else if task.is_some_and(|at| at <= next) {
+                let (_, (id, task)) = self.tasks.pop_first().unwrap();
+                if let Some(n) = self.find(&id) {
+                    self.work(n, task);
+                }
+            } else if let Some((_, n)) = due.filter(|(at, _)| *at <= next) {
+                let now = self.now;
+                self.step(n, |core, out| core.woke(now, out));
+                let again = self.nodes[n].core.wake_at();
+                let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
+                let is_same = is_due && again == due.map(|(at, _)| at);
+                // A wake-up may schedule another for the same instant, but not indefinitely.
+                repeats = if is_same { repeats + 1 } else { 0 };
+                assert!(
+                    repeats < 10,
+                    "{n} spins: {:?}",
+                    self.nodes[n].core.children.iter().find(|(_, child)| child.due == again)
+                );
+            } else if perceive_at <= next {
+                perceive_at = self.now + Duration::from_millis(100);
+                self.perceive(false);
+            } else if let Some((_, n)) = wake {
+                self.hear(n, sync::Input::Woke);
+            }
+        }
+    }
+
+    fn some_up(&mut self) -> usize {
+        let up: Vec<usize> = (0..self.nodes.len())
+            .filter(|&n| self.nodes[n].is_up && !self.nodes[n].draining)
+            .collect();
+        up[self.rng.below(up.len())]
+    }
+
+    fn act(&mut self) {
+        let n = self.some_up();
+        let ids: Vec<Arc<str>> =
+            self.nodes[n].core.children("", None).map(|it| it.0.clone()).collect();
+        match self.rng.below(12) {
+            0..=4 => {
+                self.next_child += 1;
+                let id = format!("c{}", self.next_child);
+                self.start_child(n, &id, "plain");
+            }
+            // Start the same id from several nodes with different arguments.
+            5 => {
+                let id = format!("shared{}", self.rng.below(3));
+                self.start_child(n, &id, "plain");
+            }
+            6 => {
+                let kind = ["poison", "picky", "needy", "moody"][self.rng.below(4)];
+                self.next_child += 1;
+                let id = format!("{kind}{}", self.next_child);
+                self.start_child(n, &id, kind);
+            }
+            7 | 8 if !ids.is_empty() => {
+                let id = Arc::clone(&ids[self.rng.below(ids.len())]);
+                let version = self.nodes[n].core.version(&id).unwrap();
+                self.happened.removed += 1;
+                self.stop_child(n, &id, version);
+            }
+            9 | 10 if !self.nodes[n].processes.is_empty() => {
+                // A crash could quarantine `needy` children, which the checks forbid, or `moody`
+                // ones beyond the convergence deadline.
+                let may_crash =
+                    |it: &&Process| !it.id.contains("needy") && !it.id.contains("moody");
+                let processes = self.nodes[n].processes.iter();
+                let processes: Vec<ProcessId> =
+                    processes.filter(|(_, it)| may_crash(it)).map(|(id, _)| *id).collect();
+                if processes.is_empty() {
+                    return;
+                }
+                let process = processes[self.rng.below(processes.len())];
+                let it = self.nodes[n].processes.remove(&process).unwrap();
+                self.happened.crashes += 1;
+                let (now, reason) = (self.now, ExitReason::Panicked("boom".into()));
+                self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
+            }
+            11 => {
+                let now = self.now;
+                self.step(n, |core, out| core.rebalance(now, out));
+            }
+            _ => {}
+        }
+    }
+
+    fn fault(&mut self) {
+        let size = self.nodes.len();
+        if self.rng.chance(0.2) {
+            self.outage = !self.outage;
+        }
+        match self.rng.below(10) {
+            0 => self.loss = 0.3,
+            1 => self.loss = 0.0,
+            2 => {
+                let (a, b) = (self.rng.below(size), self.rng.below(size));
+                self.cut.insert((a, b));
+            }
+            3 => {
+                let alone = self.rng.below(size);
+                for other in (0..size).filter(|&other| other != alone) {
+                    self.cut.extend([(alone, other), (other, alone)]);
+                }
+            }
+            4 | 5 => self.cut.clear(),
+            6 => self.stop(false),
+            7 => self.stop(true),
+            8 => self.drain(),
+            _ => self.revive(),
+        }
+    }
+
+    fn is_last(&self) -> bool {
+        self.nodes.iter().filter(|node| node.is_up && !node.draining).count() < 2
+    }
+
+    /// Kills a random node or makes it leave. Always keeps one node running.
+    fn stop(&mut self, says_goodbye: bool) {
+        if self.is_last() {
+            return;
+        }
+        let n = self.some_up();
+        self.end(n, says_goodbye);
+        self.kills = true;
+    }
+
+    fn end(&mut self, n: usize, says_goodbye: bool) {
+        self.nodes[n].is_up = false;
+        self.nodes[n].has_left = says_goodbye;
+        self.nodes[n].processes.clear();
+        self.disconnect(n);
+    }
+
+    fn drain(&mut self) {
+        if self.is_last() {
+            return;
+        }
+        let n = self.some_up();
+        self.nodes[n].draining = true;
+        for m in 0..self.nodes.len() {
+            if self.nodes[m].is_up {
+                self.tell_members(m);
+            }
+        }
+        let now = self.now;
+        self.step(n, |core, out| core.drain(now, out));
+    }
+
+    /// Drained nodes leave when they run nothing and the others have their records; sometimes earlier.
+    fn leave(&mut self) {
+        for n in 0..self.nodes.len() {
+            if !self.nodes[n].is_up || !self.nodes[n].draining {
+                continue;
+            }
+            let is_over = self.nodes[n].core.here() == 0 && self.others_have_all_of(n);
+            if is_over || self.rng.chance(0.02) {
+                self.happened.drained += u64::from(is_over);
+                // A node that leaves early may not have replicated the greatest fencing token.
+                self.kills |= !is_over;
+                self.end(n, true);
+            }
+        }
+    }
+
+    fn others_have_all_of(&mut self, n: usize) -> bool {
+        let mut out = Vec::new();
+        let behind = self.nodes[n].sync.neighbours_behind(self.now, true, &mut out);
+        self.send_only(n, out);
+        behind == 0
+    }
+
+    fn revive(&mut self) {
+        for n in 0..self.nodes.len() {
+            if !self.nodes[n].is_up {
+                let life = self.nodes[n].id.incarnation.0 + 1;
+                self.nodes[n] = self.born(n, life);
+                self.connect(n);
+                let id = self.nodes[n].id.clone();
+                let now = self.now;
+                self.nodes[n].view.0.insert(id.name.clone(), (id, Standing::Present, now));
+                self.tell_members(n);
+                self.announce(n);
+            }
+        }
+    }
+
+    /// Checks the safety invariants.
+    fn check(&self, seed: u64) {
+        for node in self.nodes.iter().filter(|node| node.is_up) {
+            let mut running: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
+            for process in node.processes.values() {
+                *running.entry(&process.id).or_default() += 1;
+            }
+            for (id, count) in running {
+                assert_eq!(count, 1, "seed {seed}: {} runs {id} {count} times", node.id);
+            }
+        }
+    }
+
+    /// Checks that all nodes have converged.
+    fn settled(&self) -> Result<(), String> {
+        let first = &self.nodes[0];
+        let specs: BTreeMap<Arc<str>, Arc<str>> = first
+            .core
+            .children("", None)
+            .map(|(id, spec, _)| (Arc::clone(id), Arc::clone(&spec.kind)))
+            .collect();
+        let mut running: BTreeMap<&Arc<str>, Vec<(&NodeId, &Process, ProcessId)>> = BTreeMap::new();
+        for node in &self.nodes {
+            for (process, it) in &node.processes {
+                running.entry(&it.id).or_default().push((&node.id, it, *process));
+            }
+        }
+        for node in &self.nodes {
+            let mine: BTreeMap<Arc<str>, Arc<str>> = node
+                .core
+                .children("", None)
+                .map(|(id, spec, _)| (Arc::clone(id), Arc::clone(&spec.kind)))
+                .collect();
+            if mine != specs {
+                let mut differ = mine.keys().chain(specs.keys());
+                let one = differ.find(|id| mine.contains_key(*id) != specs.contains_key(*id));
+                let key = RecordKey::Spec("s".into(), Arc::clone(one.unwrap()));
+                let at = (0..self.nodes.len()).map(|n| {
+                    let core = &self.nodes[n].core;
+                    let child = core.children.get(one.unwrap());
+                    let child =
+                        child.map(|it| (it.spec.is_some(), &it.provisional, it.local.is_some()));
+                    (self.held(n, &key).map(|it| it.0), core.removed.get(one.unwrap()), child)
+                });
+                return Err(format!("{} and n0: {one:?} {:?}", node.id, at.collect::<Vec<_>>()));
+            }
+            let waits = node.core.children.iter().find(|(_, child)| {
+                child.local.as_ref().is_some_and(|it| !matches!(it.stage, Stage::Running(_)))
+            });
+            if let Some((id, child)) = waits {
+                return Err(format!("{}: {id} {child:?}", node.id));
+            }
+            for (id, spec, place) in node.core.children("", None) {
+                let Some(place) = place else {
+                    let key = RecordKey::Spec("s".into(), Arc::clone(id));
+                    let n = self.find(&node.id).unwrap();
+                    let (held, child) = (self.held(n, &key), &node.core.children[id]);
+                    return Err(format!("{} knows no place of {id}: {held:?} {child:?}", node.id));
+                };
+                match (&*spec.kind, &place.state) {
+                    ("poison", PlaceState::Quarantined) => {
+                        if running.contains_key(id) {
+                            return Err(format!("{id} runs in quarantine"));
+                        }
+                    }
+                    (_, PlaceState::Running(process)) => {
+                        let runs = running.get(id).map(Vec::as_slice).unwrap_or_default();
+                        let [(on, it, is)] = runs else {
+                            return Err(format!("{id} runs {} times", runs.len()));
+                        };
+                        if (*on, is) != (&place.node, process) || it.fence != place.fence {
+                            return Err(format!("{id} runs on {on} and not as {place:?}"));
+                        }
+                        if !self.kills && self.fences[id] != place.fence {
+                            return Err(format!("{id} had fence {:?}: {place:?}", self.fences[id]));
+                        }
+                    }
+                    // With crashes on top of a conflict a plain child may fail too often too.
+                    ("plain" | "picky", PlaceState::Quarantined) => {}
+                    (kind, state) => {
+                        let all: Vec<_> =
+                            self.nodes.iter().map(|it| it.core.children.get(id)).collect();
+                        return Err(format!("{kind} {id} is {state:?}: {all:?}"));
+                    }
+                }
+            }
+        }
+        match running.keys().find(|id| !specs.contains_key(**id)) {
+            Some(id) => Err(format!("{id} was removed and runs")),
+            None => Ok(()),
+        }
+    }
+}
+
+fn scenario(seed: u64) -> (Happened, Vec<String>) {
+    let size = 2 + usize::try_from(seed % 4).unwrap();
+    let mut world = World::new(seed, size);
+    for _ in 0..120 {
+        world.act();
+        if world.rng.chance(0.15) {
+            world.fault();
+        }
+        let pause = if world.rng.chance(0.05) { 20_000 } else { 400 };
+        let until = world.now + world.rng.jitter(Duration::from_millis(pause));
+        world.run(until);
+        world.leave();
+        world.check(seed);
+    }
+    world.cut.clear();
+    (world.loss, world.outage) = (0.0, false);
+    for n in 0..world.nodes.len() {
+        if world.nodes[n].draining && world.nodes[n].is_up {
+            world.kills = true;
+            world.end(n, true);
+        }
+    }
+    world.revive();
+    let deadline = world.now + Duration::from_secs(240);
+    while let Err(difference) = world.settled() {
+        if world.now >= deadline {
+            let from = world.trace.len().saturating_sub(TOLD);
+            panic!("seed {seed}: {difference}\n{}", world.trace[from..].join("\n"));
+        }
+        let until = world.now + Duration::from_millis(500);
+        world.run(until);
+        world.check(seed);
+    }
+    (world.happened, world.trace)
+}
+
+#[test]
+fn every_child_runs_once_in_the_end_and_what_was_removed_does_not() {
+    if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
+        scenario(seed.parse().unwrap());
+        return;
+    }
+    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(40, |n| n.parse().unwrap());
+    let mut all = Happened::default();
+    for seed in 0..seeds {
+        let (happened, _) = scenario(seed);
+        all.starts += happened.starts;
+        all.failed_over += happened.failed_over;
+        all.moved += happened.moved;
+        all.lost += happened.lost;
+        all.crashes += happened.crashes;
+        all.quarantined += happened.quarantined;
+        all.refused += happened.refused;
+        all.removed += happened.removed;
+        all.drained += happened.drained;
+        all.replaced += happened.replaced;
+        all.unavailable += happened.unavailable;
+        all.released += happened.released;
+    }
+    let Happened {
+        starts,
+        failed_over,
+        moved,
+        lost,
+        crashes,
+        quarantined,
+        refused,
+        removed,
+        drained,
+        replaced,
+        unavailable,
+        released,
+    } = all;
+    let least = [
+        starts,
+        failed_over,
+        moved,
+        lost,
+        crashes,
+        quarantined,
+        refused,
+        removed,
+        drained,
+        replaced,
+        unavailable,
+        released,
+    ];
+    // The test is meaningful only if every kind of fault occurred.
+    assert!(seeds < 40 || least.into_iter().min() > Some(0), "{all:?}");
+}
+
+#[test]
+fn the_same_seed_tells_the_same_story() {
+    let run = |seed| scenario(seed).1;
+    assert_eq!(run(7), run(7));
+    assert_ne!(run(7), run(8));
+}

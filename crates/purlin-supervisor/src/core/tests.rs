@@ -1,0 +1,795 @@
+use bytes::Bytes;
+use purlin_core::{Hlc, Incarnation, WallTime};
+use purlin_process::{ExitReason, Restart};
+
+use super::*;
+use crate::{
+    kind::KindError,
+    placement::Wish,
+    record::{self, ChildOptions, PlaceState},
+};
+
+fn node(name: &str) -> NodeId {
+    NodeId::new(NodeName::parse(name).unwrap(), Incarnation(1))
+}
+
+/// Returns a core on n1 that has one spec, and an unapplied placement of that child on n2.
+fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Place)) {
+    let hlc = Hlc::new(&node("n1"));
+    let stamp = |at| hlc.now(WallTime::from_millis(at)).unwrap();
+    let (of, version) = (stamp(1), stamp(2));
+    let mut core = Core::new(node("n1"), CoreConfig::default());
+    let id: Arc<str> = "job".into();
+    let spec = Spec {
+        kind: "exec".into(),
+        args: Bytes::new(),
+        options: Arc::new(ChildOptions::default()),
+    };
+    core.spec_changed(Instant::ZERO, &id, Some((of, Arc::new(spec))), &mut Vec::new());
+    let place = Place {
+        spec: of,
+        node: node("n2"),
+        fence: Fence(1),
+        restarts: 0,
+        state: PlaceState::Running(ProcessId(7)),
+        cause: Cause::Asked,
+    };
+    (core, id, of, (version, place))
+}
+
+#[test]
+fn a_place_told_as_an_answer_is_not_forgotten_because_the_replica_is_behind() {
+    let (mut core, id, _, place) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    core.place_answered(now, &id, place.clone(), &mut out);
+    // The removal of an earlier placement of the same id arrives late.
+    core.place_changed(now, &id, None, &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&place.1));
+    // After the provisional period, the replica is authoritative again.
+    core.place_changed(now + PROVISIONAL_FOR, &id, None, &mut out);
+    assert_eq!(core.child("job").unwrap().1, None);
+}
+
+#[test]
+fn a_start_that_was_outdone_while_it_was_under_way_goes_on_above_the_greater_fence() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    core.ended(now, &id, ProcessId(7), &ExitReason::Panicked("boom".into()), &mut out);
+    core.woke(now + Duration::from_secs(60), &mut out);
+    let starts = |out: &[Output]| {
+        let fence = out.iter().find_map(|it| match it {
+            Output::Start { fence, .. } => Some(*fence),
+            _ => None,
+        });
+        fence.expect("it is started again")
+    };
+    let first = starts(&out);
+    // A losing copy on another node had a greater fencing token.
+    let outdone = Place {
+        fence: Fence(first.0 + 5),
+        state: PlaceState::Assigned { refused: Vec::new() },
+        ..place
+    };
+    let at = hlc.now(WallTime::from_millis(9)).unwrap();
+    core.place_changed(now, &id, Some((at, outdone)), &mut out);
+    out.clear();
+    core.started(now, &id, first, ProcessId(8), &mut out);
+    assert!(!out.iter().any(|it| matches!(it, Output::Write(..))), "{out:?}");
+    core.handed(now, &id, first, Ok(None), &mut out);
+    assert!(starts(&out) > Fence(first.0 + 5));
+}
+
+#[test]
+fn a_place_that_was_removed_elsewhere_gives_way_to_the_earlier_one_that_is_left() {
+    let (mut core, id, version, (at, place)) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let later = Place { node: node("n3"), fence: Fence(2), ..place.clone() };
+    // Two concurrent writes: the replica shows the later placement until only that one is removed.
+    core.place_changed(now, &id, Some((at, later)), &mut out);
+    core.place_changed(now, &id, Some((version, place.clone())), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&place));
+}
+
+#[test]
+fn a_place_told_as_an_answer_is_believed_for_a_while_against_what_the_replica_holds() {
+    let (mut core, id, version, (at, place)) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let earlier = (version, Place { node: node("n3"), ..place.clone() });
+    core.place_answered(now, &id, (at, place.clone()), &mut out);
+    core.place_changed(now, &id, Some(earlier.clone()), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&place));
+    // The writer may have died before replicating the placement, so the core rereads the replica.
+    out.clear();
+    let until = now + PROVISIONAL_FOR;
+    core.woke(until, &mut out);
+    assert!(out.iter().any(|it| matches!(it, Output::Look(_))), "{out:?}");
+    core.place_changed(until, &id, Some(earlier.clone()), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&earlier.1));
+}
+
+/// Like [`started`], but the child runs on n1 as process 7 with token 1, and n2 and n3 are members.
+fn runs_here() -> (Core, Arc<str>, Hlc, Place) {
+    let (mut core, id, _, (at, mut place)) = started();
+    place.node = node("n1");
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let members = ["n1", "n2", "n3"].map(|name| {
+        let candidate = Some(Candidate::new(node(name)));
+        Seen { node: node(name), standing: Standing::Present, candidate }
+    });
+    core.members_changed(now, members.to_vec(), &mut out);
+    let assigned = Place { state: PlaceState::Assigned { refused: Vec::new() }, ..place.clone() };
+    core.place_changed(now, &id, Some((at, assigned)), &mut out);
+    core.started(now, &id, Fence(1), ProcessId(7), &mut out);
+    let hlc = Hlc::new(&node("n2"));
+    let at = hlc.observe(at, WallTime::from_millis(3)).unwrap();
+    core.place_changed(now, &id, Some((at, place.clone())), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&place));
+    (core, id, hlc, place)
+}
+
+fn given() -> Option<Handed> {
+    Some(Handed { version: 1, bytes: Bytes::from_static(b"what it knew") })
+}
+
+/// The state that the next process is started from.
+fn start_of(out: &[Output]) -> Option<&Handed> {
+    out.iter().find_map(|output| match output {
+        Output::Start { state, .. } => state.as_ref(),
+        _ => None,
+    })
+}
+
+fn loses(out: &[Output]) -> bool {
+    out.iter().any(|it| matches!(it, Output::Lose { process: ProcessId(8), .. }))
+}
+
+#[test]
+fn state_given_by_a_copy_that_turns_out_to_be_the_loser_is_brought_to_the_one_that_stays() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    assert!(core.move_here(now, &id, &node("n2"), &mut out));
+    // A placement from the other side of a partition arrives during the handoff.
+    let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    core.place_changed(now, &id, Some((at, other.clone())), &mut out);
+    out.clear();
+    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    assert_eq!(start_of(&out), given().as_ref());
+    out.clear();
+    core.started(now, &id, Fence(1), ProcessId(8), &mut out);
+    assert!(loses(&out), "{out:?}");
+    assert_eq!(core.child("job").unwrap().1.unwrap().node, node("n3"), "it stays there");
+}
+
+#[test]
+fn state_that_its_new_node_did_not_take_is_brought_to_the_copy_there() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    assert!(core.move_here(now, &id, &node("n2"), &mut out));
+    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    let deliver = out.iter().find(|it| matches!(it, Output::Deliver { .. }));
+    let Some(Output::Deliver { ask, .. }) = deliver else { panic!("{out:?}") };
+    let (fence, cause) = (ask.fence, ask.cause.clone());
+    let at = |millis| hlc.now(WallTime::from_millis(millis)).unwrap();
+    let process = PlaceState::Running(ProcessId(9));
+    let there = Place { node: node("n2"), fence, cause, state: process, ..place.clone() };
+    // The destination already runs a copy that was started during a partition.
+    let own = Place { cause: Cause::NodeLost(node("n1")), ..there.clone() };
+    out.clear();
+    core.delivered(now, &id, Ok((at(4), own)), &mut out);
+    assert_eq!(start_of(&out), given().as_ref());
+    out.clear();
+    core.started(now, &id, fence, ProcessId(8), &mut out);
+    assert!(loses(&out), "{out:?}");
+
+    // If the destination started from the handed-off state, nothing remains on this node.
+    let (mut core, id, ..) = runs_here();
+    core.move_here(now, &id, &node("n2"), &mut out);
+    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    out.clear();
+    core.delivered(now, &id, Ok((at(5), there)), &mut out);
+    assert_eq!((start_of(&out), core.here()), (None, 0));
+}
+
+#[test]
+fn a_side_that_had_to_stop_starts_nothing_again_before_it_has_heard_what_the_others_started() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    core.gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
+    core.ended(now, &id, ProcessId(7), &ExitReason::Normal, &mut out);
+    assert_eq!(core.here(), 0);
+    // The partition heals: the other members are alive, but their records have not arrived.
+    core.records_complete(now, false, &mut out);
+    out.clear();
+    core.gate_changed(now, Gate::Open, &mut out);
+    core.woke(now, &mut out);
+    let is_start = |it: &Output| matches!(it, Output::Start { .. });
+    assert!(!out.iter().any(is_start), "{out:?}");
+    // The first core's child was taken over and must not start. The second core's child restarts.
+    let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    let mut both = [core, runs_here().0];
+    both[1].gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
+    both[1].ended(now, &id, ProcessId(7), &ExitReason::Normal, &mut out);
+    both[1].records_complete(now, false, &mut out);
+    both[1].gate_changed(now, Gate::Open, &mut out);
+    both[0].place_changed(now, &id, Some((at, other)), &mut out);
+    let starts = both.map(|mut core| {
+        let mut out = Vec::new();
+        core.records_complete(now, true, &mut out);
+        out.iter().filter(|it| is_start(it)).count()
+    });
+    assert_eq!(starts, [0, 1]);
+}
+
+fn members(core: &mut Core, standings: [(&str, Standing); 2]) -> Vec<Output> {
+    let members = standings.map(|(name, standing)| {
+        let fits = standing == Standing::Present;
+        let candidate = fits.then(|| Candidate::new(node(name)));
+        Seen { node: node(name), standing, candidate }
+    });
+    let mut out = Vec::new();
+    core.members_changed(Instant::ZERO, members.to_vec(), &mut out);
+    out
+}
+
+fn hands_off(out: &[Output]) -> bool {
+    out.iter().any(|it| matches!(it, Output::HandOff { process: ProcessId(7), .. }))
+}
+
+fn ends(out: &[Output]) -> bool {
+    out.iter().any(|it| matches!(it, Output::Lose { .. } | Output::Stop(..)))
+}
+
+#[test]
+fn a_copy_that_runs_does_not_end_for_one_whose_node_is_lost() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
+    let state = PlaceState::Running(ProcessId(9));
+    let there = Place { node: node("n3"), fence: Fence(5), state, ..place };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    core.place_changed(now, &id, Some((at, there)), &mut out);
+    assert!(!ends(&out), "{out:?}");
+    // The local copy keeps its state and gets a fencing token above the other copy's.
+    let mine = core.child("job").unwrap().1.unwrap().clone();
+    assert!(mine.node == node("n1") && mine.fence > Fence(5), "{mine:?}");
+    let at = hlc.now(WallTime::from_millis(5)).unwrap();
+    core.place_changed(now, &id, Some((at, mine)), &mut out);
+    assert!(hands_off(&out), "{out:?}");
+}
+
+#[test]
+fn a_copy_that_was_to_end_goes_on_when_the_other_ones_node_is_lost_before_it_did() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let state = PlaceState::Running(ProcessId(9));
+    let there = Place { node: node("n3"), state, ..place };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    core.place_changed(now, &id, Some((at, there)), &mut out);
+    assert!(core.is_losing("job", ProcessId(7)), "{out:?}");
+    let mut out = members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
+    let mine = core.child("job").unwrap().1.unwrap().clone();
+    assert_eq!(mine.node, node("n1"));
+    let at = hlc.now(WallTime::from_millis(9)).unwrap();
+    core.place_changed(now, &id, Some((at, mine)), &mut out);
+    assert!(hands_off(&out) && !core.is_losing("job", ProcessId(7)), "{out:?}");
+    out.clear();
+    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    assert_eq!(start_of(&out), given().as_ref());
+}
+
+#[test]
+fn two_copies_run_on_while_it_is_not_known_whether_the_other_ones_node_is_lost() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let state = PlaceState::Running(ProcessId(9));
+    // n9 is not in the member list, and n3 is down while the split policy is undecided.
+    for (who, gate) in [("n9", Gate::Open), ("n3", Gate::Waiting)] {
+        members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
+        core.gate_changed(now, gate, &mut out);
+        let there = Place { node: node(who), state: state.clone(), ..place.clone() };
+        let at = hlc.now(WallTime::from_millis(4)).unwrap();
+        out.clear();
+        core.place_changed(now, &id, Some((at, there)), &mut out);
+        assert!(!ends(&out) && !hands_off(&out), "{out:?}");
+    }
+    // n3 returns, so the local copy loses.
+    let out = members(&mut core, [("n2", Standing::Present), ("n3", Standing::Present)]);
+    assert!(out.iter().any(|it| matches!(it, Output::Lose { .. })), "{out:?}");
+}
+
+#[test]
+fn a_copy_that_runs_does_not_end_for_one_in_quarantine() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let there = Place { node: node("n2"), state: PlaceState::Quarantined, ..place.clone() };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    core.place_changed(now, &id, Some((at, there)), &mut out);
+    assert!(!ends(&out), "{out:?}");
+    let mine = core.child("job").unwrap().1.unwrap();
+    assert_eq!(mine.node, place.node);
+}
+
+#[test]
+fn what_nobody_else_can_hear_of_yet_is_not_begun() {
+    let (mut core, id, _, place) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let hlc = Hlc::new(&node("n2"));
+    hlc.observe(place.0, WallTime::from_millis(3)).unwrap();
+    let since = hlc.now(WallTime::from_millis(4)).unwrap();
+    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    let host = Host { since, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(now, &node("n1"), Some(host));
+    core.place_changed(now, &id, Some(place), &mut out);
+    // The child's node is lost, and n1 is the planner.
+    let mut out = members(&mut core, [("n1", Standing::Present), ("n2", Standing::Down)]);
+    let given = out.iter().find_map(|it| match it {
+        Output::Write(_, place) => Some(place.clone()),
+        _ => None,
+    });
+    let given = given.expect("it is given to somebody");
+    assert_eq!(given.node, node("n1"));
+    let is_start = |it: &Output| matches!(it, Output::Start { .. });
+    // The placement write could still fail, so the child must not start yet.
+    assert!(!out.iter().any(is_start), "{out:?}");
+    let at = hlc.now(WallTime::from_millis(5)).unwrap();
+    core.place_changed(now, &id, Some((at, given)), &mut out);
+    assert!(out.iter().any(is_start), "{out:?}");
+}
+
+/// Starts a child at n2's request without replicating its spec, then advances to the end of the
+/// provisional period.
+fn unheard_of(n2: Standing) -> (Core, Arc<str>, HlcTimestamp, Vec<Output>) {
+    let hlc = Hlc::new(&node("n2"));
+    let version = hlc.now(WallTime::from_millis(1)).unwrap();
+    let mut core = Core::new(node("n1"), CoreConfig::default());
+    let (id, now, mut out): (Arc<str>, _, _) = ("job".into(), Instant::ZERO, Vec::new());
+    members(&mut core, [("n1", Standing::Present), ("n2", n2)]);
+    let options = Arc::new(ChildOptions::default());
+    let spec = Arc::new(Spec { kind: "exec".into(), args: Bytes::new(), options });
+    let (fence, restarts, state, cause) = (Fence(1), 0, None, Cause::Asked);
+    let ask = StartHere { version, spec, fence, restarts, state, cause };
+    core.start_here(now, &id, ask, Some(&node("n2")), &mut out);
+    core.started(now, &id, Fence(1), ProcessId(7), &mut out);
+    out.clear();
+    core.woke(now + PROVISIONAL_FOR, &mut out);
+    assert_eq!(core.count(), 1);
+    (core, id, version, out)
+}
+
+#[test]
+fn a_child_that_only_its_caller_knew_of_is_removed_if_the_caller_says_so() {
+    for (answer, left) in [(Some(true), 1), (None, 1), (Some(false), 0)] {
+        let (mut core, id, version, mut out) = unheard_of(Standing::Present);
+        let asks = out.iter().any(|it| matches!(it, Output::AskAbout { .. }));
+        assert!(asks, "{out:?}");
+        core.knows(Instant::ZERO + PROVISIONAL_FOR, &id, version, answer, &mut out);
+        assert_eq!(core.count(), left, "{answer:?}");
+    }
+}
+
+#[test]
+fn a_child_that_only_its_caller_knew_of_outlives_the_caller() {
+    for (standing, is_adopted) in [
+        (Standing::Superseded, true),
+        (Standing::Left { drained: true }, true),
+        // A down node may return.
+        (Standing::Down, false),
+    ] {
+        let (_, _, _, out) = unheard_of(standing);
+        let adopts = out.iter().any(|it| matches!(it, Output::Adopt(..)));
+        assert_eq!(adopts, is_adopted, "{standing:?} {out:?}");
+    }
+}
+
+#[test]
+fn what_is_removed_altogether_is_gone_whatever_was_answered() {
+    let (mut core, id, _, place) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    core.place_answered(now, &id, place, &mut out);
+    core.spec_changed(now, &id, None, &mut out);
+    core.place_changed(now, &id, None, &mut out);
+    assert!(core.child("job").is_none());
+    assert_eq!(core.count(), 0);
+}
+
+/// Replaces the options of the child from [`runs_here`].
+fn set_options(core: &mut Core, options: ChildOptions) {
+    let (_, spec) = core.children.get_mut("job").unwrap().spec.as_mut().unwrap();
+    *spec = Arc::new(Spec { options: Arc::new(options), ..Spec::clone(spec) });
+}
+
+#[test]
+fn a_process_that_gives_no_state_for_a_greater_fence_goes_on_and_is_found() {
+    let (mut core, id, hlc, place) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let state = PlaceState::Assigned { refused: Vec::new() };
+    let outdone = Place { fence: Fence(6), state, ..place };
+    let at = hlc.now(WallTime::from_millis(4)).unwrap();
+    core.place_changed(now, &id, Some((at, outdone)), &mut out);
+    let mut asked = 0;
+    while hands_off(&out) {
+        asked += 1;
+        assert!(asked <= HAND_OFFS_MAX, "it is asked for ever");
+        out.clear();
+        let kept = Err(("state cannot be encoded".into(), true));
+        core.handed(now, &id, Fence(1), kept, &mut out);
+    }
+    assert_eq!(asked, HAND_OFFS_MAX);
+    let mine = core.child("job").unwrap().1.unwrap();
+    assert_eq!((&mine.state, mine.fence), (&PlaceState::Running(ProcessId(7)), Fence(6)));
+}
+
+#[test]
+fn a_process_that_gives_no_state_to_sleep_is_asked_again_when_it_was_idle_once_more() {
+    let (mut core, id, ..) = runs_here();
+    let idle_for = Duration::from_secs(10);
+    set_options(&mut core, ChildOptions { idle_for: Some(idle_for), ..ChildOptions::default() });
+    let is_asked = |core: &mut Core, after| {
+        let mut out = Vec::new();
+        core.probed(Instant::ZERO + after, &id, 0, 0, &mut out);
+        hands_off(&out)
+    };
+    assert!(is_asked(&mut core, idle_for));
+    let kept = Err(("state of 9 bytes exceeds limit 8".into(), true));
+    core.handed(Instant::ZERO + idle_for, &id, Fence(1), kept, &mut Vec::new());
+    assert!(!is_asked(&mut core, idle_for + idle_for / 2));
+    assert!(is_asked(&mut core, idle_for * 2));
+}
+
+#[test]
+fn while_memory_is_short_children_sleep_after_a_part_of_their_time() {
+    let (mut core, id, ..) = runs_here();
+    let idle_for = Duration::from_secs(160);
+    set_options(&mut core, ChildOptions { idle_for: Some(idle_for), ..ChildOptions::default() });
+    let probes = |out: &[Output]| out.iter().filter(|it| matches!(it, Output::Probe(..))).count();
+    let at = |secs| Instant::ZERO + Duration::from_secs(secs);
+    let mut out = Vec::new();
+    core.woke(at(9), &mut out);
+    assert_eq!(probes(&out), 0);
+    core.set_short_of_memory(at(9), true);
+    assert!(core.wake_at() <= Some(at(9)));
+    core.woke(at(9), &mut out);
+    assert_eq!(probes(&out), 1);
+    core.probed(at(9), &id, 0, 0, &mut out);
+    assert!(!hands_off(&out), "it was idle for 9 s of 10");
+    core.woke(at(10), &mut out);
+    assert_eq!(probes(&out), 2, "it is looked at again after a second");
+    core.set_short_of_memory(at(10), false);
+    core.probed(at(10), &id, 0, 0, &mut out);
+    assert!(!hands_off(&out), "there is memory again");
+    core.set_short_of_memory(at(10), true);
+    core.probed(at(10), &id, 0, 0, &mut out);
+    assert!(hands_off(&out));
+}
+
+#[test]
+fn a_host_that_came_in_a_pause_gets_its_share_after_it() {
+    let (mut core, _, of, (at, place)) = started();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let spec = Arc::clone(core.child("job").unwrap().0);
+    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    let host = Host { since: of, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(now, &node("n1"), Some(host.clone()));
+    for id in ["a", "b", "c", "d"] {
+        let (id, place) = (id.into(), Place { node: node("n1"), ..place.clone() });
+        core.spec_changed(now, &id, Some((of, Arc::clone(&spec))), &mut out);
+        core.place_changed(now, &id, Some((at, place)), &mut out);
+    }
+    core.woke(now + Duration::from_secs(60), &mut out);
+    let paused_at = now + Duration::from_secs(100);
+    core.set_paused(true);
+    core.host_changed(paused_at, &node("n2"), Some(Host { since: at, ..host }));
+    let later = paused_at + Duration::from_secs(60);
+    out.clear();
+    core.woke(later, &mut out);
+    assert!(core.wake_at() > Some(later), "it wakes for what must wait");
+    let moves = |out: &[Output]| out.iter().any(|it| matches!(it, Output::RequestMove(_)));
+    assert!(!moves(&out), "{out:?}");
+    core.set_paused(false);
+    assert!(core.wake_at() <= Some(later));
+    core.woke(later, &mut out);
+    assert!(moves(&out), "{out:?}");
+}
+
+#[test]
+fn the_story_says_why_a_child_ended_and_not_why_it_was_started() {
+    let why = |out: &[Output], what: &str| {
+        let mut events = out.iter().filter_map(|it| match it {
+            Output::Event(event) if event.what.as_str() == what => Some(event.why()),
+            _ => None,
+        });
+        events.next().expect("it is told")
+    };
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let (mut core, id, ..) = runs_here();
+    set_options(&mut core, ChildOptions { restart: Restart::Temporary, ..ChildOptions::default() });
+    core.ended(now, &id, ProcessId(7), &ExitReason::failed("no luck"), &mut out);
+    assert_eq!(why(&out, "removed").unwrap(), "its process ended: failed: no luck");
+    // A removal must not report the placement's cause as its reason.
+    let (mut core, id, ..) = runs_here();
+    out.clear();
+    core.spec_changed(now, &id, None, &mut out);
+    assert_eq!(why(&out, "removed"), None);
+    let (mut core, ..) = runs_here();
+    core.gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
+    assert_eq!(why(&out, "split_stopped").unwrap(), "1 of 3 voters");
+}
+
+#[test]
+fn the_least_loaded_host_is_the_one_that_says_so() {
+    let (mut core, _, since, _) = started();
+    let now = Instant::ZERO;
+    let config = CoreConfig { strategy: Strategy::LeastLoaded, ..CoreConfig::default() };
+    core.configure(now, config);
+    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    for costs in [[5, 900], [900, 5]] {
+        for (name, cost) in ["n1", "n2"].into_iter().zip(costs) {
+            let host = Host { since, kinds: ["exec".into()].into(), cost: Some(cost) };
+            core.host_changed(now, &node(name), Some(host));
+        }
+        let least = if costs[0] < costs[1] { "n1" } else { "n2" };
+        for id in ["a", "b", "c", "d"] {
+            assert_eq!(core.choose(id, "exec", &Wish::default()), Ok(node(least)), "{costs:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_is_drained_hands_nothing_over_to_itself() {
+    let (mut core, id, ..) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let since = core.version(&id).unwrap();
+    let host = Host { since, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(now, &node("n1"), Some(host));
+    core.drain(now, &mut out);
+    assert!(!out.iter().any(|it| matches!(it, Output::HandOff { .. })), "{out:?}");
+}
+
+/// Returns the child's status text at `secs`.
+fn status(core: &Core, secs: u64) -> String {
+    let now = Instant::ZERO + Duration::from_secs(secs);
+    core.status(now, WallTime::from_millis(secs * 1_000), "job").expect("it is to run").to_string()
+}
+
+#[test]
+fn a_child_runs_only_as_long_as_its_node_is_a_member() {
+    let (mut core, id, _, place) = started();
+    core.place_changed(Instant::ZERO, &id, Some(place.clone()), &mut Vec::new());
+    let since = place.0;
+    let host = Host { since, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(Instant::ZERO, &node("n1"), Some(host));
+    members(&mut core, [("n3", Standing::Present), ("n2", Standing::Present)]);
+    assert_eq!(status(&core, 0), "running on n2");
+    for (standing, text) in [
+        (Standing::Down, "n2 is down, starts on another node now"),
+        (Standing::Left { drained: true }, "n2 has left, starts on another node in 2 s"),
+    ] {
+        // Prevent this node from planning a failover.
+        core.records_complete(Instant::ZERO, false, &mut Vec::new());
+        members(&mut core, [("n1", Standing::Present), ("n2", standing)]);
+        assert_eq!(status(&core, 0), text);
+    }
+    let wish = Wish { zone: Some("zone-2".into()), ..Wish::default() };
+    set_options(&mut core, ChildOptions { wish, ..ChildOptions::default() });
+    assert_eq!(status(&core, 3), "no node in zone-2");
+    core.gate_changed(Instant::ZERO, Gate::Shut("1 of 3 voters".into()), &mut Vec::new());
+    assert_eq!(status(&core, 0), "not allowed on this side of a partition: 1 of 3 voters");
+}
+
+#[test]
+fn a_child_between_restarts_says_when_and_why() {
+    let (mut core, id, ..) = runs_here();
+    assert_eq!(status(&core, 0), "running on n1");
+    let options = ChildOptions {
+        backoff: purlin_process::Backoff {
+            first: Duration::from_secs(3),
+            most: Duration::from_secs(30),
+        },
+        ..ChildOptions::default()
+    };
+    set_options(&mut core, options);
+    let reason = ExitReason::failed("exit status 1");
+    core.ended(Instant::ZERO, &id, ProcessId(7), &reason, &mut Vec::new());
+    assert_eq!(status(&core, 1), "starts again in 2 s: failed: exit status 1");
+}
+
+/// Completes the placement writes in `out`, as the shell does, and returns the other outputs.
+fn written(core: &mut Core, hlc: &Hlc, now: Instant, out: Vec<Output>) -> Vec<Output> {
+    let (mut todo, mut rest) = (VecDeque::from(out), Vec::new());
+    while let Some(output) = todo.pop_front() {
+        if let Output::Write(id, place) = output {
+            let at = hlc.now(WallTime::from_millis(10)).unwrap();
+            let mut more = Vec::new();
+            core.place_written(now, &id, at, place, &mut more);
+            todo.extend(more);
+        } else {
+            rest.push(output);
+        }
+    }
+    rest
+}
+
+/// Advances to the next start, which must occur within `most`. Returns its fencing token and time.
+fn next_start(core: &mut Core, hlc: &Hlc, now: Instant, most: Duration) -> (Fence, Instant) {
+    let mut at = now;
+    while at <= now + most {
+        let mut out = Vec::new();
+        core.woke(at, &mut out);
+        for output in written(core, hlc, at, out) {
+            if let Output::Start { fence, .. } = output {
+                return (fence, at);
+            }
+        }
+        at = at + Duration::from_millis(500);
+    }
+    panic!("it is not started within {most:?}: {}", status(core, 0));
+}
+
+/// As [`runs_here`], on the only node that takes such children.
+fn runs_on_the_only_host() -> (Core, Arc<str>, Hlc) {
+    let (mut core, id, hlc, place) = runs_here();
+    let host = Host { since: place.spec, kinds: ["exec".into()].into(), cost: None };
+    core.host_changed(Instant::ZERO, &node("n1"), Some(host));
+    (core, id, hlc)
+}
+
+#[test]
+fn a_child_whose_dependency_is_away_is_tried_until_that_is_back() {
+    let (mut core, id, hlc) = runs_on_the_only_host();
+    let (mut now, mut out) = (Instant::ZERO, Vec::new());
+    core.ended(now, &id, ProcessId(7), &ExitReason::failed("connection lost"), &mut out);
+    written(&mut core, &hlc, now, out);
+    let most = ChildOptions::default().backoff.most;
+    for _ in 0..50 {
+        let (fence, at) = next_start(&mut core, &hlc, now, most);
+        now = at;
+        let mut out = Vec::new();
+        core.start_unavailable(now, &id, fence, &KindError::unavailable("no majority"), &mut out);
+        written(&mut core, &hlc, now, out);
+        let place = core.child("job").unwrap().1.unwrap();
+        assert!(matches!(place.state, PlaceState::Assigned { .. }), "{place:?}");
+    }
+    let (fence, now) = next_start(&mut core, &hlc, now, most);
+    core.started(now, &id, fence, ProcessId(8), &mut Vec::new());
+    assert_eq!(status(&core, 0), "running on n1");
+}
+
+#[test]
+fn a_child_that_panics_again_and_again_is_left_alone_for_longer_each_time() {
+    let (mut core, id, hlc) = runs_on_the_only_host();
+    let quarantine = purlin_process::Intensity { restarts_max: 0, within: Duration::from_secs(60) };
+    set_options(&mut core, ChildOptions { quarantine, ..ChildOptions::default() });
+    let reason = ExitReason::Panicked("boom".into());
+    let (mut now, mut process, mut out) = (Instant::ZERO, ProcessId(7), Vec::new());
+    core.ended(now, &id, process, &reason, &mut out);
+    written(&mut core, &hlc, now, out);
+    for pause in [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600] {
+        assert_eq!(core.child("job").unwrap().1.unwrap().state, PlaceState::Quarantined);
+        let (fence, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
+        assert_eq!(at.saturating_since(now), Duration::from_secs(pause));
+        (now, process) = (at, ProcessId(process.0 + 1));
+        let mut out = Vec::new();
+        core.started(now, &id, fence, process, &mut out);
+        let mut out = written(&mut core, &hlc, now, out);
+        core.ended(now, &id, process, &reason, &mut out);
+        written(&mut core, &hlc, now, out);
+    }
+    // The child recovers and runs for longer than the failure window.
+    let (fence, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
+    let mut out = Vec::new();
+    core.started(at, &id, fence, ProcessId(100), &mut out);
+    let mut out = written(&mut core, &hlc, at, out);
+    now = at + Duration::from_secs(61);
+    core.ended(now, &id, ProcessId(100), &reason, &mut out);
+    written(&mut core, &hlc, now, out);
+    let (_, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
+    assert_eq!(at.saturating_since(now), Duration::from_secs(30), "it starts over");
+}
+
+#[test]
+fn a_quarantine_of_an_earlier_release_or_of_a_node_that_was_restarted_ends() {
+    for (before, within) in [("n2@1", 30), ("n1@0", 0)] {
+        let (mut core, id, hlc) = runs_on_the_only_host();
+        core.forget_local(&id);
+        let place = core.child("job").unwrap().1.unwrap().clone();
+        let cause = Cause::Ended("init ended: failed: no majority".into());
+        let node = before.parse().unwrap();
+        let place = Place { node, state: PlaceState::Quarantined, cause, ..place };
+        // Encode it as an earlier release does, without the extra fields.
+        let read = record::decode_place(&record::encode(&place)).unwrap();
+        let at = hlc.now(WallTime::from_millis(20)).unwrap();
+        core.place_read(Instant::ZERO, &id, Some((at, read)), &mut Vec::new());
+        if within > 0 {
+            let text = "quarantined: init ended: failed: no majority, tried again in 30 s";
+            assert_eq!(status(&core, 0), text);
+        }
+        let (_, at) = next_start(&mut core, &hlc, Instant::ZERO, Duration::from_secs(60));
+        assert_eq!(at, Instant::ZERO + Duration::from_secs(within), "{before}");
+    }
+}
+
+#[test]
+fn a_child_that_every_node_refused_is_tried_when_another_node_comes() {
+    let (mut core, id, hlc) = runs_on_the_only_host();
+    core.forget_local(&id);
+    let place = core.child("job").unwrap().1.unwrap().clone();
+    let cause = Cause::Refused("no user \"web\" here".into());
+    let place = Place { state: PlaceState::Quarantined, cause, ..place };
+    let at = hlc.now(WallTime::from_millis(20)).unwrap();
+    core.place_changed(Instant::ZERO, &id, Some((at, place.clone())), &mut Vec::new());
+    let host = Host { since: at, kinds: ["exec".into()].into(), cost: None };
+    let mut out = Vec::new();
+    core.host_changed(Instant::ZERO, &node("n2"), Some(host));
+    core.woke(Instant::ZERO, &mut out);
+    written(&mut core, &hlc, Instant::ZERO, out);
+    let place = core.child("job").unwrap().1.unwrap();
+    assert!(matches!(place.state, PlaceState::Assigned { .. }), "{place:?}");
+}
+
+#[test]
+fn what_a_sleeper_knows_outlives_a_slow_start_that_fails() {
+    let (mut core, id, hlc, place) = runs_here();
+    core.forget_local(&id);
+    let asleep = PlaceState::Asleep(given().map(Box::new));
+    let at = hlc.now(WallTime::from_millis(20)).unwrap();
+    let place = Place { state: asleep.clone(), ..place };
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    core.place_changed(now, &id, Some((at, place.clone())), &mut out);
+    let spec = Arc::clone(core.child("job").unwrap().0);
+    let ask = StartHere {
+        version: place.spec,
+        spec,
+        fence: Fence(9),
+        restarts: 0,
+        state: given(),
+        cause: Cause::Woken,
+    };
+    core.start_here(now, &id, ask, None, &mut out);
+    let now = now + SLOW_START;
+    core.woke(now, &mut out);
+    written(&mut core, &hlc, now, out);
+    let mut out = Vec::new();
+    core.start_unavailable(now, &id, Fence(9), &KindError::unavailable("no majority"), &mut out);
+    assert_eq!(core.child("job").unwrap().1.unwrap().state, asleep, "{out:?}");
+}
+
+#[test]
+fn a_child_says_on_all_nodes_what_it_waits_for() {
+    let (mut core, id, hlc, _) = runs_here();
+    let (now, mut out) = (Instant::ZERO, Vec::new());
+    let needs = Some("a lease: held by n2".into());
+    core.set_needs(now, &id, needs, &mut out);
+    let text = "waiting for a lease: held by n2";
+    assert_eq!(status(&core, 0), text);
+    let Some(Output::Write(_, place)) = out.first() else { panic!("{out:?}") };
+    let bytes = record::encode_place(place, core.outlook("job"));
+    let (mut other, ..) = started();
+    let at = hlc.now(WallTime::from_millis(20)).unwrap();
+    let read = record::decode_place(&bytes).unwrap();
+    other.me = node("n3");
+    members(&mut other, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    other.place_read(now, &id, Some((at, read)), &mut out);
+    assert_eq!(status(&other, 0), text);
+    core.set_needs(now, &id, None, &mut out);
+    assert_eq!(status(&core, 0), "running on n1");
+}
+
+#[test]
+fn a_process_that_fails_after_its_child_was_given_a_greater_fence_does_not_lower_it() {
+    for restarts_max in [5, 0] {
+        let (mut core, id, hlc, place) = runs_here();
+        let quarantine =
+            purlin_process::Intensity { restarts_max, within: Duration::from_secs(60) };
+        set_options(&mut core, ChildOptions { quarantine, ..ChildOptions::default() });
+        let (now, mut out) = (Instant::ZERO, Vec::new());
+        let state = PlaceState::Assigned { refused: Vec::new() };
+        let outdone = Place { fence: Fence(6), state, ..place };
+        let at = hlc.now(WallTime::from_millis(4)).unwrap();
+        core.place_changed(now, &id, Some((at, outdone)), &mut out);
+        core.handed(now, &id, Fence(1), Err(("its process has ended".into(), false)), &mut out);
+        let place = core.child("job").unwrap().1.unwrap();
+        assert!(place.fence >= Fence(6), "{place:?}");
+    }
+}

@@ -1,0 +1,162 @@
+//! The core's timers.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_core::Instant;
+
+use super::{
+    Core, Gate, MOVES_MAX, Output, PROVISIONAL_FOR, Provisional, SLOW_START, SPECLESS_FOR, Stage,
+};
+use crate::record::PlaceState;
+
+/// Timers.
+impl Core {
+    /// When [`Core::woke`] is due next, if ever.
+    #[must_use]
+    pub fn wake_at(&self) -> Option<Instant> {
+        if !self.to_plan.is_empty() && self.may_plan() {
+            return Some(Instant::ZERO);
+        }
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let forget = (!self.hosts.is_empty()).then_some(self.forget_at);
+        let level = self.level_at.filter(|_| self.may_level());
+        let can_move = !self.moves.is_empty() && self.can_move();
+        let next = can_move.then_some(self.next_move_at);
+        let search = self.search.as_ref().map(|search| search.at);
+        [timer, forget, level, next, search].into_iter().flatten().min()
+    }
+
+    /// Handles all timers that are due at `now`.
+    pub fn woke(&mut self, now: Instant, out: &mut Vec<Output>) {
+        while let Some((at, id)) = self.timers.first().cloned()
+            && at <= now
+        {
+            self.timers.remove(&(at, Arc::clone(&id)));
+            if let Some(child) = self.children.get_mut(&id) {
+                child.due = None;
+            }
+            self.child_due(now, &id, out);
+        }
+        self.plan_some(now, out);
+        self.forget_hosts(now, out);
+        if self.may_level() && self.level_at.is_some_and(|at| at <= now) {
+            self.level_at = None;
+            if self.may_plan() {
+                self.moves = self.plan(MOVES_MAX).into();
+            }
+        }
+        self.make_moves(now, out);
+        self.search_idle(now, out);
+    }
+
+    /// Recomputes the child's next timer.
+    pub(super) fn reschedule(&mut self, now: Instant, id: &Arc<str>) {
+        let Some(child) = self.children.get(id) else { return };
+        let mut due = child.provisional.as_ref().map(|it| it.until);
+        let mut sooner = |at: Instant| due = Some(due.map_or(at, |due| due.min(at)));
+        child.answered.into_iter().for_each(&mut sooner);
+        if let Some(since) = child.lacking {
+            sooner(match (&child.spec, &child.place) {
+                (None, Some(_)) => since + SPECLESS_FOR,
+                (Some((version, _)), Some((_, place))) if place.spec == *version => {
+                    let lost_from = self.lost_from(&place.node).map(|from| from.max(since));
+                    let pause = match place.state {
+                        PlaceState::Quarantined => child.quarantined_for(),
+                        _ => Duration::ZERO,
+                    };
+                    lost_from.unwrap_or(since + pause)
+                }
+                _ => since + self.config.orphan_after,
+            });
+        }
+        if let Some(local) = &child.local {
+            match &local.stage {
+                Stage::Waiting => sooner(local.since),
+                Stage::Starting if local.asked => sooner(local.since + SLOW_START),
+                Stage::Running(_) => {
+                    if let Some(idle_for) = self.idle_for(id) {
+                        sooner(now + idle_for / 2);
+                    }
+                }
+                _ => {}
+            }
+        }
+        let child = self.children.get_mut(id).expect("it was just seen");
+        if child.due == due {
+            return;
+        }
+        if let Some(before) = child.due.take() {
+            self.timers.remove(&(before, Arc::clone(id)));
+        }
+        child.due = due;
+        if let Some(due) = due {
+            self.timers.insert((due, Arc::clone(id)));
+        }
+    }
+
+    fn child_due(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
+        let open = self.gate == Gate::Open;
+        let Some(child) = self.children.get_mut(id) else { return };
+        let is_overdue = |it: &&mut Box<Provisional>| it.until <= now;
+        if let Some(provisional) = child.provisional.as_mut().filter(is_overdue) {
+            provisional.until = now + PROVISIONAL_FOR;
+            let asker = provisional.asker.clone();
+            self.ask_about(id, asker, out);
+        }
+        if let Some(child) = self.children.get_mut(id)
+            && child.answered.is_some_and(|until| until <= now)
+        {
+            // The placement may never arrive if its writer died before replicating it.
+            child.answered = None;
+            out.push(Output::Look(Arc::clone(id)));
+        }
+        if self.is_contested(id) {
+            self.bring_in_step(now, id, out);
+        }
+        let Some(child) = self.children.get_mut(id) else { return };
+        let lacking = child.lacking;
+        if let Some(local) = &mut child.local {
+            match local.stage.clone() {
+                Stage::Waiting if local.since <= now && open => {
+                    let (cause, given) = (local.cause.clone(), local.given.take());
+                    self.start_again(now, id, Some(cause), given, out);
+                }
+                Stage::Waiting if local.since <= now => local.since = now + SLOW_START,
+                Stage::Starting if local.asked && now >= local.since + SLOW_START => {
+                    let (fence, restarts) = (local.fence, local.restarts);
+                    let cause = local.cause.clone();
+                    let is_new = child.place.as_ref().is_none_or(|(_, place)| place.fence < fence);
+                    // Publish the slow start only once. The requester still handles a failure.
+                    local.since = now + SLOW_START * 20;
+                    if is_new {
+                        let (me, refused) = (self.me.clone(), Vec::new());
+                        let state = PlaceState::Assigned { refused };
+                        self.write_place(id, me, fence, restarts, state, cause, out);
+                    }
+                }
+                Stage::Running(process) if self.idle_for(id).is_some() => {
+                    out.push(Output::Probe(Arc::clone(id), process));
+                }
+                _ => {}
+            }
+        }
+        if lacking.is_some() {
+            self.to_plan.insert(Arc::clone(id));
+        }
+        self.reschedule_later(now, id);
+    }
+
+    /// Like [`Core::reschedule`], but postpones a timer that is already due, to avoid spinning.
+    pub(super) fn reschedule_later(&mut self, now: Instant, id: &Arc<str>) {
+        self.reschedule(now, id);
+        let Some(child) = self.children.get_mut(id) else { return };
+        if let Some(due) = child.due
+            && due <= now
+        {
+            self.timers.remove(&(due, Arc::clone(id)));
+            let later = now + self.config.orphan_after;
+            child.due = Some(later);
+            self.timers.insert((later, Arc::clone(id)));
+        }
+    }
+}

@@ -1,0 +1,583 @@
+//! Child kinds, which let any node start a process from a name and encoded arguments.
+//!
+//! A closure cannot be sent to another node, so it cannot describe a child that must survive its
+//! node. Instead the supervisor replicates the name of a [`Kind`] and the encoded arguments. Every
+//! node that registered the kind can start the process. State is encoded in the same way when a
+//! child moves.
+
+use std::{fmt, future::Future, panic::AssertUnwindSafe, pin::Pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use postcard::ser_flavors::Flavor;
+use purlin_core::{Advice, Outcome};
+use purlin_process::{
+    AnyProcess, CallError, ExitReason, Processes, RemoteServer, Server, SpawnError, SpawnOptions,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::sync::oneshot;
+
+/// Maximum length of a kind's name, in bytes.
+pub const KIND_BYTES_MAX: usize = 255;
+
+/// The fencing token of one start of a child. It exceeds every earlier token of the same id known
+/// to the starting node, even if the child was removed and recreated.
+///
+/// Pass it with the child's writes. A system that rejects tokens below the greatest it has seen is
+/// safe from a replaced copy that is still running. The two sides of a partition assign tokens
+/// independently. After the heal, the surviving copy has the greater token: see
+/// [`core`](crate::core#conflicts).
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct Fence(pub u64);
+
+impl fmt::Display for Fence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The context passed to a child when it starts.
+#[derive(Debug, Clone)]
+pub struct Birth<T> {
+    /// The name of the child's supervisor.
+    pub supervisor: Arc<str>,
+    /// The child's id.
+    pub id: Arc<str>,
+    /// The fencing token of this start.
+    pub fence: Fence,
+    /// The number of restarts caused by failures of the child or its node.
+    pub restarts: u32,
+    /// The state that the previous process handed off when it moved or went to sleep. `None` on the
+    /// first start and after a failure.
+    pub state: Option<T>,
+}
+
+/// Defines how to start and hand off one kind of child. Register it on every node that may run it.
+///
+/// ```
+/// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
+/// # use purlin_process::{Context, Envelope, ExitReason, Inbound, MessageKind, RemoteServer, Server, Undelivered};
+/// use purlin::dist::supervisor::{Birth, Kind, KindError};
+///
+/// struct Room { seats: u32, taken: u32 }
+/// # impl Server for Room {
+/// #     const KIND: &'static str = "Room";
+/// #     type Args = (u32, u32);
+/// #     async fn init((seats, taken): (u32, u32), _: &mut Context<Self>) -> Result<Self, ExitReason> {
+/// #         Ok(Room { seats, taken })
+/// #     }
+/// # }
+/// # impl RemoteServer for Room {
+/// #     fn receive(kind: MessageKind, _: &[u8], inbound: Inbound) -> Result<Envelope<Self>, Undelivered> {
+/// #         Err(inbound.unknown::<Self>(kind))
+/// #     }
+/// # }
+///
+/// struct Rooms;
+///
+/// impl Kind for Rooms {
+///     const NAME: &'static str = "room";
+///     type Server = Room;
+///     type Args = u32;
+///     type State = u32;
+///
+///     fn args(&self, seats: u32, birth: Birth<u32>) -> Result<(u32, u32), KindError> {
+///         Ok((seats, birth.state.unwrap_or(0)))
+///     }
+///
+///     fn hand_off(&self, room: &mut Room) -> Option<u32> {
+///         Some(room.taken)
+///     }
+/// }
+/// ```
+pub trait Kind: Send + Sync + 'static {
+    /// The kind's name on the wire, 1 to 255 bytes. Must be the same on all nodes.
+    const NAME: &'static str;
+    /// The server that a child of this kind runs.
+    type Server: RemoteServer;
+    /// The start arguments. They are stored and decoded at every start, possibly by another
+    /// release. Only append fields, and only fields that an older release can ignore.
+    type Args: Serialize + DeserializeOwned + Send + 'static;
+    /// The state passed to the next process when a child moves. Use `()` for none.
+    ///
+    /// The state lives in one node's memory and is lost if that node fails. The source node holds
+    /// it until the destination confirms that the new process runs. Store data elsewhere if it must
+    /// survive a crash.
+    type State: Serialize + DeserializeOwned + Send + 'static;
+    /// The version of `State` that this release writes.
+    const STATE_VERSION: u32 = 1;
+    /// Whether temporary children ([`Restart::Temporary`](purlin_process::Restart::Temporary)) of
+    /// this kind must never start twice.
+    ///
+    /// If true, a drain waits for the child to finish instead of moving it. If its node is lost
+    /// first, the child is listed as interrupted until it is released or removed. By default, a
+    /// temporary child moves during a drain and is removed when its node fails.
+    const RUNS_ONCE: bool = false;
+
+    /// Builds the arguments of the server's `init`. Called for every start.
+    ///
+    /// # Errors
+    /// The kind of failure, here or in `init`, determines the supervisor's reaction:
+    ///
+    /// | `args` | `init` | reaction |
+    /// |---|---|---|
+    /// | [`KindError::unavailable`] | any error | retried on this node indefinitely, with backoff |
+    /// | [`KindError::refused`] | [`ExitReason::Stopped`] | not tried again on this node, but on others |
+    /// | a panic | a panic | counts as a failure; too many failures [quarantine](crate::ChildOptions::quarantine) the child |
+    fn args(
+        &self,
+        args: Self::Args,
+        birth: Birth<Self::State>,
+    ) -> Result<<Self::Server as Server>::Args, KindError>;
+
+    /// Exports the state for the successor. Runs in the process after its last message, and later
+    /// messages go to the successor. Copy the state instead of taking it, because the process keeps
+    /// running if the state is too large or the handoff times out. The default returns `None`.
+    fn hand_off(&self, server: &mut Self::Server) -> Option<Self::State> {
+        let _ = server;
+        None
+    }
+
+    /// Decodes handed-off state of version `version`, which may come from another release during an
+    /// upgrade. The default accepts only the current version.
+    ///
+    /// # Errors
+    /// [`KindError::StateVersion`] or [`KindError::State`]. The start then fails, and a moving
+    /// child is restarted with its state on its previous node.
+    fn state(&self, version: u32, bytes: &[u8]) -> Result<Self::State, KindError> {
+        if version != Self::STATE_VERSION {
+            let (kind, known) = (Self::NAME.to_owned(), Self::STATE_VERSION);
+            return Err(KindError::StateVersion { kind, found: version, known });
+        }
+        postcard::from_bytes(bytes).map_err(|error| KindError::State {
+            kind: Self::NAME.to_owned(),
+            reason: error.to_string(),
+        })
+    }
+
+    /// Returns the spawn options: the mailbox and the `init` and `terminate` timeouts. The name
+    /// option is ignored, because the child may run on any node.
+    fn options(&self) -> SpawnOptions {
+        SpawnOptions::default()
+    }
+}
+
+/// The reason why a kind failed to start a process.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum KindError {
+    /// The kind is not registered on this node. It may be on another.
+    #[error("kind {0:?} is not registered here")]
+    Unknown(String),
+    /// The arguments belong to another kind or to an incompatible release.
+    #[error("arguments of kind {kind:?} cannot be decoded: {reason}")]
+    Args {
+        /// The kind.
+        kind: String,
+        /// The decoder's error message.
+        reason: String,
+    },
+    /// The state has a version that this release cannot read.
+    #[error("state of version {found} of kind {kind:?}; this release reads {known}")]
+    StateVersion {
+        /// The kind.
+        kind: String,
+        /// The state's version.
+        found: u32,
+        /// The version that this release reads.
+        known: u32,
+    },
+    /// The state cannot be decoded.
+    #[error("state of kind {kind:?} cannot be decoded: {reason}")]
+    State {
+        /// The kind.
+        kind: String,
+        /// The decoder's error message.
+        reason: String,
+    },
+    /// The kind refused the arguments with this message.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// [`Kind::args`] or `init` panicked, failed or took too long.
+    #[error("start failed: {0}")]
+    Start(String),
+    /// The node has reached its process limit or is shutting down.
+    #[error("no room: {0}")]
+    NoRoom(String),
+}
+
+impl KindError {
+    /// Reports that a dependency, such as a database, a quorum or another node, is unavailable. The
+    /// start is retried indefinitely with backoff.
+    ///
+    /// An error returned from `init` has the same effect.
+    #[must_use]
+    pub fn unavailable(why: impl fmt::Display) -> Self {
+        Self::Start(why.to_string())
+    }
+
+    /// Refuses the arguments on this node with the message `why`.
+    #[must_use]
+    pub fn refused(why: impl fmt::Display) -> Self {
+        Self::Refused(why.to_string())
+    }
+
+    /// Whether the same start may succeed on the same node later.
+    #[must_use]
+    pub fn is_passing(&self) -> bool {
+        match self {
+            Self::Start(_) => true,
+            Self::Unknown(_)
+            | Self::Args { .. }
+            | Self::StateVersion { .. }
+            | Self::State { .. }
+            | Self::Refused(_)
+            | Self::NoRoom(_) => false,
+        }
+    }
+
+    /// Returns whether the failed start may have had side effects.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
+        if self.is_passing() { Outcome::Unknown } else { Outcome::NotDone }
+    }
+
+    /// Returns the recommended next action.
+    #[must_use]
+    pub fn advice(&self) -> Advice {
+        match self {
+            Self::Unknown(_) | Self::NoRoom(_) => Advice::RetryElsewhere(None),
+            Self::Args { .. }
+            | Self::StateVersion { .. }
+            | Self::State { .. }
+            | Self::Refused(_) => Advice::GiveUp,
+            Self::Start(_) => Advice::SameRequestIdOnly,
+        }
+    }
+}
+
+impl From<SpawnError> for KindError {
+    fn from(error: SpawnError) -> Self {
+        match error {
+            SpawnError::Init(ExitReason::Stopped(why)) => Self::refused(why),
+            SpawnError::Init(_) | SpawnError::InitTooSlow(_) => Self::Start(error.to_string()),
+            _ => Self::NoRoom(error.to_string()),
+        }
+    }
+}
+
+/// A failed start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NoStart {
+    pub(crate) error: KindError,
+    /// Whether the failure counts towards quarantine. A panic does. A returned error does not,
+    /// because it reports a missing dependency.
+    pub(crate) is_fault: bool,
+}
+
+impl From<KindError> for NoStart {
+    fn from(error: KindError) -> Self {
+        Self { error, is_fault: false }
+    }
+}
+
+impl From<SpawnError> for NoStart {
+    fn from(error: SpawnError) -> Self {
+        let is_fault = matches!(error, SpawnError::Init(ExitReason::Panicked(_)));
+        Self { error: error.into(), is_fault }
+    }
+}
+
+/// Encoded state handed off from one process to the next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handed {
+    /// The version of the state's format.
+    pub version: u32,
+    /// The encoded state.
+    pub bytes: Bytes,
+}
+
+/// The reason why a process's state could not be exported.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HandOffError {
+    /// The request timed out, or the process exited first.
+    #[error(transparent)]
+    Call(#[from] CallError),
+    /// The state exceeds the size limit.
+    #[error("state of {bytes} bytes exceeds limit {max}")]
+    TooLarge {
+        /// The encoded size in bytes.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The state cannot be encoded.
+    #[error("state cannot be encoded: {0}")]
+    Encode(String),
+    /// The process is of another kind.
+    #[error("not a process of this kind")]
+    AnotherKind,
+}
+
+/// A boxed future, as returned by trait methods.
+pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A type-erased kind.
+pub(crate) trait AnyKind: Send + Sync {
+    /// Starts a process from encoded arguments and state.
+    fn start<'a>(
+        &'a self,
+        processes: &'a Processes,
+        args: &'a [u8],
+        birth: Birth<Handed>,
+    ) -> Boxed<'a, Result<AnyProcess, NoStart>>;
+
+    /// Whether the arguments can be decoded here.
+    fn check(&self, args: &[u8]) -> Result<(), KindError>;
+
+    /// How long its processes may take to terminate.
+    fn terminate_within(&self) -> Duration;
+
+    /// See [`Kind::RUNS_ONCE`].
+    fn runs_once(&self) -> bool {
+        false
+    }
+
+    /// Exports the state of `process` and stops it. If the state is too large or the handoff times
+    /// out, the process keeps running unaffected.
+    fn hand_off(
+        self: Arc<Self>,
+        process: AnyProcess,
+        bytes_max: usize,
+        within: Duration,
+    ) -> Boxed<'static, Result<Option<Handed>, HandOffError>>;
+}
+
+impl fmt::Debug for dyn AnyKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("AnyKind")
+    }
+}
+
+/// The exit reason of a process that was handed off.
+pub(crate) const MOVED: &str = "moved";
+
+impl<K: Kind> AnyKind for K {
+    fn start<'a>(
+        &'a self,
+        processes: &'a Processes,
+        args: &'a [u8],
+        birth: Birth<Handed>,
+    ) -> Boxed<'a, Result<AnyProcess, NoStart>> {
+        let args = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            let Birth { supervisor, id, fence, restarts, state } = birth;
+            let state = state.map(|it| self.state(it.version, &it.bytes)).transpose()?;
+            Kind::args(self, decode::<K>(args)?, Birth { supervisor, id, fence, restarts, state })
+        }));
+        Box::pin(async move {
+            let args = args.map_err(|panic| {
+                let text = panic.downcast_ref::<&'static str>().map(|text| (*text).to_owned());
+                let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+                let error = KindError::Start(format!("panicked: {}", text.unwrap_or_default()));
+                NoStart { error, is_fault: true }
+            })??;
+            let options = SpawnOptions { name: None, ..self.options() };
+            let process = processes.spawn_remote::<K::Server>(args, options).await?;
+            Ok(process.untyped())
+        })
+    }
+
+    fn check(&self, args: &[u8]) -> Result<(), KindError> {
+        decode::<K>(args).map(drop)
+    }
+
+    fn terminate_within(&self) -> Duration {
+        self.options().terminate_within
+    }
+
+    fn runs_once(&self) -> bool {
+        K::RUNS_ONCE
+    }
+
+    fn hand_off(
+        self: Arc<Self>,
+        process: AnyProcess,
+        bytes_max: usize,
+        within: Duration,
+    ) -> Boxed<'static, Result<Option<Handed>, HandOffError>> {
+        Box::pin(async move {
+            let process = process.downcast::<K::Server>().ok_or(HandOffError::AnotherKind)?;
+            let (give, mut given) = oneshot::channel();
+            let asked = process.visit(
+                move |server, ctx| {
+                    if give.is_closed() {
+                        return;
+                    }
+                    let state = Kind::hand_off(&*self, server);
+                    let bytes = state.map(|state| encode_state(&state, bytes_max)).transpose();
+                    let is_good = bytes.is_ok();
+                    // If the send fails, the caller has timed out and expects the process to
+                    // continue.
+                    if give.send(bytes).is_ok() && is_good {
+                        // Queued messages go to the successor.
+                        ctx.stop(ExitReason::stopped(MOVED));
+                    }
+                },
+                within,
+            );
+            let asked = asked.await;
+            // Closing decides the race: either the state was already sent, or the process
+            // continues.
+            given.close();
+            let bytes = match given.try_recv() {
+                Ok(bytes) => bytes?,
+                Err(_) => return Err(asked.expect_err("who was asked has given").into()),
+            };
+            Ok(bytes.map(|bytes| Handed { version: K::STATE_VERSION, bytes }))
+        })
+    }
+}
+
+/// Encodes handed-off state without ever buffering more than `max` bytes.
+fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandOffError> {
+    let bounded = Bounded { kept: Vec::new(), bytes: 0, max };
+    let Bounded { kept, bytes, max } = postcard::serialize_with_flavor(state, bounded)
+        .map_err(|error| HandOffError::Encode(error.to_string()))?;
+    if bytes > max { Err(HandOffError::TooLarge { bytes, max }) } else { Ok(kept.into()) }
+}
+
+/// An encoder output that buffers up to `max` bytes and only counts beyond that.
+struct Bounded {
+    kept: Vec<u8>,
+    bytes: usize,
+    max: usize,
+}
+
+impl Flavor for Bounded {
+    type Output = Self;
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.try_extend(&[byte])
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.bytes += bytes.len();
+        if self.bytes <= self.max {
+            self.kept.extend_from_slice(bytes);
+        } else {
+            self.kept = Vec::new();
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<Self> {
+        Ok(self)
+    }
+}
+
+fn decode<K: Kind>(bytes: &[u8]) -> Result<K::Args, KindError> {
+    // Ignore trailing bytes, so that later releases can append fields.
+    match postcard::take_from_bytes::<K::Args>(bytes) {
+        Ok((args, _)) => Ok(args),
+        Err(error) => Err(KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() }),
+    }
+}
+
+/// Encodes the arguments of a child.
+///
+/// # Errors
+/// [`KindError::Args`] if encoding fails.
+pub(crate) fn encode_args<K: Kind>(args: &K::Args) -> Result<Bytes, KindError> {
+    postcard::to_allocvec(args)
+        .map(Bytes::from)
+        .map_err(|error| KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use parking_lot::Mutex;
+    use purlin_process::{Context, Envelope, Inbound, MessageKind, Undelivered};
+
+    use super::*;
+
+    struct Room;
+
+    impl Server for Room {
+        const KIND: &'static str = "Room";
+        type Args = ();
+        async fn init((): (), _: &mut Context<Self>) -> Result<Self, ExitReason> {
+            Ok(Self)
+        }
+    }
+
+    impl RemoteServer for Room {
+        fn receive(
+            kind: MessageKind,
+            _: &[u8],
+            inbound: Inbound,
+        ) -> Result<Envelope<Self>, Undelivered> {
+            Err(inbound.unknown::<Self>(kind))
+        }
+    }
+
+    /// A kind whose handoff blocks until it receives a signal.
+    struct Slow(Mutex<mpsc::Receiver<()>>);
+
+    impl Kind for Slow {
+        const NAME: &'static str = "slow";
+        type Server = Room;
+        type Args = ();
+        type State = Vec<u8>;
+
+        fn args(&self, (): (), _: Birth<Vec<u8>>) -> Result<(), KindError> {
+            Ok(())
+        }
+
+        fn hand_off(&self, _: &mut Room) -> Option<Vec<u8>> {
+            self.0.lock().recv().ok();
+            Some(vec![7; 100])
+        }
+    }
+
+    #[test]
+    fn an_init_that_stops_on_purpose_refuses_for_this_node() {
+        let error = |reason| KindError::from(SpawnError::Init(reason));
+        let refused = error(ExitReason::stopped("there is no user \"web\" here"));
+        assert_eq!(refused, KindError::refused("there is no user \"web\" here"));
+        assert!(error(ExitReason::failed("no luck")).is_passing());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_process_goes_on_if_its_state_comes_too_late_or_is_too_large() {
+        let (go, waits) = mpsc::channel();
+        let kind = Arc::new(Slow(Mutex::new(waits)));
+        let processes = Processes::for_tests();
+        let process = processes.spawn_remote::<Room>((), SpawnOptions::default()).await.unwrap();
+        let hand_off = |bytes_max, within| {
+            AnyKind::hand_off(Arc::clone(&kind), process.untyped(), bytes_max, within)
+        };
+        let late = loop {
+            match hand_off(1_000, Duration::from_millis(50)).await {
+                // The request expired before the handoff began, so retry.
+                Err(HandOffError::Call(CallError::Expired(_))) => {}
+                given => break given,
+            }
+        };
+        assert!(matches!(late, Err(HandOffError::Call(CallError::NoReply(_)))), "{late:?}");
+        let patience = Duration::from_secs(60);
+        go.send(()).unwrap();
+        assert_eq!(process.visit(|_, _| "it goes on", patience).await, Ok("it goes on"));
+        go.send(()).unwrap();
+        let large = hand_off(100, patience).await;
+        assert_eq!(large, Err(HandOffError::TooLarge { bytes: 101, max: 100 }));
+        go.send(()).unwrap();
+        let (reason, given) = tokio::join!(process.exited(), hand_off(101, patience));
+        let state = given.unwrap().unwrap();
+        assert_eq!(kind.state(state.version, &state.bytes), Ok(vec![7; 100]));
+        assert_eq!(reason, ExitReason::stopped(MOVED));
+    }
+}

@@ -1,0 +1,45 @@
+//! Processes that survive their node.
+//!
+//! A node-local supervisor dies with its node, and so do its children. Here every node stores a
+//! record of each child, with an id and a *kind* from which any node can start it. One node runs
+//! the child, another takes over if that node fails, and the child's address stays valid. When a
+//! node is drained or joins, children move with their state.
+//!
+//! In reading order:
+//! - [`kind`]: how a node starts a process from a kind name and encoded arguments
+//! - [`record`]: the replicated records of children
+//! - [`core`]: one node's state machine (pure)
+//! - [`placement`]: node selection and rebalancing (pure)
+//! - [`split`]: which side of a partition keeps running (pure)
+//! - [`events`]: the event history; `shell`: I/O with the replica set, members and processes
+//! - [`handle`]: [`Supervisors`], [`Supervisor`]; [`route`]: [`Child`], a location-independent
+//!   address
+//! - `status`: [`ChildStatus`], a child's status and its reason
+//!
+//! `core` and `shell` each begin with a list of their submodules. `children` is the map of children
+//! by id, and `waiters` tracks the tasks that wait for a child to change.
+
+mod children;
+pub mod core;
+pub mod events;
+pub mod handle;
+pub mod kind;
+pub mod placement;
+pub mod record;
+pub mod route;
+mod shell;
+pub mod singleton;
+pub mod split;
+mod status;
+mod waiters;
+
+pub use handle::{
+    ACTOR_IDLE_FOR, ChildInfo, StartChildError, Stopped, Supervisor, SupervisorError, Supervisors,
+};
+pub use kind::{Birth, Fence, Handed, Kind, KindError};
+pub use record::{Cause, ChildOptions, Place, PlaceState, Spec};
+pub use route::Child;
+pub use shell::{
+    CHILDREN, Footing, LostCopy, Needs, SUPERVISORS_MAX, SupervisorConfig, TooManySupervisors,
+};
+pub use status::{Absence, ChildStatus, Listed};

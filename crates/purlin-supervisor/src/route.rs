@@ -1,0 +1,839 @@
+//! Location-independent addresses that route messages to a child, even while it moves.
+//!
+//! A process address goes stale when the child moves, and a proxy adds a hop that can loop. Here
+//! the caller's node knows every placement and sends directly. A process that has just handed off
+//! its state rejects the message unprocessed. The caller's node then waits for the new placement
+//! and resends, at most [`HOPS_MAX`] times. Servers never forward to each other.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::Future,
+    marker::PhantomData,
+    pin::Pin,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use purlin_core::{Instant, TraceContext};
+use purlin_process::{
+    Address, Answer, CALL_WITHIN, CallError, Callee, CastError, DownSink, Encode, EncodeError,
+    ExitReason, Handle, Inbound, MessageKind, MonitorId, Monitored, Outbound, Pid, ProcessId,
+    RemoteMessage, RemoteRef, RemoteServer, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Server,
+    Swept, Target, Unwatch,
+};
+use tokio::{sync::OwnedSemaphorePermit, task::AbortHandle};
+
+use crate::{
+    record::{PlaceState, Spec},
+    shell::{GoesOn, Hub, Room, State},
+    status::ChildStatus,
+    waiters::Waiter,
+};
+
+/// Maximum number of times that a message rejected unprocessed is resent.
+pub const HOPS_MAX: u8 = 2;
+/// Limit on messages waiting for unavailable children, in KiB. Each counts as at least 1 KiB.
+pub(crate) const WAITING_CALLS_MAX: usize = 64 << 10;
+
+/// The address of a supervised child, which stays valid when the child moves.
+///
+/// Cheap to clone. With `#[purlin::server]`, build the server's handle from [`Child::address`].
+///
+/// # Guarantees
+/// Healthy: as [`RemoteRef`]. While the child moves, restarts or wakes: messages wait until it runs
+/// or their deadline passes, up to 64 MiB per supervisor. Calls that the old process had not begun
+/// are resent to the new one. Calls that it had begun have an unknown outcome. Casts queued at an
+/// exiting process are lost. Partitioned: routing follows this side's records. One caller's
+/// messages arrive in order, except across a move.
+pub struct Child<S: Server> {
+    route: Arc<Route>,
+    server: PhantomData<fn() -> S>,
+}
+
+impl<S: Server> Clone for Child<S> {
+    fn clone(&self) -> Self {
+        Self { route: Arc::clone(&self.route), server: PhantomData }
+    }
+}
+
+impl<S: Server> fmt::Debug for Child<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}({}/{})", S::KIND, self.route.room.name, self.route.id)
+    }
+}
+
+impl<S: RemoteServer> Child<S> {
+    pub(crate) fn new(
+        hub: Arc<Hub>,
+        room: Arc<Room>,
+        id: Arc<str>,
+        actor: Option<Arc<Spec>>,
+    ) -> Self {
+        let nowhere = Pid { node: hub.me.clone(), process: ProcessId(0) };
+        let route = Arc::new_cyclic(|weak| Route {
+            weak: Weak::clone(weak),
+            hub,
+            room,
+            id,
+            actor,
+            nowhere,
+            known: Mutex::new(None),
+            refusal: Mutex::new(None),
+            calls: Mutex::default(),
+            next: AtomicU64::new(1),
+        });
+        Self { route, server: PhantomData }
+    }
+
+    /// Returns the child's id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.route.id
+    }
+
+    /// Returns the child's current pid, from local state.
+    #[must_use]
+    pub fn pid(&self) -> Option<Pid> {
+        match self.route.find() {
+            Found::At(pid) => Some(pid),
+            Found::Wait | Found::Activate | Found::Nowhere => None,
+        }
+    }
+
+    /// Returns a generic address that follows the child. Its [`pid`](Address::pid) is a
+    /// placeholder, because the child's process can change.
+    #[must_use]
+    pub fn address(&self) -> Address<S> {
+        let target: Arc<dyn RemoteTarget> = Arc::clone(&self.route) as Arc<dyn RemoteTarget>;
+        Address::Remote(RemoteRef::new(target))
+    }
+
+    /// Sends `message` and waits for its reply, 5 s at most; see [`Child::call_within`].
+    ///
+    /// # Errors
+    /// See [`Child::call_within`].
+    pub async fn call<M: RemoteMessage>(&self, message: M) -> Result<M::Reply, CallError>
+    where
+        S: Handle<M>,
+    {
+        self.call_within(message, CALL_WITHIN).await
+    }
+
+    /// Sends `message` and waits up to `within` for the reply, including any wait for the child to
+    /// start.
+    ///
+    /// # Errors
+    /// Every [`CallError`] reports whether the child may have acted. [`CallError::NoProcess`], with
+    /// the id, if there is no such child. [`CallError::NotRunning`], with the reason, if the child
+    /// is quarantined or will not restart before the deadline. [`CallError::Draining`] if this node
+    /// has left.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the reply, not the work: treat it as unknown.
+    pub async fn call_within<M: RemoteMessage>(
+        &self,
+        message: M,
+        within: Duration,
+    ) -> Result<M::Reply, CallError>
+    where
+        S: Handle<M>,
+    {
+        self.address().call_within(message, within).await
+    }
+
+    /// Sends `message` without waiting for it to be handled.
+    ///
+    /// # Errors
+    /// [`CastError`]; nothing was sent then.
+    ///
+    /// # Cancel safety
+    /// Dropping the future before it is done sends nothing.
+    pub async fn cast<M: RemoteMessage>(&self, message: M) -> Result<(), CastError>
+    where
+        S: Handle<M>,
+    {
+        self.address().cast(message).await
+    }
+}
+
+/// The result of locating a child.
+enum Found {
+    At(Pid),
+    /// The child is starting or moving.
+    Wait,
+    /// The child must first be woken or created.
+    Activate,
+    Nowhere,
+}
+
+pub(crate) struct Route {
+    weak: Weak<Self>,
+    hub: Arc<Hub>,
+    room: Arc<Room>,
+    id: Arc<str>,
+    /// For an actor, the spec to start if it does not exist.
+    actor: Option<Arc<Spec>>,
+    nowhere: Pid,
+    /// The cached pid of the last destination. Cleared when a message is rejected there.
+    known: Mutex<Option<Pid>>,
+    /// The error of the last failed activation through this route.
+    refusal: Mutex<Option<String>>,
+    calls: Mutex<Calls>,
+    next: AtomicU64,
+}
+
+#[derive(Default)]
+struct Calls {
+    pending: BTreeMap<u64, Arc<Routed>>,
+    /// Whether the route is registered for deadline checks.
+    is_watched: bool,
+}
+
+impl fmt::Debug for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.room.name, self.id)
+    }
+}
+
+/// Bytes of a message, encoded once.
+struct Encoded<'a>(&'a [u8]);
+
+impl Encode for Encoded<'_> {
+    fn encode(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+        out.extend_from_slice(self.0);
+        Ok(())
+    }
+}
+
+/// A pending call.
+struct Routed {
+    route: Weak<Route>,
+    number: u64,
+    kind: MessageKind,
+    bytes: Vec<u8>,
+    trace: Option<TraceContext>,
+    within: Duration,
+    deadline: Instant,
+    slot: Arc<dyn ReplySlot>,
+    state: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    hops: u8,
+    is_over: bool,
+    /// The remote target and request id, for cancellation.
+    sent: Option<(Arc<dyn RemoteTarget>, u64)>,
+    /// The process that the call was sent to.
+    at: Option<Pid>,
+    /// The task that waits for the child.
+    waits: Option<AbortHandle>,
+}
+
+/// Whether the call was not processed and the child may be at another location.
+fn is_elsewhere(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::NoProcess(_)
+            | CallError::Stale { .. }
+            | CallError::ExitedBefore(_)
+            | CallError::Unreachable(_)
+            | CallError::Draining
+    )
+}
+
+impl State {
+    /// Locates the child in the local records.
+    fn find(&self, id: &str, is_actor: bool) -> Found {
+        match self.core.child(id) {
+            // A node that just joined may not have received the actor's records yet.
+            None if is_actor && !self.core.is_complete() => Found::Wait,
+            None if is_actor => Found::Activate,
+            None => Found::Nowhere,
+            Some((_, None)) => Found::Wait,
+            Some((_, Some(place))) => match &place.state {
+                PlaceState::Running(process) => {
+                    Found::At(Pid { node: place.node.clone(), process: *process })
+                }
+                PlaceState::Assigned { .. } | PlaceState::Refused { .. } => Found::Wait,
+                PlaceState::Asleep(_) => Found::Activate,
+                PlaceState::Quarantined | PlaceState::Interrupted => Found::Nowhere,
+            },
+        }
+    }
+
+    /// Locates the child. Returns a waiter for its next change if it is not ready or is still at
+    /// `failed`.
+    fn find_or_wait(
+        &self,
+        id: &Arc<str>,
+        is_actor: bool,
+        failed: Option<&Pid>,
+    ) -> Result<Found, Waiter<()>> {
+        match self.find(id, is_actor) {
+            Found::At(pid) if Some(&pid) == failed => Err(self.elsewhere.wait(id)),
+            Found::Wait => Err(self.elsewhere.wait(id)),
+            found => Ok(found),
+        }
+    }
+}
+
+impl Route {
+    fn find(&self) -> Found {
+        self.room.state.lock().find(&self.id, self.actor.is_some())
+    }
+
+    fn find_or_wait(&self, failed: Option<&Pid>) -> Result<Found, Waiter<()>> {
+        self.room.state.lock().find_or_wait(&self.id, self.actor.is_some(), failed)
+    }
+
+    fn callee(&self) -> Callee {
+        Callee::Name(Box::from(&*self.id))
+    }
+
+    fn no_such(&self) -> CallError {
+        CallError::NoProcess(self.callee())
+    }
+
+    fn status(&self) -> Option<ChildStatus> {
+        let (now, wall) = (self.hub.clock.now(), self.hub.clock.wall());
+        self.room.state.lock().core.status(now, wall, &self.id)
+    }
+
+    /// Builds the error for a call with timeout `within` that reached no process.
+    fn explain(&self, unsettled: Unsettled, within: Duration) -> CallError {
+        let refusal = self.refusal.lock().clone();
+        let why = match (unsettled, self.status(), refusal) {
+            (Unsettled::Left, ..) => return CallError::Draining,
+            (Unsettled::Nowhere, None, _) => return self.no_such(),
+            (Unsettled::Late, Some(ChildStatus::Running(_)), _) | (Unsettled::Late, None, None) => {
+                return CallError::Expired(within);
+            }
+            (Unsettled::Late, None | Some(ChildStatus::Asleep(_)), Some(why)) => why,
+            (Unsettled::Nowhere | Unsettled::Late, Some(status), _) => status.to_string(),
+        };
+        CallError::NotRunning { callee: self.callee(), why: why.into() }
+    }
+
+    /// Whether the child's next restart is more than `left` away.
+    fn is_out_of_reach(&self, left: Duration) -> bool {
+        matches!(self.status(), Some(ChildStatus::Restarting { after, .. }) if after > left)
+    }
+
+    /// Returns the polling interval. It is short while records are still arriving, because their
+    /// completion triggers no notification.
+    fn patience(&self) -> Duration {
+        if self.room.state.lock().core.is_complete() { LOOK_AGAIN } else { ACTIVATE_AGAIN }
+    }
+
+    /// Waits until the child runs as a process other than `failed`, activating it if needed.
+    /// `permit` accounts for the waiting message.
+    async fn settle(
+        self: &Arc<Self>,
+        failed: Option<&Pid>,
+        deadline: Instant,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Pid, Unsettled> {
+        let permit = Arc::new(permit);
+        let mut again = ACTIVATE_AGAIN;
+        loop {
+            if self.hub.has_left() {
+                return Err(Unsettled::Left);
+            }
+            let left = deadline.saturating_since(self.hub.clock.now());
+            if left.is_zero() {
+                return Err(Unsettled::Late);
+            }
+            match self.find_or_wait(failed) {
+                Ok(Found::At(pid)) => return Ok(pid),
+                Ok(Found::Activate) => {
+                    let (me, permit) = (Arc::clone(self), Arc::clone(&permit));
+                    // Finish even if the caller stops waiting: a recorded but unstarted child would
+                    // delay the next caller.
+                    let activated = GoesOn::new(async move {
+                        let activated = me.room.activate(&me.hub, &me.id, me.actor.as_ref()).await;
+                        drop(permit);
+                        activated
+                    });
+                    match tokio::time::timeout(left, activated).await {
+                        Ok(Ok(())) => *self.refusal.lock() = None,
+                        // Back off and retry. Another caller may also activate the child meanwhile.
+                        Ok(Err(why)) => {
+                            *self.refusal.lock() = Some(why);
+                            tokio::time::sleep(left.min(again)).await;
+                            again = (again * 2).min(LOOK_AGAIN);
+                        }
+                        Err(_) => return Err(Unsettled::Late),
+                    }
+                }
+                Ok(Found::Nowhere | Found::Wait) => return Err(Unsettled::Nowhere),
+                Err(_) if self.is_out_of_reach(left) => return Err(Unsettled::Late),
+                // Also poll, because not every change triggers a notification.
+                Err(told) => tokio::select! {
+                    biased;
+                    _told = told => {}
+                    () = self.hub.left() => {}
+                    () = tokio::time::sleep(left.min(self.patience())) => {}
+                },
+            }
+        }
+    }
+}
+
+/// How long to wait before a child that could not be woken is tried again.
+const ACTIVATE_AGAIN: Duration = Duration::from_millis(50);
+/// Polling interval of a waiting message.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// Why a message found no process.
+#[derive(Debug, Clone, Copy)]
+enum Unsettled {
+    /// The deadline passed or cannot be met.
+    Late,
+    /// The child does not exist, or is quarantined or interrupted.
+    Nowhere,
+    /// This node has left the cluster.
+    Left,
+}
+
+impl Routed {
+    /// Sends the call to the process `pid`.
+    fn send(self: &Arc<Self>, route: &Route, pid: Pid) {
+        let now = route.hub.clock.now();
+        let left = self.deadline.saturating_since(now);
+        let hops = {
+            let mut state = self.state.lock();
+            if state.is_over {
+                return;
+            }
+            (state.at, state.sent) = (Some(pid.clone()), None);
+            state.hops
+        };
+        if pid.node == route.hub.me {
+            let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn ReplyRoute>, self.number);
+            let (deadline, trace) = (Some(self.deadline), self.trace);
+            let inbound = Inbound { reply: Some(reply), consumed: None, deadline, trace };
+            let target = Target::Id(pid.process);
+            let life = pid.node.incarnation;
+            // `deliver` also reports any error through the reply.
+            route.hub.processes.deliver(life, target, self.kind, &self.bytes, inbound).ok();
+            return;
+        }
+        let target = route.hub.remote.target(&pid);
+        let bytes = Encoded(&self.bytes);
+        let message = Outbound { kind: self.kind, message: &bytes, trace: self.trace.as_ref() };
+        let slot = Arc::new(Hop { call: Arc::clone(self), at: pid }) as Arc<dyn ReplySlot>;
+        match target.call(message, left, slot) {
+            Ok(request) => self.was_sent(hops, target, request),
+            Err(error) => self.settle(Err(error)),
+        }
+    }
+
+    /// Records the request for later cancellation. Cancels it now if the call ended or was rerouted
+    /// during the send, because nothing else would.
+    fn was_sent(&self, hops: u8, target: Arc<dyn RemoteTarget>, request: u64) {
+        let mut state = self.state.lock();
+        if state.is_over || state.hops != hops {
+            drop(state);
+            target.cancel(request);
+        } else {
+            state.sent = Some((target, request));
+        }
+    }
+
+    /// Completes the call with `answer`, or reroutes it if the child may have moved.
+    fn settle(self: &Arc<Self>, answer: Result<&[u8], CallError>) {
+        let Some(route) = self.route.upgrade() else {
+            self.complete(None, answer);
+            return;
+        };
+        match answer {
+            Err(error) if is_elsewhere(&error) => {
+                let failed = {
+                    let mut state = self.state.lock();
+                    if state.is_over {
+                        return;
+                    }
+                    state.hops += 1;
+                    (state.hops <= HOPS_MAX).then(|| state.at.take())
+                };
+                *route.known.lock() = None;
+                match failed {
+                    Some(failed) => self.wait(&route, failed, error),
+                    None => self.complete(Some(&route), Err(error)),
+                }
+            }
+            answer => self.complete(Some(&route), answer),
+        }
+    }
+
+    fn complete(&self, route: Option<&Route>, answer: Result<&[u8], CallError>) {
+        if std::mem::replace(&mut self.state.lock().is_over, true) {
+            return;
+        }
+        self.slot.complete(answer);
+        if let Some(route) = route {
+            route.calls.lock().pending.remove(&self.number);
+        }
+    }
+
+    /// Spawns a task that waits for the child and then sends the call.
+    fn wait(self: &Arc<Self>, route: &Arc<Route>, failed: Option<Pid>, error: CallError) {
+        let Some(permit) = route.permit(self.bytes.len()) else {
+            self.complete(Some(route), Err(error));
+            return;
+        };
+        let (call, route) = (Arc::clone(self), Arc::clone(route));
+        let waiting = async move {
+            match route.settle(failed.as_ref(), call.deadline, permit).await {
+                Ok(pid) => {
+                    *route.known.lock() = Some(pid.clone());
+                    call.send(&route, pid);
+                }
+                Err(why) => {
+                    let error = route.explain(why, call.within);
+                    call.complete(Some(&route), Err(error));
+                }
+            }
+        };
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => {
+                let mut state = self.state.lock();
+                if !state.is_over {
+                    state.waits = Some(runtime.spawn(waiting).abort_handle());
+                }
+            }
+            // The runtime is shutting down.
+            Err(_) => self.complete(None, Err(error)),
+        }
+    }
+}
+
+impl Route {
+    fn permit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let kib = u32::try_from(bytes / 1_024 + 1).ok()?;
+        Arc::clone(&self.room.waiting_calls).try_acquire_many_owned(kib).ok()
+    }
+
+    fn known(&self) -> Option<Pid> {
+        let mut known = self.known.lock();
+        if known.is_none()
+            && let Found::At(pid) = self.find()
+        {
+            *known = Some(pid);
+        }
+        known.clone()
+    }
+}
+
+/// The reply slot of one attempt of a call.
+struct Hop {
+    call: Arc<Routed>,
+    at: Pid,
+}
+
+impl ReplySlot for Hop {
+    fn complete(&self, answer: Result<&[u8], CallError>) {
+        // Ignore replies from an earlier destination.
+        if self.call.state.lock().at.as_ref() == Some(&self.at) {
+            self.call.settle(answer);
+        }
+    }
+}
+
+impl ReplyRoute for Routed {
+    fn answer(&self, _request: u64, answer: Answer<'_>) {
+        let Some(route) = self.route.upgrade() else { return };
+        let Some(call) = route.calls.lock().pending.get(&self.number).cloned() else { return };
+        match answer {
+            Answer::Reply(value) => {
+                let mut bytes = Vec::new();
+                match value.encode(&mut bytes) {
+                    Ok(()) => call.settle(Ok(&bytes)),
+                    Err(error) => call.settle(Err(CallError::ReplyUndecodable(error.0))),
+                }
+            }
+            Answer::Failed(error) => call.settle(Err(error.clone())),
+        }
+    }
+}
+
+impl Swept for Route {
+    fn sweep(&self, now: Instant) -> bool {
+        let mut late = Vec::new();
+        {
+            let calls = self.calls.lock();
+            late.extend(calls.pending.values().filter(|call| call.deadline <= now).cloned());
+        }
+        for call in late {
+            // A sent call may be running, so its outcome is unknown. An unsent call is not done.
+            let was_sent = call.state.lock().at.is_some();
+            let error = if was_sent {
+                CallError::NoReply(call.within)
+            } else {
+                self.explain(Unsettled::Late, call.within)
+            };
+            call.complete(Some(self), Err(error));
+        }
+        let mut calls = self.calls.lock();
+        calls.is_watched = !calls.pending.is_empty();
+        calls.is_watched
+    }
+}
+
+impl RemoteTarget for Route {
+    fn pid(&self) -> &Pid {
+        &self.nowhere
+    }
+
+    fn call(
+        &self,
+        message: Outbound<'_>,
+        within: Duration,
+        slot: Arc<dyn ReplySlot>,
+    ) -> Result<u64, CallError> {
+        let Some(me) = self.weak.upgrade() else { return Err(self.no_such()) };
+        let mut bytes = Vec::new();
+        message.message.encode(&mut bytes).map_err(|error| CallError::Unencodable(error.0))?;
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let call = Arc::new(Routed {
+            route: Weak::clone(&self.weak),
+            number,
+            kind: message.kind,
+            bytes,
+            trace: message.trace.copied(),
+            within,
+            deadline: self.hub.clock.now() + within,
+            slot,
+            state: Mutex::default(),
+        });
+        let was_watched = {
+            let mut calls = self.calls.lock();
+            calls.pending.insert(number, Arc::clone(&call));
+            std::mem::replace(&mut calls.is_watched, true)
+        };
+        if !was_watched {
+            self.hub.processes.watch_deadlines(Arc::clone(&me) as Arc<dyn Swept>);
+        }
+        match self.known() {
+            Some(pid) => call.send(self, pid),
+            None => call.wait(&me, None, CallError::Full(self.hub.me.clone())),
+        }
+        Ok(number)
+    }
+
+    fn cancel(&self, request: u64) {
+        let Some(call) = self.calls.lock().pending.remove(&request) else { return };
+        let (sent, waits) = {
+            let mut state = call.state.lock();
+            state.is_over = true;
+            (state.sent.take(), state.waits.take())
+        };
+        if let Some(waits) = waits {
+            waits.abort();
+        }
+        if let Some((target, request)) = sent {
+            target.cancel(request);
+        }
+    }
+
+    fn cast(&self, message: Outbound<'_>) -> Result<(), CastError> {
+        let mut bytes = Vec::new();
+        message.message.encode(&mut bytes).map_err(|error| CastError::Unencodable(error.0))?;
+        let trace = message.trace.copied();
+        if let Some(pid) = self.known() {
+            match self.cast_to(&pid, message.kind, &bytes, trace) {
+                Err(
+                    CastError::NoProcess(_)
+                    | CastError::Stale { .. }
+                    | CastError::Unreachable(_)
+                    | CastError::Draining,
+                ) => *self.known.lock() = None,
+                settled => return settled,
+            }
+            return self.cast_later(Some(pid), message.kind, bytes, trace);
+        }
+        self.cast_later(None, message.kind, bytes, trace)
+    }
+
+    fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(async move {
+            match self.known() {
+                Some(pid) if pid.node != self.hub.me => {
+                    self.hub.remote.target(&pid).room().await;
+                }
+                // There is no notification of space in a local mailbox, so poll.
+                _ => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        })
+    }
+
+    fn watch(&self, monitor: MonitorId, sink: Arc<dyn DownSink>) -> Unwatch {
+        match self.known() {
+            Some(pid) if pid.node == self.hub.me => {
+                if let Some(process) = self.hub.processes.get(pid.process) {
+                    return process.watch(monitor, sink);
+                }
+                sink.down(monitor, &pid, &ExitReason::NoProcess);
+            }
+            Some(pid) => return self.hub.remote.target(&pid).watch(monitor, sink),
+            None => sink.down(monitor, &self.nowhere, &ExitReason::NoProcess),
+        }
+        Unwatch::new(|| {})
+    }
+}
+
+/// How long a cast may wait for its child.
+const CAST_WITHIN: Duration = Duration::from_secs(5);
+
+impl Route {
+    fn cast_to(
+        &self,
+        pid: &Pid,
+        kind: MessageKind,
+        bytes: &[u8],
+        trace: Option<TraceContext>,
+    ) -> Result<(), CastError> {
+        if pid.node != self.hub.me {
+            let message = Outbound { kind, message: &Encoded(bytes), trace: trace.as_ref() };
+            return self.hub.remote.target(pid).cast(message);
+        }
+        let inbound = Inbound { trace, ..Inbound::default() };
+        let target = Target::Id(pid.process);
+        let delivered =
+            self.hub.processes.deliver(pid.node.incarnation, target, kind, bytes, inbound);
+        delivered.map_err(|error| match error {
+            CallError::Overloaded { .. } => CastError::Full(self.hub.me.clone()),
+            CallError::Draining => CastError::Draining,
+            _ => CastError::NoProcess(Callee::Id(pid.process)),
+        })
+    }
+
+    fn cast_later(
+        &self,
+        failed: Option<Pid>,
+        kind: MessageKind,
+        bytes: Vec<u8>,
+        trace: Option<TraceContext>,
+    ) -> Result<(), CastError> {
+        let no_such = || CastError::NoProcess(self.callee());
+        if self.hub.has_left() {
+            return Err(CastError::Draining);
+        }
+        if matches!(self.find(), Found::Nowhere) || self.is_out_of_reach(CAST_WITHIN) {
+            return Err(match self.status() {
+                Some(status) => {
+                    CastError::NotRunning { callee: self.callee(), why: status.to_string().into() }
+                }
+                None => no_such(),
+            });
+        }
+        let me = self.weak.upgrade().ok_or_else(no_such)?;
+        let full = || CastError::Full(self.hub.me.clone());
+        let permit = self.permit(bytes.len()).ok_or_else(full)?;
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_ending| no_such())?;
+        runtime.spawn(async move {
+            let deadline = me.hub.clock.now() + CAST_WITHIN;
+            if let Ok(pid) = me.settle(failed.as_ref(), deadline, permit).await {
+                let sent = me.cast_to(&pid, kind, &bytes, trace);
+                if let Err(error) = sent {
+                    tracing::debug!(child = ?me, %error, "cast lost while its child moved");
+                }
+            }
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::{Core, CoreConfig};
+
+    #[test]
+    fn who_calls_a_child_that_never_comes_leaves_nothing_behind() {
+        let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
+        let id = Arc::from("nobody");
+        assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
+        assert!(!state.elsewhere.is_awaited(&id));
+        // While records are still arriving, the actor may already exist on another node.
+        state.core.records_complete(Instant::ZERO, false, &mut Vec::new());
+        let told = state.find_or_wait(&id, true, None).err().unwrap();
+        assert!(state.elsewhere.is_awaited(&id));
+        drop(told);
+        assert!(!state.elsewhere.is_awaited(&id));
+    }
+
+    /// A mock remote process that records cancelled requests.
+    #[derive(Debug)]
+    struct There(Pid, Mutex<Vec<u64>>);
+
+    impl RemoteTarget for There {
+        fn pid(&self) -> &Pid {
+            &self.0
+        }
+
+        fn call(
+            &self,
+            _: Outbound<'_>,
+            _: Duration,
+            _: Arc<dyn ReplySlot>,
+        ) -> Result<u64, CallError> {
+            Err(CallError::Draining)
+        }
+
+        fn cancel(&self, request: u64) {
+            self.1.lock().push(request);
+        }
+
+        fn cast(&self, _: Outbound<'_>) -> Result<(), CastError> {
+            Err(CastError::Draining)
+        }
+
+        fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+            Box::pin(std::future::ready(()))
+        }
+
+        fn watch(&self, _: MonitorId, _: Arc<dyn DownSink>) -> Unwatch {
+            Unwatch::new(|| {})
+        }
+    }
+
+    struct Gone;
+
+    impl ReplySlot for Gone {
+        fn complete(&self, _: Result<&[u8], CallError>) {}
+    }
+
+    #[test]
+    fn a_call_that_is_over_while_it_is_being_sent_is_withdrawn_there() {
+        let pid = Pid { node: "n2@1".parse().unwrap(), process: ProcessId(7) };
+        let there = Arc::new(There(pid, Mutex::default()));
+        let call = Routed {
+            route: Weak::new(),
+            number: 1,
+            kind: MessageKind::of("add"),
+            bytes: Vec::new(),
+            trace: None,
+            within: CALL_WITHIN,
+            deadline: Instant::ZERO + CALL_WITHIN,
+            slot: Arc::new(Gone),
+            state: Mutex::default(),
+        };
+        let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&there) as _, request);
+        was_sent(0, 1);
+        assert!(there.1.lock().is_empty(), "somebody waits for it");
+        call.state.lock().hops = 1;
+        was_sent(1, 2);
+        was_sent(0, 3);
+        assert_eq!(*there.1.lock(), [3], "it has gone on to another place since");
+        call.complete(None, Err(CallError::Draining));
+        was_sent(1, 4);
+        assert_eq!(*there.1.lock(), [3, 4]);
+    }
+}

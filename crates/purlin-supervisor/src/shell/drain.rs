@@ -1,0 +1,86 @@
+//! The drain hook that hands off all local children.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use purlin_cluster::drain::{DrainHook, Stage};
+use purlin_core::Deadline;
+
+use super::{Hub, Room};
+use crate::kind::Boxed;
+
+/// The part of the drain deadline reserved for later stages.
+const DRAIN_RESERVE: Duration = Duration::from_millis(500);
+/// How long a drain waits while no node can take its children. Long enough for a node to return,
+/// and short enough for an operator who stops the whole cluster with Ctrl-C (guess).
+const NO_TAKER_FOR: Duration = Duration::from_secs(2);
+
+/// Hands off all children when the node is drained.
+pub(super) struct HandOver(pub(super) Weak<Hub>);
+
+impl DrainHook for HandOver {
+    fn name(&self) -> &str {
+        "supervised children"
+    }
+
+    fn stage(&self) -> Stage {
+        Stage::HandOff
+    }
+
+    fn run(&self, deadline: Deadline) -> Boxed<'_, Result<(), String>> {
+        Box::pin(async move {
+            let Some(hub) = self.0.upgrade() else { return Ok(()) };
+            for room in hub.all() {
+                room.step(&hub, |core, now, out| core.drain(now, out));
+            }
+            let finishing = || {
+                let all = hub.all();
+                let of = |room: &Arc<Room>| {
+                    let state = room.state.lock();
+                    state.core.finishing().map(ToString::to_string).collect::<Vec<_>>()
+                };
+                all.iter().flat_map(of).collect::<Vec<_>>().join(", ")
+            };
+            let waits_for = finishing();
+            if !waits_for.is_empty() {
+                tracing::info!(children = %waits_for, "the drain waits for children that run once");
+            }
+            let stop_stranded = || {
+                for room in hub.all() {
+                    room.step(&hub, |core, _, out| core.stop_stranded(out));
+                }
+            };
+            let mut emptied_at = hub.clock.now();
+            let mut stranded = None;
+            loop {
+                let rooms = hub.all();
+                let here: usize = rooms.iter().map(|room| room.state.lock().core.here()).sum();
+                if here == 0 {
+                    return stranded.map_or(Ok(()), Err);
+                }
+                let now = hub.clock.now();
+                let left = deadline.remaining(now).unwrap_or_default();
+                if left < DRAIN_RESERVE {
+                    let interrupted = finishing();
+                    stop_stranded();
+                    if !interrupted.is_empty() {
+                        return Err(format!("interrupted before they had finished: {interrupted}"));
+                    }
+                    return Err(format!("{here} children stay behind; others start them afresh"));
+                }
+                if rooms.iter().any(|room| room.state.lock().core.is_emptying()) {
+                    emptied_at = now;
+                } else if let Some(problem) = stranded {
+                    return Err(problem);
+                } else if now.saturating_since(emptied_at) >= NO_TAKER_FOR {
+                    stop_stranded();
+                    stranded =
+                        Some(format!("{here} children end here: no other node could take them"));
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! Moves a child: exports its process's state and starts the successor on another node.
+
+use std::{sync::Arc, time::Duration};
+
+use purlin_core::{NodeId, Outcome};
+use purlin_process::ProcessId;
+
+use super::{Hub, Room, wire::StartAtError};
+use crate::{
+    core::{StartHere, Then},
+    handle::Supervisor,
+    kind::Fence,
+    placement,
+    record::{self, Cause},
+};
+
+/// Timeout of each attempt to start a successor. Short, because the child is not running meanwhile.
+const DELIVER_AGAIN: Duration = Duration::from_secs(5);
+/// How long to wait for the destination's placement record after a start with unknown outcome.
+const UNKNOWN_FOR: Duration = Duration::from_secs(1);
+
+impl Room {
+    /// Moves a local child to `to` and waits for the move. Returns whether it succeeded.
+    pub(crate) async fn move_here(
+        self: &Arc<Self>,
+        hub: &Arc<Hub>,
+        id: &Arc<str>,
+        to: &NodeId,
+    ) -> bool {
+        if !self.step(hub, |core, now, out| core.move_here(now, id, to, out)) {
+            return false;
+        }
+        loop {
+            let changed = {
+                let state = self.state.lock();
+                match state.core.child(id) {
+                    Some((_, Some(place))) if place.node == hub.me => {}
+                    Some((_, place)) => return place.is_some_and(|place| place.node == *to),
+                    None => return false,
+                }
+                if !state.core.is_moving(id) {
+                    return false;
+                }
+                state.elsewhere.wait(id)
+            };
+            // Every event of the child wakes this waiter, including a failed handoff.
+            changed.await.ok();
+        }
+    }
+
+    pub(super) async fn hand_off(
+        self: Arc<Self>,
+        hub: &Arc<Hub>,
+        id: Arc<str>,
+        process: ProcessId,
+        fence: Fence,
+        then: &Then,
+    ) {
+        let permit = Arc::clone(&hub.handing).acquire_owned().await;
+        let kind = {
+            let state = self.state.lock();
+            let kind = state.core.child(&id).map(|(spec, _)| Arc::clone(&spec.kind));
+            kind.and_then(|kind| self.kinds.read().get(&kind).cloned())
+        };
+        let (bytes_max, within) = {
+            let config = self.config.read();
+            let bytes_max = match then {
+                Then::Move { .. } => config.state_bytes_max,
+                Then::Sleep => config.state_bytes_max.min(record::ASLEEP_BYTES_MAX),
+                // The state stays on this node, so no limit applies.
+                Then::Again => usize::MAX,
+            };
+            (bytes_max, config.hand_off_within)
+        };
+        let given = match (kind, hub.processes.get(process)) {
+            (Some(kind), Some(process)) => {
+                let given = kind.hand_off(process.clone(), bytes_max, within).await;
+                match given {
+                    Ok(state) => {
+                        // Wait for the exit, so that the process's resources are released.
+                        let within = self.stop_within();
+                        if tokio::time::timeout(within, process.exited()).await.is_err() {
+                            process.kill();
+                        }
+                        Ok(state)
+                    }
+                    Err(error) => Err((Cause::words(&error), process.is_alive())),
+                }
+            }
+            (None, Some(process)) => {
+                Err((Cause::words(&"the child was removed"), process.is_alive()))
+            }
+            (_, None) => Err((Cause::words(&"its process has ended"), false)),
+        };
+        drop(permit);
+        self.step(hub, |core, now, out| core.handed(now, &id, fence, given, out));
+    }
+
+    pub(super) async fn deliver(
+        self: Arc<Self>,
+        hub: &Arc<Hub>,
+        id: Arc<str>,
+        to: NodeId,
+        ask: StartHere,
+    ) {
+        let end = hub.clock.now() + self.config.read().start_within;
+        let outcome = loop {
+            let left = end.saturating_since(hub.clock.now());
+            let within = left.min(DELIVER_AGAIN);
+            let outcome = hub.start_at(&self, &to, &id, ask.clone(), within).await;
+            match &outcome {
+                // Retry: the request is idempotent, and if it was lost the child runs nowhere.
+                Err(StartAtError::Call(error))
+                    if error.outcome() == Outcome::Unknown && left > DELIVER_AGAIN => {}
+                _ => break outcome,
+            }
+        };
+        let outcome = match outcome {
+            Ok(at) => Ok(at),
+            Err(error) => {
+                let unknown = matches!(&error, StartAtError::Call(error) if error.outcome() == Outcome::Unknown);
+                if unknown {
+                    // The successor may be running. Allow time for its placement to arrive.
+                    tokio::time::sleep(UNKNOWN_FOR).await;
+                }
+                Err(Cause::words(&error))
+            }
+        };
+        self.step(hub, |core, now, out| core.delivered(now, &id, outcome, out));
+    }
+
+    pub(super) async fn request_move(self: Arc<Self>, hub: &Arc<Hub>, plan: placement::Move) {
+        let veto = self.veto.read().clone();
+        let handle = || Supervisor::new(Arc::clone(hub), Arc::clone(&self));
+        if !veto.is_some_and(|veto| veto(&handle(), &plan)) {
+            self.move_from(hub, &plan.from, &plan.id.as_str().into(), &plan.to).await;
+        }
+        self.step(hub, |core, now, out| core.move_done(now, out));
+    }
+}
