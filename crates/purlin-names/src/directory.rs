@@ -22,12 +22,9 @@
 //! registration wins: syn and OTP's `global` (apart from `random_exit_name`), but ordered by HLC
 //! instead of wall time.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use purlin_cluster::{Member, State};
 use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
 
 use crate::row::{End, Entry, RowKey, Space, Word};
@@ -54,6 +51,17 @@ pub enum Standing {
     },
     /// A newer incarnation of the node has joined.
     Superseded,
+}
+
+impl From<&Member> for Standing {
+    fn from(member: &Member) -> Self {
+        match member.state {
+            State::Alive | State::Suspect => Self::Present,
+            State::Down if member.why == Some(purlin_cluster::Why::Superseded) => Self::Superseded,
+            State::Down => Self::Down,
+            State::Left => Self::Left { drained: member.meta.draining },
+        }
+    }
 }
 
 /// The reason why an entry appeared, changed or disappeared.
@@ -474,11 +482,6 @@ impl Directory {
     /// Returns the version of the row `at`, so that unchanged rows need not be decoded again.
     pub(crate) fn version(&self, at: &RowKey) -> Option<HlcTimestamp> {
         self.row(at).map(|row| row.version)
-    }
-
-    /// The keys of all rows.
-    pub(crate) fn keys(&self) -> BTreeSet<RowKey> {
-        self.rows().map(|row| row.at.clone()).collect()
     }
 }
 

@@ -180,3 +180,17 @@ impl SyncError {
         Advice::Retry
     }
 }
+
+/// The registered process is not of the requested kind.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("process {pid} under {key:?} is a {found}, not a {wanted}")]
+pub struct AnotherKind {
+    /// The name.
+    pub key: String,
+    /// The process.
+    pub pid: Pid,
+    /// The actual kind.
+    pub found: String,
+    /// The requested kind.
+    pub wanted: &'static str,
+}

@@ -4,7 +4,7 @@
 //! Here one task fetches for all of them. It coalesces requests for the same key, batches waiting
 //! keys, and caches the results, including absent values.
 //!
-//! [`Batches`] is the pure core, and the task is its I/O shell.
+//! `Batches` is the pure core, and the task is its I/O shell.
 //!
 //! # Source
 //! Phoenix.Presence's `fetch/2`, extended with caching, coalescing and limits.

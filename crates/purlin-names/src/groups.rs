@@ -14,12 +14,14 @@ use purlin_process::{
 };
 
 use crate::{
-    dist::{Draft, Inner},
-    error::{DistError, check_scope},
+    conflict::OnConflict,
+    cursor::Cursor,
+    error::{AnotherKind, DistError, check_scope},
     history::{Filter, Watch},
     index::Shelf,
-    registry::{AnotherKind, Cursor, OnConflict, ProcessOf},
+    local_process::ProcessOf,
     row::{Entry, Space},
+    store::{Draft, Inner},
 };
 
 /// Maximum concurrent calls of one [`Groups::multi_call`].

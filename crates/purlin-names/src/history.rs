@@ -1,10 +1,16 @@
 //! Change events of names, groups and presences, and filtered watches over them.
 
-use std::sync::Arc;
+use std::{
+    future::{pending, poll_fn},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
 
+use futures_core::Stream;
 use purlin_core::{
     WallTime,
-    story::{Missed, Reader, Story},
+    event_log::{EventLog, Missed, Reader},
 };
 
 use crate::directory::Change;
@@ -55,7 +61,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(story: &Story<Event>, filter: Filter, after: u64) -> Self {
+    pub(crate) fn new(story: &EventLog<Event>, filter: Filter, after: u64) -> Self {
         Self { filter, reader: story.follow(after) }
     }
 
@@ -79,5 +85,23 @@ impl Watch {
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.reader.revision()
+    }
+}
+
+/// Ends after the node has shut down.
+impl Stream for Watch {
+    type Item = Result<Arc<Event>, Missed>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { filter, reader } = self.get_mut();
+        reader.poll_next_where(cx, |event| filter.fits(&event.change))
+    }
+}
+
+/// Waits for the next item of `stream`. Never completes once the stream has ended.
+pub(crate) async fn next_or_pending<S: Stream + Unpin>(stream: &mut S) -> S::Item {
+    match poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx)).await {
+        Some(item) => item,
+        None => pending().await,
     }
 }

@@ -18,8 +18,8 @@ use purlin_core::NodeId;
 use purlin_replica::index::Index as ByKey;
 
 use crate::{
+    config::DEFAULT_SCOPE,
     directory::Change,
-    dist::DEFAULT_SCOPE,
     row::{Entry, RowKey, Space},
 };
 

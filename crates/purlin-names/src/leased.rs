@@ -12,29 +12,33 @@
 //! the registry. [`LeasedNames::holder`] asks the service instead.
 //!
 //! # Engines
-//! Any implementation of [`Leases`](crate::lease::Leases). This crate provides only
-//! [`SoleLeases`](crate::lease::SoleLeases), for one OS process. Safety across nodes, partitions
+//! Any implementation of [`Leases`](crate::lease::Leases). `purlin-services` provides
+//! [`InMemoryLeases`](crate::lease::InMemoryLeases), for one OS process. Safety across nodes, partitions
 //! and restarts requires consensus, as in `Node::leases` of the `purlin` crate.
 //!
 //! # Source
 //! Leases: Gray and Cheriton 1989. Tokens: Burrows 2006 ("sequencers"); Kleppmann 2016.
 
 use std::{
-    collections::BTreeMap,
     fmt,
     sync::{Arc, Weak},
 };
 
-use parking_lot::Mutex;
 use purlin_core::{Advice, NodeId, Outcome, watch};
-use purlin_process::{AnyProcess, ExitReason, Metadata, ProcessId};
+use purlin_process::{AnyProcess, ExitReason, Metadata};
+use purlin_services::{
+    keeper::usable_for,
+    lease::{Fencing, HeldLease, LeaseError, RETRY_INTERVAL},
+};
 
 use crate::{
-    dist::{Draft, Inner},
+    conflict::OnConflict,
     error::{DistError, check_key, check_scope},
-    lease::{ASK_EVERY, Fencing, HeldLease, LeaseError},
-    registry::{OnConflict, ProcessOf, RegisterOptions, Registry},
+    local_process::ProcessOf,
+    registry::{RegisterOptions, Registry},
+    reservations::{Name, Reserved},
     row::{Entry, Space},
+    store::{Draft, Inner},
 };
 
 /// Prefix of the registry scopes in which the holders of leased names are published.
@@ -159,61 +163,20 @@ impl LeaseNameError {
     }
 }
 
-/// The leased names that this node holds, is acquiring or is releasing.
-#[derive(Default)]
-pub(crate) struct OwnNames(Mutex<BTreeMap<Name, Own>>);
-
-/// Scope and key.
-type Name = (Arc<str>, Arc<str>);
-
-/// The local state of one leased name.
-struct Own {
-    /// The holding process, or `None` while the lease is being acquired or released.
-    holder: Option<ProcessId>,
-    /// Set to `true` to request a release.
-    stop: watch::Sender<bool>,
-}
-
-/// Prevents other local callers from requesting a name, until dropped.
-struct Reserved {
-    inner: Weak<Inner>,
-    name: Name,
-}
-
-impl Reserved {
-    fn new(inner: &Arc<Inner>, name: Name) -> Option<Self> {
-        let mut own = inner.leased.0.lock();
-        if own.contains_key(&name) {
-            return None;
-        }
-        own.insert(name.clone(), Own { holder: None, stop: watch::Sender::new(false) });
-        Some(Self { inner: Arc::downgrade(inner), name })
-    }
-
-    /// Sets or clears the holder. Returns a receiver for release requests.
-    fn set_holder(&self, holder: Option<ProcessId>) -> Option<watch::Receiver<bool>> {
-        let inner = self.inner.upgrade()?;
-        let mut own = inner.leased.0.lock();
-        let own = own.get_mut(&self.name)?;
-        own.holder = holder;
-        Some(own.stop.subscribe())
-    }
-}
-
-impl Drop for Reserved {
-    fn drop(&mut self) {
-        if let Some(inner) = self.inner.upgrade() {
-            inner.leased.0.lock().remove(&self.name);
-        }
+impl Registry {
+    /// Returns this scope's leased names, a separate namespace in which each name has one holder at
+    /// a time. All nodes must use the same lease service in `fencing`. See
+    /// [`leased`](crate::leased) for the available services.
+    ///
+    /// # Errors
+    /// [`DistError::Length`] if the scope's name is too long once prefixed with `leased/`.
+    pub fn linearizable(&self, fencing: Fencing) -> Result<LeasedNames, DistError> {
+        LeasedNames::new(&self.inner, self.scope_name(), fencing)
     }
 }
 
 impl LeasedNames {
-    pub(crate) fn new(
-        inner: &Arc<Inner>,
-        scope: &str,
-        fencing: Fencing,
-    ) -> Result<Self, DistError> {
+    fn new(inner: &Arc<Inner>, scope: &str, fencing: Fencing) -> Result<Self, DistError> {
         let scope = format!("{SCOPE_PREFIX}{scope}");
         check_scope("scope", &scope)?;
         let said = Registry::new(Arc::clone(inner), &scope);
@@ -252,7 +215,15 @@ impl LeasedNames {
         process: impl Into<ProcessOf<'a>>,
         options: impl Into<RegisterOptions>,
     ) -> Result<Leased, LeaseNameError> {
-        let (process, options) = (process.into().0.into_owned(), options.into());
+        self.register_process(key, process.into().0.into_owned(), options.into()).await
+    }
+
+    async fn register_process(
+        &self,
+        key: &str,
+        process: AnyProcess,
+        options: RegisterOptions,
+    ) -> Result<Leased, LeaseNameError> {
         check_key("key", key)?;
         // Run the local checks before contacting the service.
         self.inner.check_metadata(&options.metadata)?;
@@ -261,14 +232,12 @@ impl LeasedNames {
             return Err(DistError::Elsewhere { key: process.pid().to_string(), node }.into());
         }
         let taken = |by: NodeId| LeaseNameError::Taken { key: key.to_owned(), by };
-        let Some(reserved) = Reserved::new(&self.inner, self.name(key)) else {
+        let Some(reserved) = self.inner.leased.reserve(self.name(key)) else {
             return Err(taken(self.inner.me.clone()));
         };
         let lease = self.lease(key).await.map_err(|error| match error {
             LeaseError::Held { by, .. } => taken(by),
-            LeaseError::Over(_) | LeaseError::Unreachable(_) => {
-                LeaseNameError::Unknown { key: key.to_owned(), why: error.to_string() }
-            }
+            _ => LeaseNameError::Unknown { key: key.to_owned(), why: error.to_string() },
         })?;
         let token = (TOKEN.to_owned(), lease.token().to_string());
         let said = options.metadata.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -295,8 +264,9 @@ impl LeasedNames {
         let asked_at = clock.continuous();
         let asked = fencing.leases.acquire(&name, &self.inner.me, fencing.ttl);
         let late = || LeaseError::Unreachable("no answer in time".to_owned());
-        let lease =
-            tokio::time::timeout(fencing.of_use(), asked).await.map_err(|_late| late())??;
+        let lease = tokio::time::timeout(usable_for(fencing.ttl), asked)
+            .await
+            .map_err(|_late| late())??;
         let held = HeldLease::new(fencing, clock, lease, asked_at);
         if held.is_held() { Ok(held) } else { Err(late()) }
     }
@@ -310,13 +280,8 @@ impl LeasedNames {
     /// # Cancel safety
     /// Dropping the future does not cancel the release.
     pub async fn unregister(&self, key: &str) -> Result<(), DistError> {
-        let mut stopped = {
-            let own = self.inner.leased.0.lock();
-            let own = own.get(&self.name(key)).filter(|own| own.holder.is_some());
-            let own = own.ok_or_else(|| DistError::Absent(key.to_owned()))?;
-            own.stop.send_replace(true);
-            own.stop.subscribe()
-        };
+        let stopped = self.inner.leased.request_release(&self.name(key));
+        let mut stopped = stopped.ok_or_else(|| DistError::Absent(key.to_owned()))?;
         // The sender is dropped once the name is released.
         while stopped.changed().await.is_ok() {}
         Ok(())
@@ -354,7 +319,7 @@ async fn hold(
     let lost = tokio::select! {
         biased;
         // Polled first, so that the process is stopped as soon as the lease is lost.
-        why = lease.keep() => Some(why),
+        why = lease.keep() => Some(why.to_string()),
         _stop = stop.wait_for(|stop| *stop) => None,
         _ended = process.exited() => None,
     };
@@ -373,7 +338,7 @@ async fn hold(
                 let why = format!("the lease of its name {key:?} is over: {why}");
                 // Use a stop signal: a message would let the queued messages be handled first.
                 process.stop(ExitReason::stopped(why));
-                let within = lease.last_chance();
+                let within = lease.grace_period();
                 if tokio::time::timeout(within, process.exited()).await.is_err() {
                     process.kill();
                     process.exited().await;
@@ -389,7 +354,7 @@ async fn hold(
 /// local process could get the same lease and token.
 async fn give_back(inner: Weak<Inner>, lease: HeldLease, reserved: Reserved) {
     while lease.release().await.is_err() {
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         if inner.strong_count() == 0 {
             break;
         }

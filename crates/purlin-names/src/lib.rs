@@ -18,7 +18,10 @@
 //! - [`feed`]: streams of a topic's presences or counts; [`fetch`]: batched loading of external
 //!   data
 
-mod confirm;
+mod config;
+mod conflict;
+mod cursor;
+mod diff_stream;
 pub mod diffs;
 pub mod directory;
 pub mod dist;
@@ -28,16 +31,17 @@ pub mod fetch;
 pub mod groups;
 pub mod history;
 mod index;
-pub mod lease;
 pub mod leased;
+mod local_process;
 pub mod merge;
-#[doc(hidden)]
-pub mod news;
 pub mod presence;
 pub mod registry;
+mod reservations;
 pub mod row;
+mod stats;
+mod store;
+mod timer;
 
-pub use confirm::SyncTo;
 pub use diffs::{Diff, Field, Update};
 pub use directory::{Change, Why};
 pub use dist::{Dist, DistConfig, DistStats, Ground, Lost, ROWS};
@@ -49,7 +53,10 @@ pub use history::{Event, Watch};
 pub use leased::{LeaseLost, LeaseNameError, Leased, LeasedNames};
 pub use merge::Merge;
 pub use presence::{CALM_FOR, Handling, Presence, Tracked};
+#[doc(inline)]
+pub use purlin_services::lease;
 pub use registry::{
     AnotherKind, Cursor, CursorError, NameLost, OnConflict, ProcessOf, RegisterOptions, Registry,
 };
 pub use row::{Entry, RowKey, Space};
+pub use store::SyncTo;

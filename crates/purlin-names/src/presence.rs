@@ -7,18 +7,21 @@
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
+use futures_util::StreamExt as _;
 use purlin_core::{Clock, NodeId};
 use purlin_process::Metadata;
 
 use crate::{
+    conflict::OnConflict,
+    cursor::Cursor,
+    diff_stream::Following,
     diffs::Diff,
-    dist::{Draft, Inner},
     error::DistError,
-    feed::{Counts, Feed, FeedOptions, Following},
     fetch::{FetchConfig, Fetched, Fetcher},
     history::{Filter, Watch},
-    registry::{Cursor, OnConflict, ProcessOf},
+    local_process::ProcessOf,
     row::{End, Entry, Space},
+    store::{Draft, Inner},
 };
 
 /// Default delay for the leaves of a drained node: the time that clients need to reconnect,
@@ -237,8 +240,7 @@ impl Presence {
         let mut following = Following::new(watch, calm_for, Arc::clone(&self.inner.clock));
         let topic: Arc<str> = topic.into();
         let task = tokio::spawn(async move {
-            loop {
-                let diff = following.diff().await;
+            while let Some(diff) = following.next().await {
                 // Use a separate task, so that a panic in the future does not end this loop.
                 let mut handling = tokio::spawn(handler(diff));
                 let _end = Handling(handling.abort_handle());
@@ -248,24 +250,6 @@ impl Presence {
             }
         });
         Handling(task.abort_handle())
-    }
-
-    /// Streams the presences of `topic` in pages and then its changes, for a client that keeps a
-    /// copy.
-    ///
-    /// To resume, pass the [`Feed::place`] of an earlier feed on this node as `after`. The feed
-    /// then sends only the changes since that cursor, if they are still retained.
-    #[must_use]
-    pub fn feed(&self, topic: &str, after: Option<u64>, options: FeedOptions) -> Feed {
-        Feed::new(self.clone(), topic, after, options)
-    }
-
-    /// Streams the presence counts of the topics that begin with `prefix`, and then updated counts,
-    /// at most once per `every`. With `after`, reports only the topics that changed after that
-    /// revision.
-    #[must_use]
-    pub fn watch_counts(&self, prefix: &str, after: Option<u64>, every: Duration) -> Counts {
-        Counts::new(self.clone(), prefix, after, every)
     }
 
     /// Returns each node's number of presences in `topic`, in time linear in the number of those

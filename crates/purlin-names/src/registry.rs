@@ -9,7 +9,6 @@ use std::{
     borrow::Cow,
     fmt,
     ops::Bound,
-    str::FromStr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -18,34 +17,32 @@ use purlin_core::{HlcTimestamp, NodeId};
 use purlin_process::{Address, AnyProcess, Metadata, Pid, RemoteServer};
 
 use crate::{
-    confirm::SyncTo,
-    dist::{Draft, Inner, Lost},
     error::{DistError, SyncError, check_scope},
     history::{Filter, Watch},
     index::Shelf,
-    lease::Fencing,
-    leased::LeasedNames,
     merge::Merge,
-    row::{Entry, RowKey, Space},
+    row::{Entry, Space},
+    store::{Draft, Inner, SyncTo},
 };
 
-/// What happens to a process that loses its name to a process on another node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum OnConflict {
-    /// The process receives [`NameLost`] and is stopped, so that only one copy keeps running.
-    #[default]
-    Stop,
-    /// The process is notified and keeps running.
-    Tell,
-}
+pub use crate::{
+    conflict::{NameLost, OnConflict},
+    cursor::{Cursor, CursorError},
+    error::AnotherKind,
+    local_process::ProcessOf,
+};
 
-/// Sent as [`Info::Message`](purlin_process::Info::Message) to a process that lost a name conflict.
+/// A name conflict that a local process lost. The winner already holds the name.
 #[derive(Debug, Clone)]
-pub struct NameLost {
+pub struct Lost {
+    /// The losing process, which is still running.
+    pub process: AnyProcess,
     /// The loser's registration.
     pub mine: Arc<Entry>,
     /// The winner's registration.
     pub winner: Arc<Entry>,
+    /// The registry for the name's scope on the loser's node.
+    pub registry: Registry,
 }
 
 /// Options for registering a name.
@@ -60,64 +57,6 @@ pub struct RegisterOptions {
 impl From<Metadata> for RegisterOptions {
     fn from(metadata: Metadata) -> Self {
         Self { metadata, ..Self::default() }
-    }
-}
-
-/// The registered process is not of the requested kind.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("process {pid} under {key:?} is a {found}, not a {wanted}")]
-pub struct AnotherKind {
-    /// The name.
-    pub key: String,
-    /// The process.
-    pub pid: Pid,
-    /// The actual kind.
-    pub found: String,
-    /// The requested kind.
-    pub wanted: &'static str,
-}
-
-/// A position in a listing of entries with non-unique keys. Converts to and from a string.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cursor {
-    key: Arc<str>,
-    at: RowKey,
-}
-
-impl Cursor {
-    /// Returns the cursor that continues after `entry`.
-    #[must_use]
-    pub fn after(entry: &Entry) -> Self {
-        Self { key: Arc::clone(&entry.key), at: entry.at.clone() }
-    }
-
-    pub(crate) fn place(&self) -> (&str, &RowKey) {
-        (&self.key, &self.at)
-    }
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.at.owner, self.at.number, self.key)
-    }
-}
-
-/// A string is not a valid [`Cursor`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no place in a listing; use one that a listing gave")]
-pub struct CursorError(String);
-
-impl FromStr for Cursor {
-    type Err = CursorError;
-
-    fn from_str(text: &str) -> Result<Self, CursorError> {
-        let parse = || {
-            let (owner, rest) = text.split_once('/')?;
-            let (number, key) = rest.split_once('/')?;
-            let at = RowKey { owner: owner.parse().ok()?, number: number.parse().ok()? };
-            Some(Self { key: key.into(), at })
-        };
-        parse().ok_or_else(|| CursorError(text.to_owned()))
     }
 }
 
@@ -151,7 +90,7 @@ impl FromStr for Cursor {
 /// ```
 #[derive(Clone)]
 pub struct Registry {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
     scope: Arc<str>,
     /// The scope's index, cached once the scope has entries. Reads never create a scope.
     shelf: OnceLock<Arc<Shelf>>,
@@ -180,16 +119,6 @@ impl Registry {
     pub fn scope(&self, scope: &str) -> Result<Self, DistError> {
         check_scope("scope", scope)?;
         Ok(Self::new(Arc::clone(&self.inner), scope))
-    }
-
-    /// Returns this scope's leased names, a separate namespace in which each name has one holder at
-    /// a time. All nodes must use the same lease service in `fencing`. See
-    /// [`leased`](crate::leased) for the available services.
-    ///
-    /// # Errors
-    /// [`DistError::Length`] if the scope's name is too long once prefixed with `leased/`.
-    pub fn linearizable(&self, fencing: Fencing) -> Result<LeasedNames, DistError> {
-        LeasedNames::new(&self.inner, &self.scope, fencing)
     }
 
     /// Returns the scope's name.
@@ -340,7 +269,7 @@ impl Registry {
         after: Option<&Cursor>,
         limit: usize,
     ) -> Vec<Arc<Entry>> {
-        let after = after.map(|cursor| &cursor.at);
+        let after = after.map(|cursor| cursor.place().1);
         self.shelf().map(|shelf| shelf.of_key(key, after, limit)).unwrap_or_default()
     }
 
@@ -424,60 +353,18 @@ impl Registry {
     /// Sets the callback that runs when a local process loses a name conflict in this scope.
     /// Replaces any previous callback. See [`Merge`].
     pub fn on_conflict(&self, merge: impl Merge<Lost>) {
-        self.inner.on_conflict(&self.scope, Arc::new(merge));
-    }
-}
-
-/// A process of this node, by value or by reference, typed or not.
-#[derive(Debug)]
-pub struct ProcessOf<'a>(pub(crate) Cow<'a, AnyProcess>);
-
-impl<'a> From<&'a AnyProcess> for ProcessOf<'a> {
-    fn from(process: &'a AnyProcess) -> Self {
-        Self(Cow::Borrowed(process))
-    }
-}
-
-impl From<AnyProcess> for ProcessOf<'_> {
-    fn from(process: AnyProcess) -> Self {
-        Self(Cow::Owned(process))
-    }
-}
-
-impl<S: purlin_process::Server> From<&purlin_process::ProcessRef<S>> for ProcessOf<'_> {
-    fn from(process: &purlin_process::ProcessRef<S>) -> Self {
-        AnyProcess::from(process).into()
-    }
-}
-
-impl Inner {
-    /// Returns the address of an entry's process.
-    pub(crate) fn address<S: RemoteServer>(
-        &self,
-        entry: &Entry,
-    ) -> Result<Address<S>, AnotherKind> {
-        let pid = entry.pid().expect("names and groups are of processes");
-        if &*entry.kind == S::KIND {
-            return Ok(self.remote.address(&pid));
-        }
-        let (key, found) = (entry.key.to_string(), entry.kind.to_string());
-        Err(AnotherKind { key, pid, found, wanted: S::KIND })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use purlin_core::{Incarnation, NodeName};
-
-    use super::*;
-
-    #[test]
-    fn a_cursor_reads_back_whatever_the_key() {
-        let owner = NodeId::new(NodeName::parse("n-1").unwrap(), Incarnation(3));
-        let cursor = Cursor { key: "a/b/ c".into(), at: RowKey { owner, number: 9 } };
-        assert_eq!(cursor.to_string().parse(), Ok(cursor));
-        for text in ["", "a/b", "n1@x/1/k", "n1@1/x/k"] {
-            assert!(text.parse::<Cursor>().is_err(), "{text}");
-        }
+        // The store owns the callback, so a strong reference would be a cycle.
+        let weak = Arc::downgrade(&self.inner);
+        let callback = move |(process, NameLost { mine, winner })| {
+            let registry = weak.upgrade().map(|inner| Self::new(inner, &mine.scope));
+            let merging =
+                registry.map(|registry| merge.merge(Lost { process, mine, winner, registry }));
+            async move {
+                if let Some(merging) = merging {
+                    merging.await;
+                }
+            }
+        };
+        self.inner.conflicts.set_merge(&self.scope, Arc::new(callback));
     }
 }

@@ -24,13 +24,13 @@ use purlin_cluster::{
     discovery::{Schedule, StaticSeeds},
 };
 use purlin_core::{
-    Advice, Clock, Hlc, Instant, NodeId, Outcome, Rng, SystemClock, WallTime, story::Missed,
+    Advice, Clock, Hlc, Instant, NodeId, Outcome, Rng, SystemClock, WallTime, event_log::Missed,
 };
 use purlin_names::{
     Counted, Dist, DistConfig, DistError, Entry, Fed, Feed, FeedOptions, FetchConfig, Ground,
     LeaseLost, LeaseNameError, Leased, LeasedNames, Lost, OnConflict, RegisterOptions, RowKey,
     SyncTo, Watch, Why,
-    lease::{self, Fencing, Leases, SoleLeases},
+    lease::{self, Fencing, InMemoryLeases, Leases},
     leased::TOKEN,
 };
 use purlin_net::{FaultRule, Transport, rpc::Rpc};
@@ -967,7 +967,7 @@ async fn taken_by(names: &LeasedNames, key: &str, process: &AnyProcess) -> NodeI
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_greater_token() {
     let nodes = cluster_of(2).await;
-    let leases: Arc<dyn Leases> = Arc::new(SoleLeases::new(Arc::new(SystemClock::new())));
+    let leases: Arc<dyn Leases> = Arc::new(InMemoryLeases::new(Arc::new(SystemClock::new())));
     let fencing = Fencing { leases, ttl: PATIENCE };
     let names = |n: usize| nodes[n].dist.registry().linearizable(fencing.clone()).unwrap();
     let names = [names(0), names(1)];
@@ -1020,7 +1020,7 @@ async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_gre
 async fn who_cannot_renew_the_lease_of_a_name_is_stopped_before_another_gets_it() {
     let nodes = cluster_of(2).await;
     let hands = Arc::new(Hands::default());
-    let leases = Arc::new(SoleLeases::new(Arc::clone(&hands) as Arc<dyn Clock>));
+    let leases = Arc::new(InMemoryLeases::new(Arc::clone(&hands) as Arc<dyn Clock>));
     // The service's clock is frozen, so no lease expires until the test advances it.
     let ttl = Duration::from_secs(2);
     let reached = Reached::new(&leases);

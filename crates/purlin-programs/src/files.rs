@@ -7,11 +7,12 @@
 use std::{
     fmt,
     io::{self, ErrorKind},
-    ops::Range,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use purlin_core::WallTime;
+use time::{Date, Month, OffsetDateTime};
 use tokio::{
     fs::{self, File, OpenOptions},
     io::AsyncWriteExt as _,
@@ -122,7 +123,7 @@ pub(crate) async fn names(dir: &Path) -> Vec<String> {
         let file = entry.file_name();
         let name = file.to_str().and_then(|file| file.strip_suffix(SUFFIX));
         let written = entry.metadata().await.and_then(|data| data.modified()).ok();
-        if let Some(name) = name.filter(|name| crate::check_name(name).is_ok()) {
+        if let Some(name) = name.filter(|name| crate::spec::check_name(name).is_ok()) {
             found.push((written, name.to_owned()));
         }
     }
@@ -163,54 +164,26 @@ fn read_line(text: &str) -> Option<(WallTime, LogStream, bool, String)> {
     Some((parse_utc(at)?, stream, word.ends_with('+'), text.to_owned()))
 }
 
-const DAY_MS: u64 = 86_400_000;
-
-/// RFC 3339 in UTC with milliseconds.
+/// Formats `at` as RFC 3339 in UTC with milliseconds.
 fn utc(at: WallTime) -> String {
     // 9999 is the last year that has four digits.
-    let ms = at.as_millis().min(253_402_300_799_999);
-    let (year, month, day) = date(ms / DAY_MS);
-    let ms = ms % DAY_MS;
-    let (hour, minute) = (ms / 3_600_000, ms / 60_000 % 60);
-    let (second, ms) = (ms / 1_000 % 60, ms % 1_000);
+    let millis = at.as_millis().min(253_402_300_799_999);
+    let at = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(millis);
+    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
+    let (hour, minute, second, ms) = at.to_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
 /// Reads what [`utc`] wrote, to the millisecond.
 fn parse_utc(text: &str) -> Option<WallTime> {
-    let number = |range: Range<usize>| text.get(range)?.parse::<u64>().ok();
-    let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
-    let (hour, minute, second, ms) =
-        (number(11..13)?, number(14..16)?, number(17..19)?, number(20..23)?);
-    // Binary search inverts `date`, so no separate inverse formula is needed.
-    let (mut low, mut high) = (0, 2_932_897_u64);
-    while low < high {
-        let middle = (low + high) / 2;
-        if date(middle) < (year, month, day) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    let ms = low * DAY_MS + hour * 3_600_000 + minute * 60_000 + second * 1_000 + ms;
-    let at = WallTime::from_millis(ms);
+    let two_digits = |start: usize| text.get(start..start + 2)?.parse::<u8>().ok();
+    let (year, ms) = (text.get(..4)?.parse().ok()?, text.get(20..23)?.parse().ok()?);
+    let month = Month::try_from(two_digits(5)?).ok()?;
+    let date = Date::from_calendar_date(year, month, two_digits(8)?).ok()?;
+    let time = date.with_hms_milli(two_digits(11)?, two_digits(14)?, two_digits(17)?, ms).ok()?;
+    let millis = time.assume_utc().unix_timestamp_nanos() / 1_000_000;
+    let at = WallTime::from_millis(u64::try_from(millis).ok()?);
     (utc(at) == text).then_some(at)
-}
-
-/// The date of a day since 1970-01-01.
-///
-/// # Source
-/// Hinnant, "chrono-compatible low-level date algorithms", `civil_from_days`.
-fn date(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    let year = year + era * 400 + u64::from(month <= 2);
-    (year, month, day)
 }
 
 #[cfg(test)]

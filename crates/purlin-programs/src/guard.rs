@@ -50,7 +50,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     os,
-    server::HostError,
     wire::{self, Ask, End, Order, Told},
 };
 
@@ -96,6 +95,15 @@ pub fn guarded() -> Option<ExitCode> {
             None
         }
     }
+}
+
+/// Why a node cannot run programs at all.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HostError {
+    /// The executable's `main` does not call `guarded`, so it cannot act as a guard.
+    #[error("this program cannot guard others: its main must begin with exec::guarded()")]
+    NotGuarded,
 }
 
 /// The command that starts a guard.

@@ -216,7 +216,8 @@ impl Logs {
     /// Loads the log that an earlier incarnation left on disk.
     async fn load(&self, name: &str, even_if_empty: bool) {
         let Some(dir) = &self.inner.dir else { return };
-        if crate::check_name(name).is_err() || self.inner.names.lock().kept.contains_key(name) {
+        if crate::spec::check_name(name).is_err() || self.inner.names.lock().kept.contains_key(name)
+        {
             return;
         }
         let limits = self.inner.limits;

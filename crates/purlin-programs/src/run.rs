@@ -12,8 +12,8 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use purlin_core::watch;
-use purlin_names::lease::HeldLease;
 use purlin_process::ExitReason;
+use purlin_services::lease::HeldLease;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     net::{
@@ -172,7 +172,7 @@ impl Holds {
         let left = match self {
             Self::Always => return None,
             Self::Beating(silent_max) => *silent_max,
-            Self::Leased(lease) => lease.ends_in(),
+            Self::Leased(lease) => lease.must_stop_in(),
         };
         Some(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
     }

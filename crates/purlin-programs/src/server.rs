@@ -26,6 +26,8 @@ use crate::{
     wire::{Limits, Order},
 };
 
+pub use crate::guard::HostError;
+
 /// How long to wait for an exit after `SIGKILL`. A process blocked in a write to an unresponsive
 /// file server cannot exit until the write returns.
 pub(crate) const KILL_WITHIN: Duration = Duration::from_secs(10);
@@ -66,15 +68,6 @@ impl fmt::Debug for ExecHost {
             .field("cgroup", cgroup)
             .finish_non_exhaustive()
     }
-}
-
-/// Why a node cannot run programs at all.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum HostError {
-    /// The executable's `main` does not call `guarded`, so it cannot act as a guard.
-    #[error("this program cannot guard others: its main must begin with exec::guarded()")]
-    NotGuarded,
 }
 
 /// The start arguments of an [`Exec`].

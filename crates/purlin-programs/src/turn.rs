@@ -11,8 +11,8 @@ use std::{
 
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId};
-use purlin_names::lease::{Fencing, HeldLease, LeaseError};
-use purlin_supervisor::Needs;
+use purlin_services::lease::{Fencing, HeldLease};
+use purlin_supervisor::{Needs, report_lease_waits};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::run::{Holds, Watched};
@@ -38,7 +38,7 @@ pub struct Turns {
     /// lock is held until the program exits.
     last: Mutex<BTreeMap<Arc<str>, Arc<tokio::sync::Mutex<u64>>>>,
     /// Publishes why a program is waiting for its lease.
-    needs: Arc<OnceLock<Needs>>,
+    needs: OnceLock<Needs>,
 }
 
 /// The lease for one run of a program.
@@ -52,14 +52,7 @@ impl Turns {
     /// Creates a manager that acquires leases from `fencing`.
     #[must_use]
     pub fn new(fencing: Fencing) -> Self {
-        let needs: Arc<OnceLock<Needs>> = Arc::default();
-        let say = Arc::clone(&needs);
-        let fencing = fencing.checked().explained(move |lease, missing| {
-            if let (Some(needs), Some(program)) = (say.get(), lease.strip_prefix(LEASED_AS)) {
-                needs.set(program, missing);
-            }
-        });
-        Self { fencing, last: Mutex::default(), needs }
+        Self { fencing: fencing.checked(), last: Mutex::default(), needs: OnceLock::new() }
     }
 
     /// Sets `needs` as the channel that reports to all nodes why a program is waiting for its
@@ -89,23 +82,28 @@ impl Turns {
         clock: &Arc<dyn Clock>,
     ) -> Result<Turn, String> {
         let leased = format!("{LEASED_AS}{name}");
-        let mut refused = None;
+        let awaited = Arc::new(Mutex::new("the previous run on this node to exit".to_owned()));
+        let (needs, program, latest) =
+            (self.needs.get().cloned(), Arc::clone(name), Arc::clone(&awaited));
+        let fencing = report_lease_waits(self.fencing.clone(), move |missing| {
+            if let Some(missing) = missing {
+                missing.clone_into(&mut latest.lock());
+            }
+            if let Some(needs) = &needs {
+                needs.set(&program, missing);
+            }
+        });
         let waiting = async {
             // Wait for the previous run, which may just have been killed.
             let mut last = self.last_of(name).lock_owned().await;
-            let fencing = &self.fencing;
-            let asked = HeldLease::acquire(fencing, clock, &leased, holder, *last, &mut refused);
+            let asked = HeldLease::acquire(&fencing, clock, &leased, holder, *last);
             let lease = Arc::new(asked.await);
             *last = lease.token();
             Turn { lease, last }
         };
-        tokio::time::timeout(WAIT_MAX, waiting).await.map_err(|_late| {
-            let why = refused.as_ref().map_or_else(
-                || "the one before has not ended here".to_owned(),
-                LeaseError::to_string,
-            );
-            format!("it had no turn within {WAIT_MAX:?}: {why}")
-        })
+        tokio::time::timeout(WAIT_MAX, waiting)
+            .await
+            .map_err(|_late| format!("timed out after {WAIT_MAX:?} waiting for {}", awaited.lock()))
     }
 }
 
@@ -126,11 +124,11 @@ impl Turn {
         let why = tokio::select! {
             biased;
             () = program.ended() => None,
-            why = self.lease.keep() => Some(why),
+            why = self.lease.keep() => Some(why.to_string()),
         };
         if let Some(why) = why {
             lost(&why);
-            program.end_within(self.lease.last_chance()).await;
+            program.end_within(self.lease.grace_period()).await;
         }
         self.give_back().await;
     }

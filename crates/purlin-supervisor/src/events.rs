@@ -1,6 +1,6 @@
 //! One node's history of a supervisor's child events.
 
-use purlin_core::{WallTime, story::Reader};
+use purlin_core::{WallTime, event_log::Reader};
 
 use crate::core::Event;
 
@@ -18,5 +18,6 @@ pub struct Happened {
 /// A stream of a supervisor's child events, starting at any retained event.
 ///
 /// Starts, moves and removals appear on every node as the records replicate. Lost conflicts and
-/// failed handoffs appear only on the node where they occur.
+/// failed handoffs appear only on the node where they occur. The stream ends after the node has
+/// shut down.
 pub type Events = Reader<Happened>;

@@ -19,11 +19,15 @@
 //! `core` and `shell` each begin with a list of their submodules. `children` is the map of children
 //! by id, and `waiters` tracks the tasks that wait for a child to change.
 
+mod child_info;
 mod children;
+mod config;
 pub mod core;
+mod error;
 pub mod events;
 pub mod handle;
 pub mod kind;
+mod lease_wait;
 pub mod placement;
 pub mod record;
 pub mod route;
@@ -33,13 +37,15 @@ pub mod split;
 mod status;
 mod waiters;
 
+pub use config::{CHILDREN, Footing, SUPERVISORS_MAX, SupervisorConfig};
+pub use error::TooManySupervisors;
 pub use handle::{
-    ACTOR_IDLE_FOR, ChildInfo, StartChildError, Stopped, Supervisor, SupervisorError, Supervisors,
+    ACTOR_IDLE_FOR, ChildInfo, LostCopy, StartChildError, Stopped, Supervisor, SupervisorError,
+    Supervisors,
 };
 pub use kind::{Birth, Fence, Handed, Kind, KindError};
+pub use lease_wait::report_lease_waits;
 pub use record::{Cause, ChildOptions, Place, PlaceState, Spec};
 pub use route::Child;
-pub use shell::{
-    CHILDREN, Footing, LostCopy, Needs, SUPERVISORS_MAX, SupervisorConfig, TooManySupervisors,
-};
+pub use shell::Needs;
 pub use status::{Absence, ChildStatus, Listed};

@@ -13,10 +13,12 @@
 //! # Source
 //! Bounded loads: Mirrokni et al. 2018. Weighted rendezvous: Schindelhauer and Schomaker 2005.
 
+mod constraints;
+mod plan;
+
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
 };
 
@@ -24,6 +26,9 @@ use purlin_cluster::view::Member;
 use purlin_core::{NodeId, NodeName};
 use purlin_ring::{Bucket, Ring, key_hash, rank, ring};
 use serde::{Deserialize, Serialize};
+
+pub use constraints::{PINS_MAX, WISH_TEXT_BYTES_MAX, Wish, WishError};
+pub use plan::{Move, Placed, SLACK_PERCENT_DEFAULT, Why};
 
 /// Maximum weight of a [`Candidate`]. Greater weights are clamped.
 pub const WEIGHT_MAX: u32 = 128;
@@ -33,16 +38,6 @@ pub const CANDIDATES_MAX: usize = ring::POINTS_MAX / WEIGHT_MAX as usize;
 
 /// The label of a member that gives its weight, `0` to [`WEIGHT_MAX`].
 pub const WEIGHT_LABEL: &str = "weight";
-
-/// Maximum number of roles, and separately of labels, in a [`Wish`].
-pub const PINS_MAX: usize = 32;
-
-/// The longest text in a [`Wish`], in bytes.
-pub const WISH_TEXT_BYTES_MAX: usize = 255;
-
-/// The default load difference between two nodes, in percent, that [`Placer::moves`] tolerates. A
-/// guess: smaller values move more children for less benefit.
-pub const SLACK_PERCENT_DEFAULT: u32 = 10;
 
 /// A node that can take children.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,90 +135,6 @@ impl Default for Strategy {
     }
 }
 
-/// A child's placement constraints and preferences.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Wish {
-    /// Only in this zone.
-    pub zone: Option<String>,
-    /// Only in this region.
-    pub region: Option<String>,
-    /// Only on nodes with all of these roles.
-    pub roles: BTreeSet<String>,
-    /// Only on nodes with all of these labels.
-    pub labels: BTreeMap<String, String>,
-    /// Affinity: prefer the node of the child with this id, if it runs on an eligible node.
-    pub with: Option<String>,
-    /// Anti-affinity tag: prefer a node without another child of this tag, and then the zone with
-    /// the fewest such children.
-    pub apart: Option<String>,
-}
-
-impl Wish {
-    /// Checks the numbers of roles and labels against [`PINS_MAX`], and all string lengths against
-    /// [`WISH_TEXT_BYTES_MAX`].
-    ///
-    /// # Errors
-    /// [`WishError`] for the first field that exceeds its limit.
-    pub fn check(&self) -> Result<(), WishError> {
-        for (field, len) in [("roles", self.roles.len()), ("labels", self.labels.len())] {
-            if len > PINS_MAX {
-                return Err(WishError::TooMany { field, len });
-            }
-        }
-        let one = [
-            ("zone", &self.zone),
-            ("region", &self.region),
-            ("with", &self.with),
-            ("apart", &self.apart),
-        ];
-        let one = one.into_iter().filter_map(|(field, text)| Some((field, text.as_ref()?)));
-        let roles = self.roles.iter().map(|text| ("roles", text));
-        let labels = self.labels.iter().flat_map(|(k, v)| [("labels", k), ("labels", v)]);
-        match one.chain(roles).chain(labels).find(|(_, text)| text.len() > WISH_TEXT_BYTES_MAX) {
-            Some((field, text)) => Err(WishError::TextTooLong { field, len: text.len() }),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether there are no constraints or preferences.
-    fn is_free(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-impl fmt::Display for Wish {
-    /// Formats the hard constraints, such as `role=gpu zone=a`.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles = self.roles.iter().map(|role| format!("role={role}"));
-        let zone = self.zone.iter().map(|zone| format!("zone={zone}"));
-        let region = self.region.iter().map(|region| format!("region={region}"));
-        let labels = self.labels.iter().map(|(key, value)| format!("{key}={value}"));
-        f.write_str(&roles.chain(zone).chain(region).chain(labels).collect::<Vec<_>>().join(" "))
-    }
-}
-
-/// A [`Wish`] exceeds a limit. Nothing was changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum WishError {
-    /// There are too many roles or labels.
-    #[error("wish has {len} {field}, limit {PINS_MAX}")]
-    TooMany {
-        /// `roles` or `labels`.
-        field: &'static str,
-        /// The number given.
-        len: usize,
-    },
-    /// A string is too long.
-    #[error("wish {field} of {len} bytes exceeds limit {WISH_TEXT_BYTES_MAX}")]
-    TextTooLong {
-        /// The invalid field.
-        field: &'static str,
-        /// Its length in bytes.
-        len: usize,
-    },
-}
-
 /// Why no node was found for a child. Nothing was changed; ask again when the members change.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -247,60 +158,6 @@ pub enum Unplaceable {
 pub struct TooManyCandidates {
     /// The number of candidates given.
     pub len: usize,
-}
-
-/// A placed child, as input to [`Placer::moves`].
-#[derive(Debug, Clone, Copy)]
-pub struct Placed<'a> {
-    /// The child's id.
-    pub id: &'a str,
-    /// The child's placement constraints.
-    pub wish: &'a Wish,
-    /// The child's current node.
-    pub node: &'a NodeId,
-    /// Whether the child must stay while its node is a candidate. It still counts as load.
-    pub stays: bool,
-}
-
-/// A proposed move of a child.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Move {
-    /// The child's id.
-    pub id: String,
-    /// The current node.
-    pub from: NodeId,
-    /// The destination node.
-    pub to: NodeId,
-    /// The reason for the move.
-    pub why: Why,
-}
-
-/// The reason for a move. Moves are proposed in the order of the variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Why {
-    /// The node no longer accepts children: it is down, has left, is draining or has weight 0.
-    Gone,
-    /// The node no longer satisfies the child's hard constraints.
-    Unfit,
-    /// The child's affinity target is on another node.
-    With,
-    /// The node has another child with the same anti-affinity tag, and another node has none.
-    Apart,
-    /// The node has more than its share of the load.
-    Load,
-}
-
-impl fmt::Display for Why {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gone => "its node is gone",
-            Self::Unfit => "its node no longer fits",
-            Self::With => "to be with another child",
-            Self::Apart => "to be apart from another child",
-            Self::Load => "to level the load",
-        })
-    }
 }
 
 /// Chooses nodes for children, and keeps count of how many each node has.
@@ -474,34 +331,6 @@ impl Placer {
         Ok(self.nodes[self.choose(id, wish, with)?].candidate.node.clone())
     }
 
-    /// Plans moves that satisfy all constraints and bring the nodes' loads per weight within
-    /// `slack_percent` of each other. Moves for constraints come first. Returns at most `limit`
-    /// moves, and at most one per child.
-    ///
-    /// Counts come from `children`, not from [`add`](Self::add). A child with no eligible node is
-    /// not moved. Children linked by affinity are never moved to balance load.
-    ///
-    /// # Units and limits
-    /// Time and memory grow with the number of children, and with children times nodes while loads
-    /// are far apart: 100,000 children over 5 nodes take well under a second.
-    ///
-    /// # Guarantees
-    /// After a join, about the new node's share moves, all of it to the new node. Planning again
-    /// after all moves gives no further moves, unless constraints conflict or refer to children
-    /// that moved.
-    #[must_use]
-    pub fn moves<'a>(
-        &self,
-        children: impl IntoIterator<Item = Placed<'a>>,
-        slack_percent: u32,
-        limit: usize,
-    ) -> Vec<Move> {
-        let mut plan = Plan::new(self, children.into_iter().collect());
-        plan.mend(limit);
-        plan.level(slack_percent, limit);
-        plan.moves
-    }
-
     fn find(&self, node: &NodeId) -> Option<usize> {
         let at =
             self.nodes.binary_search_by(|other| other.candidate.node.name.cmp(&node.name)).ok()?;
@@ -661,243 +490,6 @@ fn bucket((at, node): (usize, &Node)) -> Bucket<Spot> {
         node: Spot { name: candidate.node.name.clone(), at },
         weight: candidate.weight,
         zone: candidate.zone.clone(),
-    }
-}
-
-/// A plan under construction, with the counts that result from its moves so far.
-struct Plan<'a> {
-    after: Placer,
-    children: Vec<Placed<'a>>,
-    /// Each child's planned node, or `None` if that node is not a candidate.
-    at: Vec<Option<usize>>,
-    moved: Vec<bool>,
-    moves: Vec<Move>,
-}
-
-impl<'a> Plan<'a> {
-    fn new(placer: &Placer, children: Vec<Placed<'a>>) -> Self {
-        let mut after = placer.clone();
-        after.elsewhere.clear();
-        for node in &mut after.nodes {
-            node.load = Load::default();
-        }
-        let at: Vec<_> = children.iter().map(|child| after.find(child.node)).collect();
-        for (child, at) in children.iter().zip(&at) {
-            if at.is_some() {
-                after.add(child.node, child.wish);
-            }
-        }
-        after.recost();
-        let moved = vec![false; children.len()];
-        Self { after, children, at, moved, moves: Vec::new() }
-    }
-
-    /// Plans the moves that constraints require, most urgent first.
-    fn mend(&mut self, limit: usize) {
-        let mut by_id: BTreeMap<&str, usize> = BTreeMap::new();
-        if self.children.iter().any(|child| child.wish.with.is_some()) {
-            by_id.extend((0..).zip(&self.children).map(|(n, child)| (child.id, n)));
-        }
-        for rule in [Why::Gone, Why::Unfit, Why::With, Why::Apart] {
-            for n in 0..self.children.len() {
-                if self.moves.len() >= limit {
-                    return;
-                }
-                let wish = self.children[n].wish;
-                let with = wish.with.as_deref().and_then(|id| self.at[*by_id.get(id)?]);
-                if !self.moved[n] && self.breaks(n, with) == Some(rule) {
-                    self.replace(n, with, rule);
-                }
-            }
-        }
-    }
-
-    /// Returns the constraint that the child's placement violates, if a move might fix it.
-    fn breaks(&self, n: usize, with: Option<usize>) -> Option<Why> {
-        let child = &self.children[n];
-        let Some(at) = self.at[n] else {
-            return Some(Why::Gone);
-        };
-        if child.stays || child.wish.is_free() {
-            return None;
-        }
-        if !self.after.nodes[at].candidate.fits(child.wish) {
-            return Some(Why::Unfit);
-        }
-        if let Some(with) = with
-            && self.after.nodes[with].candidate.fits(child.wish)
-        {
-            return (with != at).then_some(Why::With);
-        }
-        let crowded = child.wish.apart.as_ref().is_some_and(|tag| self.after.crowd(tag, at).0 > 1);
-        crowded.then_some(Why::Apart)
-    }
-
-    /// Places the child again as if it were new, and plans a move if the node differs.
-    fn replace(&mut self, n: usize, with: Option<usize>, why: Why) {
-        let child = self.children[n];
-        self.after.remove(child.node, child.wish);
-        let chosen = self.after.choose(child.id, child.wish, with);
-        if self.at[n].is_some() {
-            self.after.add(child.node, child.wish);
-        }
-        if let Ok(to) = chosen
-            && Some(to) != self.at[n]
-        {
-            // Moving to another node that has the same tag is no improvement.
-            let tag = child.wish.apart.as_ref().filter(|_| why == Why::Apart);
-            if tag.is_none_or(|tag| self.after.crowd(tag, to).0 == 0) {
-                self.go(n, to, why);
-            }
-        }
-    }
-
-    fn go(&mut self, n: usize, to: usize, why: Why) {
-        let child = self.children[n];
-        let node = self.after.nodes[to].candidate.node.clone();
-        self.after.remove(child.node, child.wish);
-        self.after.add(&node, child.wish);
-        (self.at[n], self.moved[n]) = (Some(to), true);
-        self.moves.push(Move { id: child.id.to_owned(), from: child.node.clone(), to: node, why });
-    }
-
-    /// Moves children from the fullest node to the emptiest until they are within the slack.
-    ///
-    /// Each move's source exceeds its destination by more than one child, so every move narrows the
-    /// gap. No child passes through a third node, which minimises the number of moves.
-    fn level(&mut self, slack_percent: u32, limit: usize) {
-        // Do not move affinity targets: all their dependants would have to follow.
-        let leaders: BTreeSet<&str> =
-            self.children.iter().filter_map(|child| child.wish.with.as_deref()).collect();
-        let mut donors: Vec<Donor> = self.after.nodes.iter().map(|_| Donor::default()).collect();
-        for (n, child) in self.children.iter().enumerate() {
-            if !self.moved[n]
-                && !child.stays
-                && child.wish.with.is_none()
-                && !leaders.contains(child.id)
-                && let Some(at) = self.at[n]
-            {
-                donors[at].children.push(n);
-            }
-        }
-        while self.moves.len() < limit {
-            let Some((from, to)) = self.widest(slack_percent, &donors) else { break };
-            match self.fit_for(from, to, &mut donors[from]) {
-                Some(n) => self.go(n, to, Why::Load),
-                None => {
-                    donors[from].nothing_for.insert(to);
-                }
-            }
-        }
-    }
-
-    /// Returns the fullest and emptiest nodes whose loads differ by more than the slack, skipping
-    /// pairs known to have no movable child.
-    fn widest(&self, slack_percent: u32, donors: &[Donor]) -> Option<(usize, usize)> {
-        let after = &self.after;
-        let sorted = |more| {
-            let mut order: Vec<usize> = (0..after.nodes.len()).collect();
-            order.sort_by(|&a, &b| after.by_burden(a, b, more));
-            order
-        };
-        let (from, to) = (sorted(0), sorted(1));
-        let wide = |from: usize, to: usize| {
-            let weight = |at: usize| u128::from(after.nodes[at].candidate.weight);
-            let then = after.burden(to) + after.unit;
-            after.burden(from) * weight(to) * 100
-                > then * weight(from) * (100 + u128::from(slack_percent))
-        };
-        from.iter().rev().find_map(|&from| {
-            let mut wide = to.iter().take_while(|&&to| wide(from, to));
-            Some((from, *wide.find(|to| !donors[from].nothing_for.contains(to))?))
-        })
-    }
-
-    /// Picks a child that may move from `from` to `to`. Prefers a child whose home is `to`, and
-    /// takes a child whose home is `from` last.
-    fn fit_for(&mut self, from: usize, to: usize, donor: &mut Donor) -> Option<usize> {
-        donor.find_homes(self);
-        let mut cursor = donor.cursors.get(&to).copied().unwrap_or_default();
-        let found = loop {
-            let Some(&n) = donor.children.get(cursor.next) else {
-                if cursor.pass == Pass::AtHome {
-                    break None;
-                }
-                cursor = Cursor { pass: cursor.pass.after(), next: 0 };
-                continue;
-            };
-            let home = donor.homes[cursor.next];
-            cursor.next += 1;
-            let its_pass = match home {
-                Some(home) if home == to => Pass::BelongsThere,
-                Some(home) if home == from => Pass::AtHome,
-                _ => Pass::Neither,
-            };
-            if its_pass == cursor.pass && !self.moved[n] && self.may_go(n, from, to) {
-                break Some(n);
-            }
-        };
-        donor.cursors.insert(to, cursor);
-        found
-    }
-
-    fn may_go(&self, n: usize, from: usize, to: usize) -> bool {
-        let wish = self.children[n].wish;
-        if wish.is_free() {
-            return true;
-        }
-        let crowds = wish.apart.as_ref().map(|tag| {
-            let ((here, zone_here), (there, zone_there)) =
-                (self.after.crowd(tag, from), self.after.crowd(tag, to));
-            let zone = |at: usize| &self.after.nodes[at].candidate.zone;
-            // Exclude the child itself from the source's counts, and from the destination's zone
-            // count if the zone is the same.
-            let shared = u64::from(zone(from).is_some() && zone(from) == zone(to));
-            (there, zone_there - shared) <= (here - 1, zone_here - 1)
-        });
-        crowds.unwrap_or(true) && self.after.nodes[to].candidate.fits(wish)
-    }
-}
-
-/// A node's movable children, with a search cursor per destination node.
-#[derive(Debug, Default)]
-struct Donor {
-    children: Vec<usize>,
-    /// Each child's home node, computed lazily.
-    homes: Vec<Option<usize>>,
-    cursors: BTreeMap<usize, Cursor>,
-    nothing_for: BTreeSet<usize>,
-}
-
-impl Donor {
-    fn find_homes(&mut self, plan: &Plan<'_>) {
-        if self.homes.is_empty() {
-            let home = |&n: &usize| plan.after.home(plan.children[n].id, plan.children[n].wish);
-            self.homes = self.children.iter().map(home).collect();
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-struct Cursor {
-    pass: Pass,
-    next: usize,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Pass {
-    #[default]
-    BelongsThere,
-    Neither,
-    AtHome,
-}
-
-impl Pass {
-    fn after(self) -> Self {
-        match self {
-            Self::BelongsThere => Self::Neither,
-            Self::Neither | Self::AtHome => Self::AtHome,
-        }
     }
 }
 

@@ -5,11 +5,12 @@
 //! its state rejects the message unprocessed. The caller's node then waits for the new placement
 //! and resends, at most [`HOPS_MAX`] times. Servers never forward to each other.
 
+mod child;
+
 use std::{
     collections::BTreeMap,
     fmt,
     future::Future,
-    marker::PhantomData,
     pin::Pin,
     sync::{
         Arc, Weak,
@@ -21,9 +22,8 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Instant, TraceContext};
 use purlin_process::{
-    Address, Answer, CALL_WITHIN, CallError, Callee, CastError, DownSink, Encode, EncodeError,
-    ExitReason, Handle, Inbound, MessageKind, MonitorId, Monitored, Outbound, Pid, ProcessId,
-    RemoteMessage, RemoteRef, RemoteServer, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo, Server,
+    Answer, CallError, Callee, CastError, DownSink, Encode, EncodeError, ExitReason, Inbound,
+    MessageKind, MonitorId, Monitored, Outbound, Pid, RemoteTarget, ReplyRoute, ReplySlot, ReplyTo,
     Swept, Target, Unwatch,
 };
 use tokio::{sync::OwnedSemaphorePermit, task::AbortHandle};
@@ -35,131 +35,10 @@ use crate::{
     waiters::Waiter,
 };
 
+pub use child::Child;
+
 /// Maximum number of times that a message rejected unprocessed is resent.
 pub const HOPS_MAX: u8 = 2;
-/// Limit on messages waiting for unavailable children, in KiB. Each counts as at least 1 KiB.
-pub(crate) const WAITING_CALLS_MAX: usize = 64 << 10;
-
-/// The address of a supervised child, which stays valid when the child moves.
-///
-/// Cheap to clone. With `#[purlin::server]`, build the server's handle from [`Child::address`].
-///
-/// # Guarantees
-/// Healthy: as [`RemoteRef`]. While the child moves, restarts or wakes: messages wait until it runs
-/// or their deadline passes, up to 64 MiB per supervisor. Calls that the old process had not begun
-/// are resent to the new one. Calls that it had begun have an unknown outcome. Casts queued at an
-/// exiting process are lost. Partitioned: routing follows this side's records. One caller's
-/// messages arrive in order, except across a move.
-pub struct Child<S: Server> {
-    route: Arc<Route>,
-    server: PhantomData<fn() -> S>,
-}
-
-impl<S: Server> Clone for Child<S> {
-    fn clone(&self) -> Self {
-        Self { route: Arc::clone(&self.route), server: PhantomData }
-    }
-}
-
-impl<S: Server> fmt::Debug for Child<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({}/{})", S::KIND, self.route.room.name, self.route.id)
-    }
-}
-
-impl<S: RemoteServer> Child<S> {
-    pub(crate) fn new(
-        hub: Arc<Hub>,
-        room: Arc<Room>,
-        id: Arc<str>,
-        actor: Option<Arc<Spec>>,
-    ) -> Self {
-        let nowhere = Pid { node: hub.me.clone(), process: ProcessId(0) };
-        let route = Arc::new_cyclic(|weak| Route {
-            weak: Weak::clone(weak),
-            hub,
-            room,
-            id,
-            actor,
-            nowhere,
-            known: Mutex::new(None),
-            refusal: Mutex::new(None),
-            calls: Mutex::default(),
-            next: AtomicU64::new(1),
-        });
-        Self { route, server: PhantomData }
-    }
-
-    /// Returns the child's id.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        &self.route.id
-    }
-
-    /// Returns the child's current pid, from local state.
-    #[must_use]
-    pub fn pid(&self) -> Option<Pid> {
-        match self.route.find() {
-            Found::At(pid) => Some(pid),
-            Found::Wait | Found::Activate | Found::Nowhere => None,
-        }
-    }
-
-    /// Returns a generic address that follows the child. Its [`pid`](Address::pid) is a
-    /// placeholder, because the child's process can change.
-    #[must_use]
-    pub fn address(&self) -> Address<S> {
-        let target: Arc<dyn RemoteTarget> = Arc::clone(&self.route) as Arc<dyn RemoteTarget>;
-        Address::Remote(RemoteRef::new(target))
-    }
-
-    /// Sends `message` and waits for its reply, 5 s at most; see [`Child::call_within`].
-    ///
-    /// # Errors
-    /// See [`Child::call_within`].
-    pub async fn call<M: RemoteMessage>(&self, message: M) -> Result<M::Reply, CallError>
-    where
-        S: Handle<M>,
-    {
-        self.call_within(message, CALL_WITHIN).await
-    }
-
-    /// Sends `message` and waits up to `within` for the reply, including any wait for the child to
-    /// start.
-    ///
-    /// # Errors
-    /// Every [`CallError`] reports whether the child may have acted. [`CallError::NoProcess`], with
-    /// the id, if there is no such child. [`CallError::NotRunning`], with the reason, if the child
-    /// is quarantined or will not restart before the deadline. [`CallError::Draining`] if this node
-    /// has left.
-    ///
-    /// # Cancel safety
-    /// Dropping the future abandons the reply, not the work: treat it as unknown.
-    pub async fn call_within<M: RemoteMessage>(
-        &self,
-        message: M,
-        within: Duration,
-    ) -> Result<M::Reply, CallError>
-    where
-        S: Handle<M>,
-    {
-        self.address().call_within(message, within).await
-    }
-
-    /// Sends `message` without waiting for it to be handled.
-    ///
-    /// # Errors
-    /// [`CastError`]; nothing was sent then.
-    ///
-    /// # Cancel safety
-    /// Dropping the future before it is done sends nothing.
-    pub async fn cast<M: RemoteMessage>(&self, message: M) -> Result<(), CastError>
-    where
-        S: Handle<M>,
-    {
-        self.address().cast(message).await
-    }
-}
 
 /// The result of locating a child.
 enum Found {
@@ -751,89 +630,4 @@ impl Route {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::core::{Core, CoreConfig};
-
-    #[test]
-    fn who_calls_a_child_that_never_comes_leaves_nothing_behind() {
-        let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
-        let id = Arc::from("nobody");
-        assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
-        assert!(!state.elsewhere.is_awaited(&id));
-        // While records are still arriving, the actor may already exist on another node.
-        state.core.records_complete(Instant::ZERO, false, &mut Vec::new());
-        let told = state.find_or_wait(&id, true, None).err().unwrap();
-        assert!(state.elsewhere.is_awaited(&id));
-        drop(told);
-        assert!(!state.elsewhere.is_awaited(&id));
-    }
-
-    /// A mock remote process that records cancelled requests.
-    #[derive(Debug)]
-    struct There(Pid, Mutex<Vec<u64>>);
-
-    impl RemoteTarget for There {
-        fn pid(&self) -> &Pid {
-            &self.0
-        }
-
-        fn call(
-            &self,
-            _: Outbound<'_>,
-            _: Duration,
-            _: Arc<dyn ReplySlot>,
-        ) -> Result<u64, CallError> {
-            Err(CallError::Draining)
-        }
-
-        fn cancel(&self, request: u64) {
-            self.1.lock().push(request);
-        }
-
-        fn cast(&self, _: Outbound<'_>) -> Result<(), CastError> {
-            Err(CastError::Draining)
-        }
-
-        fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
-            Box::pin(std::future::ready(()))
-        }
-
-        fn watch(&self, _: MonitorId, _: Arc<dyn DownSink>) -> Unwatch {
-            Unwatch::new(|| {})
-        }
-    }
-
-    struct Gone;
-
-    impl ReplySlot for Gone {
-        fn complete(&self, _: Result<&[u8], CallError>) {}
-    }
-
-    #[test]
-    fn a_call_that_is_over_while_it_is_being_sent_is_withdrawn_there() {
-        let pid = Pid { node: "n2@1".parse().unwrap(), process: ProcessId(7) };
-        let there = Arc::new(There(pid, Mutex::default()));
-        let call = Routed {
-            route: Weak::new(),
-            number: 1,
-            kind: MessageKind::of("add"),
-            bytes: Vec::new(),
-            trace: None,
-            within: CALL_WITHIN,
-            deadline: Instant::ZERO + CALL_WITHIN,
-            slot: Arc::new(Gone),
-            state: Mutex::default(),
-        };
-        let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&there) as _, request);
-        was_sent(0, 1);
-        assert!(there.1.lock().is_empty(), "somebody waits for it");
-        call.state.lock().hops = 1;
-        was_sent(1, 2);
-        was_sent(0, 3);
-        assert_eq!(*there.1.lock(), [3], "it has gone on to another place since");
-        call.complete(None, Err(CallError::Draining));
-        was_sent(1, 4);
-        assert_eq!(*there.1.lock(), [3, 4]);
-    }
-}
+mod tests;

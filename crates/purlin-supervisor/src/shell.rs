@@ -8,7 +8,8 @@
 //! This file holds the per-node and per-supervisor state and runs the core. The submodules are:
 //! - `follow`: the background task; `arrivals`: whether all members' records have arrived
 //! - `records`: replica reads and writes; `wire`: RPCs between nodes
-//! - `processes`: starts, stops and exits; `tasks`: work that outlives its caller
+//! - `start`, `stop`: creating and removing a child, on whichever node it runs
+//! - `processes`: local starts, stops and exits; `tasks`: work that outlives its caller
 //! - `hand_off`: moving a child with its state; `drain`: moving all children
 //! - `memory`: detecting memory pressure
 //! - `needs`: reporting what a process is waiting for
@@ -24,6 +25,8 @@ mod merge;
 mod needs;
 mod processes;
 mod records;
+mod start;
+mod stop;
 mod tasks;
 mod wire;
 
@@ -38,51 +41,51 @@ use std::{
     time::Duration,
 };
 
-use arrivals::{Arrivals, remembers_others};
-use cut::Judge;
-use drain::HandOver;
-use follow::{follow, seen};
 use parking_lot::{Mutex, RwLock};
 use purlin_cluster::{Cluster, MembersRpc, Remote, drain::Phase};
-use purlin_core::{Clock, Instant, NodeId, story::Story};
+use purlin_core::{Clock, Instant, NodeId, event_log::EventLog};
 use purlin_names::merge::Merge;
-use purlin_net::{ServiceId, rpc::ServeError};
+use purlin_net::rpc::ServeError;
 use purlin_process::{ProcessId, Processes};
-use purlin_replica::{ReplicaConfig, ReplicaSet};
-use tokio::sync::{Notify, Semaphore};
+use purlin_replica::{
+    ReplicaConfig, ReplicaSet,
+    follower::{FollowerHandle, FollowerTask, Origins},
+};
+use tokio::sync::Semaphore;
 
+use self::{
+    arrivals::{Arrivals, remembers_others},
+    cut::Judge,
+    drain::HandOver,
+    follow::seen,
+    processes::{EndsHere, stop_process},
+    tasks::spawn,
+    wire::Started,
+};
 use crate::{
-    core::{Core, CoreConfig, Output},
+    config::{CHILDREN, Footing, SUPERVISORS_MAX, SupervisorConfig},
+    core::{Core, Output},
+    error::TooManySupervisors,
     events::Happened,
-    handle::Supervisor,
     kind::AnyKind,
     placement,
     record::{Host, Place, RecordKey, SpecReader},
-    split::{Policy, SplitConfig},
     waiters::Waiters,
 };
 
-pub use merge::LostCopy;
+pub(crate) use merge::Conflict;
 pub use needs::Needs;
-use processes::{EndsHere, stop};
+pub(crate) use start::By;
+pub use stop::Stopped;
 pub(crate) use tasks::GoesOn;
-use tasks::spawn;
-use wire::Started;
-pub(crate) use wire::{MOVE, NotStarted, STOP, StartAtError};
-
-/// The service id of the replica set that holds all children's records.
-pub const CHILDREN: ServiceId = ServiceId(13);
-
-/// Maximum supervisors per node. Records of further supervisors are counted and ignored.
-pub const SUPERVISORS_MAX: usize = 1_024;
 
 /// How many events of a supervisor are remembered.
 const EVENTS_MAX: usize = 16_384;
 /// How long records are batched for a node that was just sent some. The delay is harmless, because
 /// a start's requester gets the placement in the reply.
 const GATHER_FOR: Duration = Duration::from_millis(4);
-/// Keys per page in a full scan of the replica set.
-const PAGE: usize = 1_000;
+/// Limit on messages waiting for unavailable children, in KiB. Each counts as at least 1 KiB.
+const WAITING_CALLS_MAX: usize = 64 << 10;
 /// How long a restarted node whose stored records list other hosts waits for another member before
 /// it acts on those possibly stale records. Longer than joining takes.
 const ALONE_FOR: Duration = Duration::from_secs(3);
@@ -94,54 +97,7 @@ const HAND_OFFS_AT_ONCE: usize = 64;
 /// Timeout of a request to another node to move a child.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 
-/// The configuration of a supervisor. Must be the same on all nodes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SupervisorConfig {
-    /// Placement, failover and rebalancing.
-    pub core: CoreConfig,
-    /// Which side of a partition runs children. Default both.
-    pub split: SplitConfig,
-    /// Maximum children of the supervisor, checked when this node starts one. Default 1 million.
-    pub children_max: usize,
-    /// Maximum size of handed-off state, in bytes. Default 1 MiB. A sleeping child's state is also
-    /// limited to 1 MiB minus 1 KiB. A child with more stays awake.
-    pub state_bytes_max: usize,
-    /// How long a process has to handle its queued messages and hand off its state. Default 5 s.
-    pub hand_off_within: Duration,
-    /// How long a start asked for by the user may take, its `init` included. Default 35 s.
-    pub start_within: Duration,
-}
-
-impl Default for SupervisorConfig {
-    fn default() -> Self {
-        Self {
-            core: CoreConfig::default(),
-            split: SplitConfig::new(Policy::None),
-            children_max: 1_000_000,
-            state_bytes_max: 1 << 20,
-            hand_off_within: Duration::from_secs(5),
-            start_within: Duration::from_secs(35),
-        }
-    }
-}
-
-/// The services that a node's supervisors depend on.
-#[derive(Debug, Clone)]
-pub struct Footing {
-    /// Cluster membership.
-    pub cluster: Cluster,
-    /// Calls between members.
-    pub rpc: MembersRpc,
-    /// Access to processes on other nodes.
-    pub remote: Remote,
-    /// The processes of this node.
-    pub processes: Processes,
-    /// A dedicated replica set, configured by
-    /// [`Supervisors::replica`](crate::Supervisors::replica).
-    pub records: ReplicaSet,
-}
-
-type Veto = dyn Fn(&Supervisor, &placement::Move) -> bool + Send + Sync;
+type Veto = dyn Fn(&Arc<Hub>, &Arc<Room>, &placement::Move) -> bool + Send + Sync;
 
 /// The state shared by all supervisors of a node.
 pub(crate) struct Hub {
@@ -155,9 +111,7 @@ pub(crate) struct Hub {
     pub(crate) records: ReplicaSet,
     pub(crate) rooms: RwLock<BTreeMap<Arc<str>, Arc<Room>>>,
     handing: Arc<Semaphore>,
-    wake: Notify,
-    /// When the background task next wakes, in nanoseconds since the clock's start.
-    sleeps_until: AtomicU64,
+    follower: FollowerHandle,
     arrivals: Mutex<Arrivals>,
     /// Until this time, having no other members may only mean that discovery has not finished.
     alone_until: Instant,
@@ -176,9 +130,9 @@ pub(crate) struct Room {
     pub(crate) state: Mutex<State>,
     pub(crate) kinds: RwLock<BTreeMap<Arc<str>, Arc<dyn AnyKind>>>,
     pub(crate) config: RwLock<SupervisorConfig>,
-    pub(crate) story: Story<Happened>,
+    pub(crate) story: EventLog<Happened>,
     pub(crate) judge: Mutex<Judge>,
-    pub(crate) merge: RwLock<Option<Arc<dyn Merge<LostCopy>>>>,
+    pub(crate) merge: RwLock<Option<Arc<dyn Merge<Conflict>>>>,
     pub(crate) veto: RwLock<Option<Arc<Veto>>>,
     /// Limits the bytes of messages that wait for unavailable children.
     pub(crate) waiting_calls: Arc<Semaphore>,
@@ -220,8 +174,7 @@ impl Hub {
     pub(crate) fn start(footing: Footing) -> Result<Arc<Self>, ServeError> {
         let Footing { cluster, rpc, remote, processes, records } = footing;
         records.follow(&cluster);
-        // Subscribe before the first read, so that no change is missed.
-        let (told, views) = (records.watch_others(), cluster.watch());
+        let task = FollowerTask::new(&records, &cluster, Origins::Remote);
         let begun = processes.clock().now();
         let alone_until =
             if remembers_others(&records, cluster.node()) { begun + ALONE_FOR } else { begun };
@@ -236,17 +189,15 @@ impl Hub {
             records,
             rooms: RwLock::default(),
             handing: Arc::new(Semaphore::new(HAND_OFFS_AT_ONCE)),
-            wake: Notify::new(),
-            sleeps_until: AtomicU64::new(0),
+            follower: task.handle(),
             arrivals: Mutex::default(),
             alone_until,
             malformed: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
         });
         hub.serve()?;
-        hub.compare();
+        task.start(&hub);
         hub.cluster.on_drain(Arc::new(HandOver(Arc::downgrade(&hub))));
-        tokio::spawn(follow(Arc::downgrade(&hub), told, views));
         Ok(hub)
     }
 
@@ -271,12 +222,12 @@ impl Hub {
             ends: Arc::new(EndsHere { room: Weak::clone(weak) }),
             state: Mutex::new(State::new(Core::new(self.me.clone(), config.core.clone()))),
             kinds: RwLock::default(),
-            story: Story::new(EVENTS_MAX),
+            story: EventLog::new(EVENTS_MAX),
             config: RwLock::new(config),
             judge: Mutex::default(),
             merge: RwLock::default(),
             veto: RwLock::default(),
-            waiting_calls: Arc::new(Semaphore::new(crate::route::WAITING_CALLS_MAX)),
+            waiting_calls: Arc::new(Semaphore::new(WAITING_CALLS_MAX)),
         });
         rooms.insert(name, Arc::clone(&room));
         drop(rooms);
@@ -305,11 +256,6 @@ impl Hub {
         self.rooms.read().values().cloned().collect()
     }
 }
-
-/// The node has reached its limit on supervisors.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a node knows at most {SUPERVISORS_MAX} supervisors")]
-pub struct TooManySupervisors;
 
 impl Room {
     /// Steps the core once and performs its outputs.
@@ -358,7 +304,7 @@ impl Room {
                 }
                 Output::Stop(_, process, why) => {
                     if let Some(process) = hub.processes.get(process) {
-                        spawn(stop(process, why, self.stop_within()));
+                        spawn(stop_process(process, why, self.stop_within()));
                     }
                 }
                 Output::Lose { id, process, winner } => {

@@ -12,20 +12,22 @@
 use std::{fmt, future::Future, sync::Arc, task::Poll, time::Duration};
 
 use purlin_core::{Clock, NodeId};
-use purlin_names::{error::check_key, lease::HeldLease};
+use purlin_names::error::check_key;
 use purlin_process::{
     AnyProcess, Backoff, Context, ExitReason, Info, Intensity, Processes, Restart, Server,
     SpawnOptions,
 };
+use purlin_services::lease::HeldLease;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
     Birth, ChildInfo, ChildOptions, ChildStatus, Handed, KindError, Needs, StartChildError,
     Stopped, Supervisor, SupervisorError, Supervisors,
     kind::{AnyKind, Boxed, HandOffError, NoStart},
+    lease_wait::report_lease_waits,
 };
 
-pub use purlin_names::lease::Fencing;
+pub use purlin_services::lease::Fencing;
 
 /// The supervisor that singletons are children of.
 pub const SINGLETONS: &str = "purlin.singletons";
@@ -113,7 +115,7 @@ impl Singleton {
         let (name, needs) = (Arc::clone(&self.name), self.supervisor.needs());
         let fencing = self.fencing.clone().map(|fencing| {
             let (name, needs) = (Arc::clone(&name), needs.clone());
-            fencing.explained(move |_lease, missing| needs.set(&name, missing))
+            report_lease_waits(fencing, move |missing| needs.set(&name, missing))
         });
         let offer = Offer { name, work, fencing, turns: Turns::default(), needs };
         self.supervisor.register(Arc::clone(&self.name), Arc::new(offer))?;
@@ -336,8 +338,7 @@ async fn run_fenced(
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), String> {
     let name = format!("singleton/{}", turn.name);
-    let mut refused = None;
-    let granted = HeldLease::acquire(fencing, clock, &name, holder, *last, &mut refused);
+    let granted = HeldLease::acquire(fencing, clock, &name, holder, *last);
     let lease = tokio::select! {
         biased;
         _ = &mut stopped => return stopped_early(),
@@ -355,7 +356,7 @@ async fn run_fenced(
             biased;
             // Polled first, so that the work takes no further step after a stop or a lost lease.
             _ = &mut stopped => stopped_early(),
-            why = lease.keep() => Err(why),
+            why = lease.keep() => Err(why.to_string()),
             over = while_held => over,
         }
     };

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use purlin_core::NodeId;
 
-use crate::{handle::ChildInfo, placement::Wish};
+use crate::{child_info::ChildInfo, placement::Wish};
 
 /// A child's status, derived from one node's records and membership view.
 ///

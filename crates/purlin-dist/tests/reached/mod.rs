@@ -11,18 +11,18 @@ use std::{
 
 use super::{
     NodeId,
-    lease::{Lease, LeaseError, Leased, Leases, SoleLeases},
+    lease::{InMemoryLeases, Lease, LeaseError, LeaseFuture, Leases},
 };
 
 /// One node's connection to a shared lease service.
 #[derive(Debug)]
 pub(crate) struct Reached {
-    leases: Arc<SoleLeases>,
+    leases: Arc<InMemoryLeases>,
     is_cut: AtomicBool,
 }
 
 impl Reached {
-    pub(crate) fn new(leases: &Arc<SoleLeases>) -> Arc<Self> {
+    pub(crate) fn new(leases: &Arc<InMemoryLeases>) -> Arc<Self> {
         Arc::new(Self { leases: Arc::clone(leases), is_cut: AtomicBool::new(false) })
     }
 
@@ -31,7 +31,7 @@ impl Reached {
         self.is_cut.store(is_cut, Ordering::SeqCst);
     }
 
-    fn leases(&self) -> Result<&SoleLeases, LeaseError> {
+    fn leases(&self) -> Result<&InMemoryLeases, LeaseError> {
         match self.is_cut.load(Ordering::SeqCst) {
             true => Err(LeaseError::Unreachable("this node is cut off".to_owned())),
             false => Ok(&self.leases),
@@ -45,19 +45,19 @@ impl Leases for Reached {
         name: &'a str,
         holder: &'a NodeId,
         ttl: Duration,
-    ) -> Leased<'a, Lease> {
+    ) -> LeaseFuture<'a, Lease> {
         Box::pin(async move { self.leases()?.acquire(name, holder, ttl).await })
     }
 
-    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> Leased<'a, ()> {
+    fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> LeaseFuture<'a, ()> {
         Box::pin(async move { self.leases()?.renew(lease, ttl).await })
     }
 
-    fn release<'a>(&'a self, lease: &'a Lease) -> Leased<'a, ()> {
+    fn release<'a>(&'a self, lease: &'a Lease) -> LeaseFuture<'a, ()> {
         Box::pin(async move { self.leases()?.release(lease).await })
     }
 
-    fn holder<'a>(&'a self, name: &'a str) -> Leased<'a, Option<NodeId>> {
+    fn holder<'a>(&'a self, name: &'a str) -> LeaseFuture<'a, Option<NodeId>> {
         Box::pin(async move { self.leases()?.holder(name).await })
     }
 }

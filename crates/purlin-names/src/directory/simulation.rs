@@ -7,7 +7,7 @@
 
 mod view;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use purlin_core::{Hlc, Incarnation, Rng, WallTime};

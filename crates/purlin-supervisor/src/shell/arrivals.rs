@@ -6,11 +6,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use purlin_core::{Epoch, Instant, NodeId};
 use purlin_replica::ReplicaSet;
 
-use super::{Hub, PAGE};
+use super::Hub;
 use crate::record::RecordKey;
 
 /// How long to wait for a member's records before proceeding without them. The member may be
@@ -74,19 +73,8 @@ impl Hub {
 
 /// Whether the records stored by an earlier incarnation list any other host.
 pub(super) fn remembers_others(records: &ReplicaSet, me: &NodeId) -> bool {
-    let mut after: Option<Bytes> = None;
-    loop {
-        let page = records.scan(RecordKey::HOSTS, after.as_deref(), PAGE);
-        let is_other = |key: &Bytes| match RecordKey::from_bytes(key) {
-            Some(RecordKey::Host(_, node)) => node.name != me.name,
-            _ => false,
-        };
-        if page.iter().any(|(key, _)| is_other(key)) {
-            return true;
-        }
-        match page.last() {
-            Some((last, _)) if page.len() == PAGE => after = Some(last.clone()),
-            _ => return false,
-        }
-    }
+    records.entries(RecordKey::HOSTS).any(|(key, _)| match RecordKey::from_bytes(&key) {
+        Some(RecordKey::Host(_, node)) => node.name != me.name,
+        _ => false,
+    })
 }

@@ -4,7 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::{Instant, NodeName};
-use purlin_names::lease::{LeaseError, Leases};
+use purlin_services::{
+    keeper::usable_for,
+    lease::{LeaseError, Leases},
+};
 
 use super::{Hub, Room};
 use crate::{
@@ -115,7 +118,7 @@ impl Room {
                 Some(holder) => LeaseSight::Held(holder),
                 None => LeaseSight::Unreachable,
             };
-            judge.lease_until = Some(asked_at + (SPLIT_LEASE - SPLIT_LEASE / 4));
+            judge.lease_until = Some(asked_at + usable_for(SPLIT_LEASE));
         }
         self.judge(hub);
     }

@@ -1,61 +1,38 @@
-//! The background task that handles remote writes, membership changes and timers.
+//! Applies remote writes, membership changes and timers to the supervisors.
 
-use std::{
-    sync::{Weak, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use purlin_cluster::{State as Liveness, View, Why as DownWhy};
+use bytes::Bytes;
+use purlin_cluster::View;
 use purlin_core::Instant;
-use purlin_names::{
-    directory::Standing,
-    news::{News, news},
-};
-use purlin_replica::Change as Told;
-use tokio::sync::broadcast;
+use purlin_replica::follower::{ChangedKey, Follower};
 
 use super::Hub;
-use crate::{core::Seen, placement::Candidate};
+use crate::{core::Seen, placement::Candidate, record::RecordKey};
 
 /// Polling interval while members' records are still arriving.
 const RECORDS_EVERY: Duration = Duration::from_millis(20);
-/// Retry interval for writes that the clock or the replica rejected.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
 
-/// Handles remote writes, membership changes and timers until the last handle is dropped.
-pub(super) async fn follow(
-    weak: Weak<Hub>,
-    mut told: broadcast::Receiver<Told>,
-    mut views: purlin_cluster::Watch,
-) {
-    loop {
-        let pause = {
-            let Some(hub) = weak.upgrade() else { return };
-            hub.pause()
-        };
-        let Some(hub) = weak.upgrade() else { return };
-        tokio::select! {
-            biased;
-            // Membership changes come first: they are rare and affect many decisions.
-            view = views.changed() => hub.look(&view),
-            heard = news(&mut told) => match heard {
-                Some(News::Keys(keys)) => keys.iter().for_each(|key| hub.hear(key)),
-                Some(News::All) => hub.compare(),
-                None => return,
-            },
-            () = hub.wake.notified() => {}
-            () = tokio::time::sleep(pause) => {}
+impl Follower for Hub {
+    fn apply(&self, keys: &[ChangedKey]) {
+        for changed in keys {
+            self.hear(&changed.key);
         }
-        // Records count as arrived only once they have been applied.
-        if told.is_empty() {
-            hub.look_for_records(true);
-        }
-        hub.woke();
     }
-}
 
-impl Hub {
-    fn look(&self, view: &View) {
+    fn begin_scan(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        for room in self.all() {
+            let ids: Vec<Arc<str>> = room.state.lock().core.ids().cloned().collect();
+            for id in ids {
+                keys.push(RecordKey::Spec(Arc::clone(&room.name), Arc::clone(&id)).to_bytes());
+                keys.push(RecordKey::Place(Arc::clone(&room.name), id).to_bytes());
+            }
+        }
+        keys
+    }
+
+    fn members_changed(&self, view: &View) {
         let members = seen(view);
         // Update completeness first: a returning member's records have not arrived yet.
         self.look_for_records(false);
@@ -67,7 +44,34 @@ impl Hub {
         }
     }
 
-    pub(super) fn woke(&self) {
+    fn tick(&self, is_caught_up: bool) {
+        // Records count as arrived only once they have been applied.
+        if is_caught_up {
+            self.look_for_records(true);
+        }
+        self.woke();
+        if self.processes.is_shutting_down() && self.processes.live() == 0 {
+            self.all().iter().for_each(|room| room.story.close());
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let is_complete = self.arrivals.lock().is_complete;
+        let poll_at = (!is_complete).then(|| self.clock.now() + RECORDS_EVERY);
+        let deadlines = self.all().into_iter().flat_map(|room| {
+            let core_at = room.state.lock().core.wake_at();
+            [core_at, room.judge.lock().at]
+        });
+        deadlines.flatten().chain(poll_at).min()
+    }
+
+    fn has_retries(&self) -> bool {
+        self.all().iter().any(|room| !room.state.lock().owed.is_empty())
+    }
+}
+
+impl Hub {
+    fn woke(&self) {
         let now = self.clock.now();
         for room in self.all() {
             let judge_at = room.judge.lock().at;
@@ -85,46 +89,18 @@ impl Hub {
         }
     }
 
-    fn pause(&self) -> Duration {
-        let now = self.clock.now();
-        // Wake at least once per second to check whether all handles were dropped.
-        let is_complete = self.arrivals.lock().is_complete;
-        let mut pause = if is_complete { Duration::from_secs(1) } else { RECORDS_EVERY };
-        for room in self.all() {
-            let state = room.state.lock();
-            if !state.owed.is_empty() {
-                pause = pause.min(RETRY_EVERY);
-            }
-            let judge_at = room.judge.lock().at;
-            for at in [state.core.wake_at(), judge_at].into_iter().flatten() {
-                pause = pause.min(at.saturating_since(now));
-            }
-        }
-        let until = (now + pause).since_start().as_nanos();
-        self.sleeps_until.store(u64::try_from(until).unwrap_or(u64::MAX), Ordering::Relaxed);
-        pause
-    }
-
     /// Wakes the background task if `at` is before its planned wake-up.
     pub(super) fn wake_by(&self, at: Option<Instant>) {
-        let Some(at) = at else { return };
-        let at = u64::try_from(at.since_start().as_nanos()).unwrap_or(u64::MAX);
-        if at < self.sleeps_until.load(Ordering::Relaxed) {
-            self.wake.notify_one();
+        if let Some(at) = at {
+            self.follower.wake_by(at);
         }
     }
 }
 
 pub(super) fn seen(view: &View) -> Vec<Seen> {
-    let standing = |member: &purlin_cluster::Member| match (member.state, member.why) {
-        (Liveness::Alive | Liveness::Suspect, _) => Standing::Present,
-        (Liveness::Down, Some(DownWhy::Superseded)) => Standing::Superseded,
-        (Liveness::Down, _) => Standing::Down,
-        (Liveness::Left, _) => Standing::Left { drained: member.meta.draining },
-    };
     let members = view.members.iter().map(|member| Seen {
         node: member.id.clone(),
-        standing: standing(member),
+        standing: member.into(),
         candidate: member.is_placeable().then(|| Candidate::of(member)),
     });
     members.collect()

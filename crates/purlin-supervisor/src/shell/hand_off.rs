@@ -5,10 +5,12 @@ use std::{sync::Arc, time::Duration};
 use purlin_core::{NodeId, Outcome};
 use purlin_process::ProcessId;
 
-use super::{Hub, Room, wire::StartAtError};
+use super::{
+    Hub, REQUEST_WITHIN, Room,
+    wire::{MOVE, StartAtError},
+};
 use crate::{
     core::{StartHere, Then},
-    handle::Supervisor,
     kind::Fence,
     placement,
     record::{self, Cause},
@@ -20,6 +22,22 @@ const DELIVER_AGAIN: Duration = Duration::from_secs(5);
 const UNKNOWN_FOR: Duration = Duration::from_secs(1);
 
 impl Room {
+    /// Has the node `from` move its child to `to`. Returns whether the move succeeded.
+    pub(crate) async fn move_from(
+        self: &Arc<Self>,
+        hub: &Arc<Hub>,
+        from: &NodeId,
+        id: &Arc<str>,
+        to: &NodeId,
+    ) -> bool {
+        if *from == hub.me {
+            return self.move_here(hub, id, to).await;
+        }
+        let what = (self.name.to_string(), id.to_string(), to.clone());
+        let within = REQUEST_WITHIN;
+        hub.rpc.call(&from.name, MOVE, &what, within).await.unwrap_or(false)
+    }
+
     /// Moves a local child to `to` and waits for the move. Returns whether it succeeded.
     pub(crate) async fn move_here(
         self: &Arc<Self>,
@@ -131,8 +149,7 @@ impl Room {
 
     pub(super) async fn request_move(self: Arc<Self>, hub: &Arc<Hub>, plan: placement::Move) {
         let veto = self.veto.read().clone();
-        let handle = || Supervisor::new(Arc::clone(hub), Arc::clone(&self));
-        if !veto.is_some_and(|veto| veto(&handle(), &plan)) {
+        if !veto.is_some_and(|veto| veto(hub, &self, &plan)) {
             self.move_from(hub, &plan.from, &plan.id.as_str().into(), &plan.to).await;
         }
         self.step(hub, |core, now, out| core.move_done(now, out));

@@ -7,27 +7,19 @@ use purlin_names::merge;
 use purlin_process::{AnyProcess, ExitReason};
 
 use super::{Hub, Room, wire::KNOWS};
-use crate::{handle::Supervisor, record::PlaceState};
+use crate::record::PlaceState;
 
 /// Timeout of each probe of the winner's node. Probes are retried after `REACH_EVERY`.
 const REACH_WITHIN: Duration = Duration::from_secs(1);
 const REACH_EVERY: Duration = Duration::from_millis(100);
 
-/// The losing copy of a child that ran twice because of a partition.
-///
-/// The merge callback receives it once the winner's node is reachable. Use the child's address to
-/// call the winner. Until then the losing copy keeps running, and it survives if the winner's node
-/// is lost.
-#[derive(Debug, Clone)]
-pub struct LostCopy {
-    /// The child's id.
-    pub id: Arc<str>,
-    /// The losing copy, which is still running.
-    pub process: AnyProcess,
-    /// The node that runs or is about to run the winning copy.
-    pub winner: NodeId,
-    /// The supervisor on the loser's node.
-    pub supervisor: Supervisor,
+/// A conflict that the local copy of a child lost: the input of a merge callback.
+pub(crate) struct Conflict {
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) room: Arc<Room>,
+    pub(crate) id: Arc<str>,
+    pub(crate) process: AnyProcess,
+    pub(crate) winner: NodeId,
 }
 
 impl Room {
@@ -45,9 +37,13 @@ impl Room {
             if !self.reach_winner(&hub, &id, &process).await {
                 return;
             }
-            let supervisor = Supervisor::new(Arc::clone(&hub), Arc::clone(&self));
-            let (of, copy, winner) = (Arc::clone(&id), process.clone(), winner.clone());
-            let lost = LostCopy { id: of, process: copy, winner, supervisor };
+            let lost = Conflict {
+                hub: Arc::clone(&hub),
+                room: Arc::clone(&self),
+                id: Arc::clone(&id),
+                process: process.clone(),
+                winner: winner.clone(),
+            };
             tokio::select! {
                 biased;
                 _reason = process.exited() => {}

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Weak};
 
 use super::{Hub, Room};
-use crate::{handle::Supervisor, record::Cause};
+use crate::record::Cause;
 
 /// Lets a supervisor's local children report what they are waiting for, such as a lease. All nodes
 /// show the report as [`ChildStatus::Waiting`](crate::ChildStatus::Waiting).
@@ -22,6 +22,10 @@ impl fmt::Debug for Needs {
 }
 
 impl Needs {
+    pub(crate) fn new(room: &Room) -> Self {
+        Self { hub: Weak::clone(&room.hub), room: Weak::clone(&room.weak) }
+    }
+
     /// Reports what the local child `id` is waiting for, such as `a lease: held by n1`, or `None`
     /// once it is ready. Every change is replicated to all nodes, so omit details that change
     /// often.
@@ -29,14 +33,5 @@ impl Needs {
         let (Some(hub), Some(room)) = (self.hub.upgrade(), self.room.upgrade()) else { return };
         let (id, what) = (id.into(), what.map(|what| Cause::words(&what)));
         room.step(&hub, |core, now, out| core.set_needs(now, &id, what, out));
-    }
-}
-
-impl Supervisor {
-    /// Returns a handle through which local children report what they are waiting for.
-    #[must_use]
-    pub fn needs(&self) -> Needs {
-        let (hub, room) = self.parts();
-        Needs { hub: Weak::clone(&hub.weak), room: Weak::clone(&room.weak) }
     }
 }

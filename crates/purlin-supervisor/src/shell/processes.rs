@@ -8,6 +8,7 @@ use std::{
 use purlin_core::{HlcTimestamp, NodeId};
 use purlin_process::{AnyProcess, DownSink, ExitReason, MonitorId, Monitored as _, Pid, ProcessId};
 use purlin_replica::Cell;
+use tracing::Instrument as _;
 
 use super::{
     Hub, Room, STOP_WITHIN, State,
@@ -146,6 +147,16 @@ impl Room {
         birth: Birth<Handed>,
     ) {
         let (id, fence) = (Arc::clone(&birth.id), birth.fence);
+        let span = tracing::debug_span!(
+            target: "purlin::span",
+            "supervised_start",
+            supervisor = %self.name,
+            child = %id,
+            kind = %spec.kind,
+            fencing_token = fence.0,
+            restarts = birth.restarts,
+            error = tracing::field::Empty,
+        );
         let kind = self.kinds.read().get(&spec.kind).cloned();
         let started = match kind {
             None => Err(KindError::Unknown(spec.kind.to_string()).into()),
@@ -153,7 +164,7 @@ impl Room {
                 // The kind catches panics in user code and reports them as a failed start.
                 let processes = hub.processes.clone();
                 let args = spec.args.clone();
-                kind.start(&processes, &args, birth).await
+                kind.start(&processes, &args, birth).instrument(span.clone()).await
             }
         };
         match started {
@@ -174,6 +185,7 @@ impl Room {
                 process.watch(hub.processes.next_monitor(), ends).forever();
             }
             Err(NoStart { error, is_fault }) => {
+                span.record("error", tracing::field::display(&error));
                 let mut state = self.state.lock();
                 if hub.processes.is_shutting_down() {
                     // As in `process_ended`.
@@ -227,7 +239,7 @@ impl State {
     }
 }
 
-pub(super) async fn stop(process: AnyProcess, why: StopWhy, within: Duration) {
+pub(super) async fn stop_process(process: AnyProcess, why: StopWhy, within: Duration) {
     match why {
         // There is no successor, so handle the queued messages first.
         StopWhy::Removed => process.drain(),

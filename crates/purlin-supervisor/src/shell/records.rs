@@ -2,40 +2,16 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use bytes::Bytes;
 use purlin_core::{HlcTimestamp, NodeId};
 use purlin_replica::{Cell, StateError, WriteError};
 
-use super::{Hub, PAGE, Room, STOP_WITHIN, State, wire::KNOWS};
+use super::{Hub, Room, STOP_WITHIN, State, wire::KNOWS};
 use crate::{
     core::Output,
     record::{self, Control, Host, Place, PlaceState, RecordKey, Spec},
 };
 
 impl Hub {
-    /// Compares everything with the replica set: at the start, and when changes were missed.
-    pub(super) fn compare(&self) {
-        let mut after: Option<Bytes> = None;
-        loop {
-            let page = self.records.scan(b"", after.as_deref(), PAGE);
-            for (key, _) in &page {
-                self.hear(key);
-            }
-            match page.last() {
-                Some((last, _)) if page.len() == PAGE => after = Some(last.clone()),
-                _ => break,
-            }
-        }
-        for room in self.all() {
-            let ids: Vec<Arc<str>> = room.state.lock().core.ids().cloned().collect();
-            for id in ids {
-                let (of, id) = (Arc::clone(&room.name), id);
-                self.hear(&RecordKey::Spec(Arc::clone(&of), Arc::clone(&id)).to_bytes());
-                self.hear(&RecordKey::Place(of, id).to_bytes());
-            }
-        }
-    }
-
     /// Passes the replica set's current value of `key` to its supervisor.
     pub(super) fn hear(&self, key: &[u8]) {
         let Some(key) = RecordKey::from_bytes(key) else {

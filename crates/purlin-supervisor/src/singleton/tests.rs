@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use purlin_core::{Instant, WallTime};
-use purlin_names::lease::{self, Leases as _, SoleLeases};
+use purlin_services::lease::{self, InMemoryLeases, Leases as _};
 use tokio::sync::Notify;
 
 use super::*;
@@ -36,7 +36,7 @@ impl Clock for Paused {
 }
 
 fn leases() -> Arc<Reached> {
-    Reached::new(&Arc::new(SoleLeases::new(Paused::begin())))
+    Reached::new(&Arc::new(InMemoryLeases::new(Paused::begin())))
 }
 
 async fn holder(leases: &Reached) -> Option<NodeId> {
@@ -184,8 +184,8 @@ async fn a_singleton_whose_holder_died_is_leased_to_another_within_five_seconds(
     let fencing = Fencing::new(leases.clone());
     let dead = "n2@1".parse().unwrap();
     leases.acquire("singleton/job", &dead, fencing.ttl).await.unwrap();
-    let (began, mut refused) = (tokio::time::Instant::now(), None);
-    let held = HeldLease::acquire(&fencing, &clock, "singleton/job", &me(), 0, &mut refused).await;
+    let began = tokio::time::Instant::now();
+    let held = HeldLease::acquire(&fencing, &clock, "singleton/job", &me(), 0).await;
     assert!(held.is_held());
     let took = began.elapsed();
     assert!(took >= fencing.ttl && took < Duration::from_secs(5), "{took:?}");

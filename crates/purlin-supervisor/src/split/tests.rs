@@ -1,3 +1,5 @@
+use std::{num::NonZeroU32, time::Duration};
+
 use proptest::prelude::{ProptestConfig, any, prop_assert, prop_assert_eq, proptest};
 
 use super::*;

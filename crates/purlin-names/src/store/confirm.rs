@@ -12,12 +12,10 @@ use purlin_net::{
     Method,
     rpc::{Rejection, ServeError},
 };
-use tokio::sync::oneshot;
 
-use crate::{dist::Inner, error::SyncError};
+use super::Inner;
+use crate::error::SyncError;
 
-/// Capacity of the queue of confirmation requests from other nodes.
-pub(crate) const WAITING_MAX: usize = 1_024;
 /// How long a node waits for another node's writes before it replies `false`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -44,7 +42,7 @@ pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
             loop {
                 let inner = weak.upgrade().ok_or_else(gone)?;
                 if inner.rows.seen(life) >= upto {
-                    inner.catch_up().await;
+                    inner.follower.barrier().await;
                     return Ok(true);
                 }
                 let late = context.deadline.is_some_and(|it| it.is_past(inner.clock.now()));
@@ -61,15 +59,6 @@ pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
 }
 
 impl Inner {
-    /// Waits until the replica set's current contents are visible to local readers.
-    async fn catch_up(&self) {
-        let (done, seen) = oneshot::channel();
-        if self.barriers.send(done).await.is_ok() {
-            // Fails only if the node is shutting down.
-            seen.await.ok();
-        }
-    }
-
     pub(crate) async fn sync_to(
         &self,
         to: SyncTo,

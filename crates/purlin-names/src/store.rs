@@ -1,0 +1,229 @@
+//! The row store: the I/O shell around the [`Directory`]. It supplies rows from a replica set and
+//! members from the cluster, and publishes the result to readers. It knows no public handle.
+//!
+//! A write runs in the caller's task and updates the directory, the index and the replica set, so
+//! the caller can read it immediately. One background task forwards remote writes and membership
+//! changes. That task makes no decisions.
+
+mod confirm;
+mod follow;
+mod monitors;
+mod sessions;
+mod writes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+use purlin_cluster::{Cluster, MembersRpc, Remote};
+use purlin_core::{Clock, Instant, NodeId, Rng, event_log::EventLog};
+use purlin_net::rpc::ServeError;
+use purlin_process::{Address, Metadata, ProcessId, Processes, RemoteServer, Unwatch};
+use purlin_replica::{
+    ReplicaSet,
+    follower::{FollowerHandle, FollowerTask, Origins},
+};
+
+use crate::{
+    config::{DistConfig, Ground},
+    conflict::{ConflictResolver, NameLost, OnConflict},
+    directory::{Directory, Input, Output},
+    error::AnotherKind,
+    history::Event,
+    index::Index,
+    reservations::OwnNames,
+    row::{End, Entry, Space},
+    stats::{Counters, increment},
+};
+
+pub use confirm::SyncTo;
+
+/// The rows of all nodes, as this node sees and writes them.
+pub(crate) struct Inner {
+    pub(crate) me: NodeId,
+    pub(crate) config: DistConfig,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) weak: Weak<Self>,
+    pub(crate) cluster: Cluster,
+    pub(crate) rpc: MembersRpc,
+    pub(crate) remote: Remote,
+    pub(crate) processes: Processes,
+    pub(crate) rows: ReplicaSet,
+    pub(crate) index: Index,
+    pub(crate) names: EventLog<Event>,
+    pub(crate) groups: EventLog<Event>,
+    pub(crate) presences: EventLog<Event>,
+    state: Mutex<State>,
+    pub(crate) conflicts: ConflictResolver,
+    follower: FollowerHandle,
+    pub(crate) rng: Mutex<Rng>,
+    pub(crate) counts: Counters,
+    /// The leased names of this node.
+    pub(crate) leased: OwnNames,
+}
+
+struct State {
+    directory: Directory,
+    bound: BTreeMap<ProcessId, Bound>,
+    /// Non-default conflict policies, by row number.
+    on_conflict: BTreeMap<u64, OnConflict>,
+    next_row: u64,
+    /// Row removals that the replica set rejected and that await a retry.
+    owed: BTreeMap<u64, End>,
+    leases: BTreeMap<u64, Lease>,
+    /// The leased row of each session.
+    sessions: BTreeMap<Session, u64>,
+    /// Lease expiry times and their row numbers, earliest first.
+    ends: BTreeSet<(Instant, u64)>,
+    /// Entry limits of name scopes (keyed by [`Space::Unique`]) and of group scopes.
+    quotas: BTreeMap<(Space, Arc<str>), usize>,
+}
+
+/// Topic, key and session.
+type Session = (Arc<str>, Arc<str>, Arc<str>);
+
+/// The lease of a row that is not tied to a process.
+struct Lease {
+    session: Session,
+    until: Instant,
+}
+
+/// The rows of one process, which are removed when it exits.
+struct Bound {
+    rows: BTreeMap<(Space, Arc<str>, Arc<str>), u64>,
+    watching: Option<Unwatch>,
+}
+
+/// The contents of a row to be written.
+pub(crate) struct Draft<'a> {
+    pub(crate) space: Space,
+    pub(crate) scope: &'a Arc<str>,
+    pub(crate) key: &'a str,
+    pub(crate) metadata: Metadata,
+    pub(crate) on_conflict: OnConflict,
+}
+
+impl State {
+    fn new(directory: Directory) -> Self {
+        Self {
+            directory,
+            bound: BTreeMap::new(),
+            on_conflict: BTreeMap::new(),
+            next_row: 1,
+            owed: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            ends: BTreeSet::new(),
+            quotas: BTreeMap::new(),
+        }
+    }
+}
+
+impl Inner {
+    /// Loads the rows of the replica set and starts following it.
+    pub(crate) fn start(
+        config: DistConfig,
+        ground: Ground,
+        rng: Rng,
+    ) -> Result<Arc<Self>, ServeError> {
+        let Ground { cluster, rpc, remote, processes, rows } = ground;
+        let me = cluster.node().clone();
+        rows.follow(&cluster);
+        let task = FollowerTask::new(&rows, &cluster, Origins::Remote);
+        let inner = Arc::new_cyclic(|weak| Self {
+            me: me.clone(),
+            config,
+            clock: Arc::clone(processes.clock()),
+            weak: Weak::clone(weak),
+            cluster,
+            rpc,
+            remote,
+            processes,
+            rows,
+            index: Index::default(),
+            names: EventLog::new(config.events_max),
+            groups: EventLog::new(config.events_max),
+            presences: EventLog::new(config.events_max),
+            state: Mutex::new(State::new(Directory::new(me, config.unknown_for))),
+            conflicts: ConflictResolver::new(),
+            follower: task.handle(),
+            rng: Mutex::new(rng),
+            counts: Counters::default(),
+            leased: OwnNames::default(),
+        });
+        confirm::serve(&inner)?;
+        task.start(&inner);
+        Ok(inner)
+    }
+
+    /// Returns the address of an entry's process.
+    pub(crate) fn address<S: RemoteServer>(
+        &self,
+        entry: &Entry,
+    ) -> Result<Address<S>, AnotherKind> {
+        let pid = entry.pid().expect("names and groups are of processes");
+        if &*entry.kind == S::KIND {
+            return Ok(self.remote.address(&pid));
+        }
+        let (key, found) = (entry.key.to_string(), entry.kind.to_string());
+        Err(AnotherKind { key, pid, found, wanted: S::KIND })
+    }
+
+    /// How many visible entries of a kind each node has.
+    pub(crate) fn counts(&self, space: Space) -> BTreeMap<NodeId, usize> {
+        let state = self.state.lock();
+        let counts = state.directory.counts(space).map(|(node, count)| (node.clone(), count));
+        counts.collect()
+    }
+
+    fn step(&self, state: &mut State, input: Input) {
+        let mut out = Vec::new();
+        state.directory.step(self.clock.now(), input, &mut out);
+        for output in out {
+            match output {
+                Output::Changed(change) => {
+                    self.index.apply(&change);
+                    let story = match change.entry().space {
+                        Space::Unique | Space::Shared => &self.names,
+                        Space::Group => &self.groups,
+                        Space::Presence => &self.presences,
+                    };
+                    let at = self.clock.wall();
+                    story.push(|revision| Event { revision, at, change });
+                }
+                Output::Lost { mine, winner } => self.lose(state, &mine, winner),
+                Output::Sweep(at) => {
+                    if let Ok(was_there) = self.rows.remove(at.to_bytes()) {
+                        if was_there {
+                            increment(&self.counts.swept);
+                        }
+                        // Local writes produce no change notification. Update the directory here,
+                        // or the next sweep would repeat this batch.
+                        self.step(state, Input::Row(at, None));
+                    }
+                }
+                Output::Restore(entry) => {
+                    increment(&self.counts.restored);
+                    if let Err(error) = self.publish(state, Entry::clone(&entry)) {
+                        // The next comparison with the replica set finds it missing again.
+                        tracing::warn!(at = ?entry.at, %error, "row not restored");
+                    }
+                }
+            }
+        }
+    }
+
+    fn lose(&self, state: &mut State, mine: &Arc<Entry>, winner: Arc<Entry>) {
+        if state.directory.row(&mine.at).is_none() {
+            return;
+        }
+        increment(&self.counts.conflicts_lost);
+        let then = state.on_conflict.get(&mine.at.number).copied().unwrap_or_default();
+        self.end(state, mine.at.number, End::Conflict);
+        let Some(process) = mine.local.clone() else { return };
+        tracing::warn!(key = %mine.key, ?process, winner = ?winner.pid(), "name lost in a conflict");
+        self.conflicts.resolve(process, NameLost { mine: Arc::clone(mine), winner }, then);
+    }
+}

@@ -1,0 +1,58 @@
+//! The methods of [`Supervisor`] that control its behaviour during and after a partition.
+
+use std::sync::Arc;
+
+use purlin_core::{NodeId, NodeName};
+use purlin_names::merge::Merge;
+use purlin_process::AnyProcess;
+use purlin_services::lease::Leases;
+
+use super::Supervisor;
+use crate::{core::Gate, shell::Conflict};
+
+/// The losing copy of a child that ran twice because of a partition.
+///
+/// The merge callback receives it once the winner's node is reachable. Use the child's address to
+/// call the winner. Until then the losing copy keeps running, and it survives if the winner's node
+/// is lost.
+#[derive(Debug, Clone)]
+pub struct LostCopy {
+    /// The child's id.
+    pub id: Arc<str>,
+    /// The losing copy, which is still running.
+    pub process: AnyProcess,
+    /// The node that runs or is about to run the winning copy.
+    pub winner: NodeId,
+    /// The supervisor on the loser's node.
+    pub supervisor: Supervisor,
+}
+
+impl Supervisor {
+    /// Sets the lease service for [`Policy::Lease`](crate::split::Policy::Lease). Without one, that
+    /// policy stops every side of a partition.
+    pub fn ask_leases(&self, leases: Arc<dyn Leases>) {
+        self.room.judge.lock().leases = Some(leases);
+    }
+
+    /// Excludes a permanently removed `node` from the split policy. See
+    /// [`Split::forget`](crate::split::Split::forget).
+    pub fn forget(&self, node: &NodeName) {
+        self.room.judge.lock().forget(node);
+        self.room.judge(&self.hub);
+    }
+
+    /// Returns whether this node's side of a partition may run children.
+    #[must_use]
+    pub fn gate(&self) -> Gate {
+        self.room.state.lock().core.gate().clone()
+    }
+
+    /// Sets the callback that merges state when a local copy of a child loses a conflict. See
+    /// [`Merge`] and [`LostCopy`].
+    pub fn on_conflict(&self, merge: impl Merge<LostCopy>) {
+        let callback = move |Conflict { hub, room, id, process, winner }| {
+            merge.merge(LostCopy { id, process, winner, supervisor: Self::new(hub, room) })
+        };
+        *self.room.merge.write() = Some(Arc::new(callback));
+    }
+}

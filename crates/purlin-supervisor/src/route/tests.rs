@@ -1,0 +1,82 @@
+
+use purlin_process::{CALL_WITHIN, ProcessId};
+
+use super::*;
+use crate::core::{Core, CoreConfig};
+
+#[test]
+fn who_calls_a_child_that_never_comes_leaves_nothing_behind() {
+    let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
+    let id = Arc::from("nobody");
+    assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
+    assert!(!state.elsewhere.is_awaited(&id));
+    // While records are still arriving, the actor may already exist on another node.
+    state.core.records_complete(Instant::ZERO, false, &mut Vec::new());
+    let told = state.find_or_wait(&id, true, None).err().unwrap();
+    assert!(state.elsewhere.is_awaited(&id));
+    drop(told);
+    assert!(!state.elsewhere.is_awaited(&id));
+}
+
+/// A mock remote process that records cancelled requests.
+#[derive(Debug)]
+struct There(Pid, Mutex<Vec<u64>>);
+
+impl RemoteTarget for There {
+    fn pid(&self) -> &Pid {
+        &self.0
+    }
+
+    fn call(&self, _: Outbound<'_>, _: Duration, _: Arc<dyn ReplySlot>) -> Result<u64, CallError> {
+        Err(CallError::Draining)
+    }
+
+    fn cancel(&self, request: u64) {
+        self.1.lock().push(request);
+    }
+
+    fn cast(&self, _: Outbound<'_>) -> Result<(), CastError> {
+        Err(CastError::Draining)
+    }
+
+    fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        Box::pin(std::future::ready(()))
+    }
+
+    fn watch(&self, _: MonitorId, _: Arc<dyn DownSink>) -> Unwatch {
+        Unwatch::new(|| {})
+    }
+}
+
+struct Gone;
+
+impl ReplySlot for Gone {
+    fn complete(&self, _: Result<&[u8], CallError>) {}
+}
+
+#[test]
+fn a_call_that_is_over_while_it_is_being_sent_is_withdrawn_there() {
+    let pid = Pid { node: "n2@1".parse().unwrap(), process: ProcessId(7) };
+    let there = Arc::new(There(pid, Mutex::default()));
+    let call = Routed {
+        route: Weak::new(),
+        number: 1,
+        kind: MessageKind::of("add"),
+        bytes: Vec::new(),
+        trace: None,
+        within: CALL_WITHIN,
+        deadline: Instant::ZERO + CALL_WITHIN,
+        slot: Arc::new(Gone),
+        state: Mutex::default(),
+    };
+    let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&there) as _, request);
+    was_sent(0, 1);
+    assert!(there.1.lock().is_empty(), "somebody waits for it");
+    call.state.lock().hops = 1;
+    was_sent(1, 2);
+    was_sent(0, 3);
+    assert_eq!(*there.1.lock(), [3], "it has gone on to another place since");
+    call.complete(None, Err(CallError::Draining));
+    was_sent(1, 4);
+    assert_eq!(*there.1.lock(), [3, 4]);
+}
