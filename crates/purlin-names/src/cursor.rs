@@ -31,7 +31,7 @@ impl fmt::Display for Cursor {
 
 /// A string is not a valid [`Cursor`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no place in a listing; use one that a listing gave")]
+#[error("invalid cursor {0:?}: pass the \"next\" value of the previous page")]
 pub struct CursorError(String);
 
 impl FromStr for Cursor {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cursor_reads_back_whatever_the_key() {
+    fn a_cursor_round_trips_through_its_text() {
         let owner = NodeId::new(NodeName::parse("n-1").unwrap(), Incarnation(3));
         let cursor = Cursor { key: "a/b/ c".into(), at: RowKey { owner, number: 9 } };
         assert_eq!(cursor.to_string().parse(), Ok(cursor));

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_back_soon_after_a_drain_has_not_left() {
+    fn a_key_that_rejoins_soon_after_a_drain_is_reported_as_an_update() {
         let mut diffs = Diffs::new(Duration::from_secs(5));
         let (ada, bob) = (entry("n1", "ada"), entry("n1", "bob"));
         diffs.step(seconds(1), &event(7, Some(&ada), None, Why::NodeDrained));
@@ -316,7 +316,7 @@ mod tests {
         let again = entry("n2", "ada");
         diffs.step(seconds(2), &event(9, None, Some(&again), Why::Registered));
         assert_eq!(diffs.take().updates, [Update { before: ada, now: again }]);
-        assert_eq!(diffs.told_until(9), 7, "bob's leave is still to be told");
+        assert_eq!(diffs.told_until(9), 7, "bob's leave is still delayed");
         diffs.woke(seconds(6));
         let late = diffs.take();
         assert_eq!(late.leaves, [(bob, Why::NodeDrained)]);
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_is_a_leave_at_once() {
+    fn a_leave_without_a_drain_is_reported_immediately() {
         let mut diffs = Diffs::new(Duration::from_secs(5));
         let ada = entry("n1", "ada");
         for why in [Why::NodeDown, Why::Normal, Why::Unregistered] {
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_names_the_fields_that_differ_and_no_others() {
+    fn an_update_lists_only_the_changed_fields() {
         let before = said("n1", "ada", 1, &[("device", "phone"), ("mood", "calm"), ("x", "1")]);
         let now = said("n1", "ada", 2, &[("device", "desk"), ("mood", "calm"), ("y", "2")]);
         let mut diffs = Diffs::new(Duration::ZERO);
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_one_place_in_a_diff_whatever_happened_in_between() {
+    fn each_presence_appears_at_most_once_in_a_diff() {
         let mut diffs = Diffs::new(Duration::ZERO);
         let lost = entry("n1", "lost and found");
         diffs.step(seconds(1), &event(1, Some(&lost), None, Why::NodeDown));
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_of_more_than_can_be_held_back_is_told_early_and_whole() {
+    fn leaves_beyond_the_delay_limit_are_reported_early() {
         let mut diffs = Diffs::new(Duration::from_secs(5));
         let count = HELD_MAX + 10;
         for n in 0..count {

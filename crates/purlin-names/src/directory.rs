@@ -149,7 +149,7 @@ impl Change {
     #[must_use]
     pub fn entry(&self) -> &Arc<Entry> {
         let either = self.now.as_ref().or(self.before.as_ref());
-        either.expect("a change is from something or to something")
+        either.expect("a change has an old or a new entry")
     }
 }
 
@@ -398,7 +398,8 @@ impl Directory {
             .map(|(node, _, belief)| (node.clone(), belief))
             .collect();
         for (node, belief) in changed {
-            let owner = self.owners.get_mut(&node).expect("it was just looked at");
+            let owner =
+                self.owners.get_mut(&node).expect("the node was taken from the owners above");
             let was = std::mem::replace(&mut owner.belief, belief.clone());
             owner.gone_since = match belief {
                 Belief::Gone(_) => owner.gone_since.or(Some(now)),
@@ -429,7 +430,7 @@ impl Directory {
         why: Why,
         out: &mut Vec<Output>,
     ) {
-        let of = now.as_ref().or(before.as_ref()).expect("something changed");
+        let of = now.as_ref().or(before.as_ref()).expect("a change has an old or a new entry");
         if of.space != Space::Unique {
             out.push(Output::Changed(Change { before, now, why }));
             return;

@@ -21,7 +21,7 @@ pub enum DistError {
         max: usize,
     },
     /// A key, scope, group or topic contains a zero byte, which is reserved as a separator.
-    #[error("{field} holds a zero byte")]
+    #[error("{field} contains a zero byte")]
     ZeroByte {
         /// The invalid field.
         field: &'static str,
@@ -35,7 +35,7 @@ pub enum DistError {
         max: usize,
     },
     /// This node has reached its entry limit.
-    #[error("{count} entries of this node reach the limit {max}")]
+    #[error("this node is full: {count} entries, limit {max}")]
     TooMany {
         /// The current number of entries.
         count: usize,
@@ -43,7 +43,7 @@ pub enum DistError {
         max: usize,
     },
     /// The key has reached its limit of presences in the topic.
-    #[error("{count} presences of {key:?} in one topic reach the limit {max}")]
+    #[error("key {key:?} has {count} presences in this topic, limit {max}")]
     TooManyOfKey {
         /// The presence key.
         key: String,
@@ -53,7 +53,7 @@ pub enum DistError {
         max: usize,
     },
     /// The limit on the number of scopes has been reached.
-    #[error("{count} scopes reach the limit {max}")]
+    #[error("too many scopes: {count} exist, limit {max}")]
     TooManyScopes {
         /// The current number of scopes.
         count: usize,
@@ -61,7 +61,7 @@ pub enum DistError {
         max: usize,
     },
     /// The scope has reached its quota.
-    #[error("{count} entries of scope {scope:?} reach the limit {max}")]
+    #[error("scope {scope:?} is full: {count} entries, limit {max}")]
     ScopeFull {
         /// The scope's name.
         scope: String,
@@ -79,10 +79,10 @@ pub enum DistError {
         by: Pid,
     },
     /// The process has ended.
-    #[error("process {0} has ended")]
+    #[error("process {0} has exited")]
     NoProcess(ProcessId),
     /// The entry or process belongs to another node, and only that node may change it.
-    #[error("{key:?} belongs to node {node}, which alone may change it")]
+    #[error("{key:?} belongs to node {node}: change it on that node")]
     Elsewhere {
         /// The key or process id.
         key: String,
@@ -90,10 +90,10 @@ pub enum DistError {
         node: NodeId,
     },
     /// No entry exists for the key.
-    #[error("there is nothing under {0:?}")]
+    #[error("no entry for key {0:?}")]
     Absent(String),
     /// The entry changed since the caller read it. Read it again.
-    #[error("{key:?} was changed at {is}, not at {expected}")]
+    #[error("{key:?} has version {is}, expected {expected}: read it again")]
     Overwritten {
         /// The entry's key.
         key: String,

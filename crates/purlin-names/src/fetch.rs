@@ -67,7 +67,7 @@ impl Default for FetchConfig {
 #[non_exhaustive]
 pub enum FetchError {
     /// The request would exceed the limit on pending keys.
-    #[error("{wanted} keys beside the {waiting} waited for exceed the limit {max}")]
+    #[error("too many pending keys: {wanted} requested and {waiting} waiting, limit {max}")]
     Full {
         /// The number of uncached keys in the request.
         wanted: usize,
@@ -86,7 +86,7 @@ pub enum FetchError {
     #[error("fetch panicked")]
     Panicked,
     /// The runtime is shutting down.
-    #[error("fetches are over")]
+    #[error("the fetcher has stopped")]
     Over,
 }
 
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_many_ask_for_is_fetched_once_and_those_that_wait_go_together() {
+    fn concurrent_requests_share_batches() {
         let mut batches = Batches::new(config());
         assert_eq!(step(&mut batches, 0, Input::Asked(0, keys("a b"))), [fetch(0, "a b")]);
         assert_eq!(step(&mut batches, 0, Input::Asked(1, keys("b c"))), []);
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_may_wait_is_refused_and_disturbs_nobody() {
+    fn a_request_beyond_the_pending_limit_is_refused() {
         let mut batches = Batches::new(config());
         step(&mut batches, 0, Input::Asked(0, keys("a b c d")));
         let full = FetchError::Full { wanted: 3, waiting: 4, max: 6 };
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_fails_fails_those_who_wait_for_it_and_the_next_try_is_free() {
+    fn a_failed_batch_fails_only_its_own_callers() {
         let mut batches = Batches::new(config());
         step(&mut batches, 0, Input::Asked(0, keys("a b c d")));
         step(&mut batches, 0, Input::Asked(1, keys("e")));
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forgotten_while_it_was_fetched_is_answered_and_not_kept() {
+    fn a_value_invalidated_during_its_fetch_is_not_cached() {
         let mut batches = Batches::new(config());
         step(&mut batches, 0, Input::Asked(0, keys("a")));
         step(&mut batches, 0, Input::Forget("a".into()));
@@ -551,12 +551,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fetch_that_hangs_fails_or_panics_costs_those_who_wait_and_nobody_else() {
+    async fn a_faulty_fetch_affects_only_its_own_callers() {
         let clock = Arc::new(SystemClock::new());
         let fetcher = Fetcher::start(FetchConfig::default(), clock, |keys| async move {
             match &*keys[0] {
                 "hang" => std::future::pending().await,
-                "panic" => panic!("asked to"),
+                "panic" => panic!("deliberate panic"),
                 "fail" => Err("no such table".into()),
                 _ => Ok(keys.into_iter().map(|key| (Arc::clone(&key), key.len())).collect()),
             }

@@ -253,7 +253,9 @@ impl LeasedNames {
                 return Err(error.into());
             }
         };
-        let stop = reserved.set_holder(Some(process.id())).expect("the node is there");
+        let stop = reserved
+            .set_holder(Some(process.id()))
+            .expect("this handle keeps the reservations alive");
         let leased = Leased { entry, token: lease.token() };
         tokio::spawn(hold(weak, lease, reserved, process, on_conflict, stop));
         Ok(leased)
@@ -263,7 +265,7 @@ impl LeasedNames {
         let (name, fencing, clock) = (self.leased_as(key), &self.fencing, &self.inner.clock);
         let asked_at = clock.continuous();
         let asked = fencing.leases.acquire(&name, &self.inner.me, fencing.ttl);
-        let late = || LeaseError::Unreachable("no answer in time".to_owned());
+        let late = || LeaseError::Unreachable("the request timed out".to_owned());
         let lease = tokio::time::timeout(usable_for(fencing.ttl), asked)
             .await
             .map_err(|_late| late())??;
@@ -335,7 +337,7 @@ async fn hold(
                 process.send_info(LeaseLost { key, token: lease.token(), why }).ok();
             }
             OnConflict::Stop => {
-                let why = format!("the lease of its name {key:?} is over: {why}");
+                let why = format!("lost the lease of the name {key:?}: {why}");
                 // Use a stop signal: a message would let the queued messages be handled first.
                 process.stop(ExitReason::stopped(why));
                 let within = lease.grace_period();

@@ -159,7 +159,7 @@ impl Presence {
     }
 
     /// Removes the presence of `key` in `topic` as `session`. Returns whether this node had it.
-    #[expect(clippy::must_use_candidate, reason = "it ends something; whether it did is extra")]
+    #[expect(clippy::must_use_candidate, reason = "called for its effect")]
     pub fn release(&self, topic: &str, key: &str, session: &str) -> bool {
         self.inner.release(topic, key, session)
     }

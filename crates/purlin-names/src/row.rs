@@ -162,7 +162,7 @@ pub enum Word {
 #[non_exhaustive]
 pub enum RowError {
     /// The row has a format version that this release cannot read.
-    #[error("row of version {0}, this release reads {VERSION}")]
+    #[error("unsupported row version {0}: this release reads {VERSION}")]
     Version(u8),
     /// The bytes are not a row.
     #[error("row cannot be decoded")]
@@ -213,7 +213,7 @@ pub(crate) fn ended(end: &End) -> Vec<u8> {
 }
 
 fn encode(said: &Said) -> Vec<u8> {
-    postcard::to_extend(said, vec![VERSION]).expect("rows are plain data and grow a vector")
+    postcard::to_extend(said, vec![VERSION]).expect("encoding plain data into a vector cannot fail")
 }
 
 /// Decodes the value of the row `at`, written at `version`.
@@ -309,7 +309,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_row_or_refused(key: Vec<u8>, bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(key: Vec<u8>, bytes: Vec<u8>) {
             drop(RowKey::from_bytes(&key));
             let version = HlcTimestamp::from_bytes([0; 16]);
             drop(decode(&at(1), version, &bytes));

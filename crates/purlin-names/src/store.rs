@@ -163,7 +163,7 @@ impl Inner {
         &self,
         entry: &Entry,
     ) -> Result<Address<S>, AnotherKind> {
-        let pid = entry.pid().expect("names and groups are of processes");
+        let pid = entry.pid().expect("every name and group member has a process");
         if &*entry.kind == S::KIND {
             return Ok(self.remote.address(&pid));
         }
@@ -208,7 +208,7 @@ impl Inner {
                     increment(&self.counts.restored);
                     if let Err(error) = self.publish(state, Entry::clone(&entry)) {
                         // The next comparison with the replica set finds it missing again.
-                        tracing::warn!(at = ?entry.at, %error, "row not restored");
+                        tracing::warn!(at = ?entry.at, %error, "cannot restore a row");
                     }
                 }
             }

@@ -174,7 +174,7 @@ async fn all_see(nodes: &[Node]) {
     for node in nodes {
         node.cluster.wait_for_members(nodes.len(), PATIENCE).await.unwrap();
         let left = || node.cluster.view().alive().count();
-        until("nobody else is there", || left() == nodes.len()).await;
+        until("only these nodes are alive", || left() == nodes.len()).await;
     }
 }
 
@@ -194,14 +194,14 @@ fn none() -> Metadata {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_name_is_found_here_at_once_and_soon_on_every_other_node_and_leads_to_its_process() {
+async fn a_registered_name_resolves_to_its_process_on_every_node() {
     let nodes = cluster_of(3).await;
     let mut watch = nodes[2].dist.registry().watch("cart:", 0);
     let cart = nodes[0].cart(2).await;
     let registered = nodes[0].dist.registry().register("cart:1", &cart, none()).unwrap();
     assert_eq!(nodes[0].dist.registry().whereis("cart:1").as_ref(), Some(cart.pid()));
     for (node, items) in nodes.iter().zip(3..) {
-        until("everybody finds it", || node.has("cart:1", &nodes[0])).await;
+        until("the node finds the name", || node.has("cart:1", &nodes[0])).await;
         let found = node.dist.registry().lookup("cart:1").unwrap();
         assert_eq!((found.version, found.pid()), (registered.version, Some(cart.pid().clone())));
         let address: Address<Cart> = node.dist.registry().address("cart:1").unwrap().unwrap();
@@ -223,7 +223,8 @@ async fn a_name_is_found_here_at_once_and_soon_on_every_other_node_and_leads_to_
     assert_eq!(nodes[0].dist.registry().lookup("cart:1"), None);
     assert_eq!(next(&mut watch).await, "cart:1 ->n1 registered");
     assert_eq!(next(&mut watch).await, "cart:1 n1>- crashed");
-    until("n2 has heard it", || nodes[1].dist.registry().lookup("cart:1").is_none()).await;
+    until("n2 has received the removal", || nodes[1].dist.registry().lookup("cart:1").is_none())
+        .await;
     nodes[1].dist.registry().register("cart:1", &second, none()).unwrap();
     assert_eq!(next(&mut watch).await, "cart:1 ->n2 registered");
     second.stop(ExitReason::Normal);
@@ -235,7 +236,7 @@ async fn a_name_is_found_here_at_once_and_soon_on_every_other_node_and_leads_to_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_names_of_a_node_go_with_it_and_its_next_life_begins_without_them() {
+async fn the_names_of_an_incarnation_are_removed_with_it() {
     let mut nodes = cluster_of(4).await;
     let seed = nodes[0].transport.local_addr();
     let mut carts = Vec::new();
@@ -245,7 +246,10 @@ async fn the_names_of_a_node_go_with_it_and_its_next_life_begins_without_them() 
         carts.push(cart);
     }
     for node in &nodes {
-        until("all see all", || node.dist.registry().scan("of:", None, 9).len() == 4).await;
+        until("the node has all four names", || {
+            node.dist.registry().scan("of:", None, 9).len() == 4
+        })
+        .await;
     }
     let after = nodes[0].dist.registry().revision();
     let mut watch = nodes[0].dist.registry().watch("of:", after);
@@ -264,7 +268,7 @@ async fn the_names_of_a_node_go_with_it_and_its_next_life_begins_without_them() 
     assert_eq!(next(&mut watch).await, "of:4 ->n4 registered");
     let rows = |node: &Node| node.dist.rows().scan(b"", None, 100).len();
     for node in &nodes {
-        until("only what lives is left", || rows(node) == 3).await;
+        until("only the rows of live nodes remain", || rows(node) == 3).await;
     }
     assert_eq!(nodes[0].dist.stats().malformed, 0);
 }
@@ -276,7 +280,7 @@ async fn cut_off_first(nodes: &[Node]) {
         first.transport.faults().add(FaultRule::cut(other.id().name.clone())).unwrap();
         other.transport.faults().add(FaultRule::cut(first.id().name.clone())).unwrap();
     }
-    until("the cut is seen", || {
+    until("both sides detect the partition", || {
         first.cluster.view().alive().count() == 1
             && others.iter().all(|node| node.cluster.view().alive().count() == others.len())
     })
@@ -291,18 +295,21 @@ async fn heal(nodes: &[Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_of_a_cut_use_a_name_and_after_the_heal_the_later_keeps_it_everywhere() {
+async fn the_later_registration_keeps_a_name_after_a_partition_heals() {
     let nodes = cluster_of(3).await;
     let registry = |n: usize| nodes[n].dist.registry();
     let (old, kept) = (nodes[0].cart(5).await, nodes[0].cart(0).await);
     registry(0).register("shop", &old, none()).unwrap();
     registry(0).register("kept", &kept, none()).unwrap();
     for node in &nodes {
-        until("all see both", || node.has("shop", &nodes[0]) && node.has("kept", &nodes[0])).await;
+        until("the node has both names", || {
+            node.has("shop", &nodes[0]) && node.has("kept", &nodes[0])
+        })
+        .await;
     }
     cut_off_first(&nodes).await;
     until("hidden on the other side", || registry(1).lookup("kept").is_none()).await;
-    assert!(registry(0).lookup("shop").is_some(), "one's own is always there");
+    assert!(registry(0).lookup("shop").is_some(), "local names stay visible");
     let new = nodes[1].cart(100).await;
     registry(1).register("shop", &new, none()).unwrap();
     // The loser's items are merged into the winner before the loser is stopped.
@@ -333,22 +340,22 @@ async fn both_sides_of_a_cut_use_a_name_and_after_the_heal_the_later_keeps_it_ev
     assert_eq!(merged.load(Ordering::SeqCst), 1);
     assert_eq!(new.call(Add(0)).await, Ok(105));
     assert_eq!(nodes[0].dist.stats().conflicts_lost, 1);
-    assert_eq!(nodes[1].dist.stats().conflicts_lost, 0, "never both");
+    assert_eq!(nodes[1].dist.stats().conflicts_lost, 0, "only one side loses");
     assert!(nodes.iter().all(|node| node.dist.stats().restored == 0), "nothing was sent again");
     // Dropping the node also drops its merge callback.
     drop(watch);
     for node in nodes {
         node.kill().await;
     }
-    until("the hook is gone", || Arc::strong_count(&merged) == 1).await;
+    until("the callback is dropped", || Arc::strong_count(&merged) == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_loses_a_name_is_stopped_although_the_hook_panics() {
+async fn the_loser_of_a_name_is_stopped_even_if_the_merge_callback_panics() {
     let nodes = cluster_of(2).await;
     for node in &nodes {
         node.dist.registry().on_conflict(|lost: Lost| -> std::future::Ready<()> {
-            panic!("{} is not to be merged", lost.mine.key)
+            panic!("deliberate panic while merging {}", lost.mine.key)
         });
     }
     let carts = [nodes[0].cart(0).await, nodes[1].cart(0).await];
@@ -361,7 +368,7 @@ async fn who_loses_a_name_is_stopped_although_the_hook_panics() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_register_at_once_agree_and_one_process_is_told() {
+async fn concurrent_registrations_converge_on_one_holder() {
     let nodes = cluster_of(2).await;
     for round in 0..20 {
         let key = format!("race:{round}");
@@ -376,14 +383,14 @@ async fn two_nodes_that_register_at_once_agree_and_one_process_is_told() {
         .await;
         let holder = holders()[0].clone().unwrap();
         assert!(carts.iter().any(|cart| *cart.pid() == holder), "{both:?}");
-        assert!(carts.iter().all(|cart| cart.is_alive()), "told, not stopped");
+        assert!(carts.iter().all(|cart| cart.is_alive()), "the loser is only notified");
     }
     let lost: u64 = nodes.iter().map(|node| node.dist.stats().conflicts_lost).sum();
     assert!(lost <= 20, "one loser per name at most: {lost}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_waits_for_as_many_nodes_as_it_wants_and_hears_who_is_missing() {
+async fn sync_to_reports_the_nodes_that_confirmed() {
     let nodes = cluster_of(3).await;
     let registry = nodes[0].dist.registry();
     let cart = nodes[0].cart(0).await;
@@ -393,7 +400,11 @@ async fn a_writer_waits_for_as_many_nodes_as_it_wants_and_hears_who_is_missing()
     let confirmed = registry.sync_to(SyncTo::All, PATIENCE).await.unwrap();
     assert_eq!(confirmed.len(), 2);
     for node in &nodes[1..] {
-        assert_eq!(node.dist.registry().scan("k:", None, 1_000).len(), 500, "at once");
+        assert_eq!(
+            node.dist.registry().scan("k:", None, 1_000).len(),
+            500,
+            "visible without waiting"
+        );
         assert_eq!(node.dist.registry().counts(), [(nodes[0].id().clone(), 500)]);
     }
     // Create a partition that the membership has not detected yet.
@@ -409,7 +420,7 @@ async fn a_writer_waits_for_as_many_nodes_as_it_wants_and_hears_who_is_missing()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metadata_is_changed_by_its_owner_against_the_version_that_was_read() {
+async fn a_metadata_update_requires_the_latest_version_on_the_owning_node() {
     let nodes = cluster_of(2).await;
     let registry = nodes[0].dist.registry();
     let cart = nodes[0].cart(0).await;
@@ -437,7 +448,7 @@ async fn metadata_is_changed_by_its_owner_against_the_version_that_was_read() {
     assert!(matches!(elsewhere.unregister("a"), Err(DistError::Elsewhere { .. })));
     assert_eq!(elsewhere.unregister("b"), Err(DistError::Absent("b".into())));
     registry.unregister("a").unwrap();
-    until("it is gone there too", || elsewhere.lookup("a").is_none()).await;
+    until("the other node has received the removal", || elsewhere.lookup("a").is_none()).await;
     let mut watch = elsewhere.watch_key("a", 0);
     let whys: Vec<Why> =
         std::iter::from_fn(|| watch.try_next()).map(|it| it.unwrap().change.why.clone()).collect();
@@ -445,7 +456,7 @@ async fn metadata_is_changed_by_its_owner_against_the_version_that_was_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_listed_in_order_in_pages_and_scopes_do_not_see_each_other() {
+async fn keys_are_listed_in_ordered_pages() {
     let nodes = cluster_of(2).await;
     let registry = nodes[0].dist.registry();
     let carts = [nodes[0].cart(0).await, nodes[1].cart(0).await];
@@ -471,7 +482,8 @@ async fn keys_are_listed_in_order_in_pages_and_scopes_do_not_see_each_other() {
             node.dist.registry().register_shared(key, cart, none()).unwrap();
         }
     }
-    until("all four are in", || registry.scan_shared("pool", None, 10).len() == 4).await;
+    until("all four entries are visible", || registry.scan_shared("pool", None, 10).len() == 4)
+        .await;
     assert_eq!(registry.count_shared("pool"), 2);
     let first = registry.lookup_shared("pool", None, 1);
     let cursor = purlin_names::Cursor::after(&first[0]).to_string().parse().unwrap();
@@ -481,10 +493,17 @@ async fn keys_are_listed_in_order_in_pages_and_scopes_do_not_see_each_other() {
     assert!(registry.unregister_shared("pool", &carts[0]));
     assert!(!registry.unregister_shared("pool", &carts[0]));
     assert_eq!(registry.count_shared("pool"), 1);
-    // Another scope has names of its own.
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_scope_is_a_separate_namespace() {
+    let nodes = cluster_of(2).await;
+    let (registry, cart) = (nodes[0].dist.registry(), nodes[0].cart(0).await);
+    registry.register("other", &cart, none()).unwrap();
+    until("the other node has the name", || nodes[1].has("other", &nodes[0])).await;
     let night = registry.scope("night").unwrap();
     assert_eq!(night.lookup("other"), None);
-    night.register("other", &carts[0], none()).unwrap();
+    night.register("other", &cart, none()).unwrap();
     let there = nodes[1].dist.registry().scope("night").unwrap();
     until("the other node has the scope", || there.lookup("other").is_some()).await;
     let scopes = there.scopes("", None, 10);
@@ -492,7 +511,7 @@ async fn keys_are_listed_in_order_in_pages_and_scopes_do_not_see_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
+async fn writes_beyond_a_limit_are_refused() {
     let config = DistConfig {
         entries_max: 3,
         metadata_bytes_max: 16,
@@ -509,7 +528,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     };
     assert_eq!(refused("", none()), "key of 0 bytes is outside 1 to 1024");
     assert_eq!(refused(&"k".repeat(1_025), none()), "key of 1025 bytes is outside 1 to 1024");
-    assert_eq!(refused("a\0b", none()), "key holds a zero byte");
+    assert_eq!(refused("a\0b", none()), "key contains a zero byte");
     let large = Metadata::from_iter([("note", "more than sixteen")]);
     assert_eq!(refused("a", large), "metadata of 21 bytes exceeds limit 16");
     assert_eq!(
@@ -535,7 +554,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     third.register("k", &cart, none()).unwrap();
     third.unregister("k").unwrap();
     second.register("k", &cart, none()).unwrap();
-    assert!(second.lookup("k").is_some(), "who knew it before finds it again");
+    assert!(second.lookup("k").is_some(), "an existing handle finds the recreated scope");
     // A scope quota counts both names and shared keys, and keeps existing entries.
     second.set_quota(Some(1));
     let full = DistError::ScopeFull { scope: "second".into(), count: 1, max: 1 };
@@ -544,7 +563,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     let groups = node.dist.groups();
     groups.set_quota(Some(0));
     let refused = groups.join("g", &cart, none()).unwrap_err().to_string();
-    assert_eq!(refused, "0 entries of scope \"default\" reach the limit 0");
+    assert_eq!(refused, "scope \"default\" is full: 0 entries, limit 0");
     groups.set_quota(None);
     let joined = groups.join("g", &cart, none()).unwrap();
     // A metadata update requires the latest version.
@@ -564,7 +583,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
     cart.stop(ExitReason::Normal);
     cart.exited().await;
     assert!(registry.scan("", None, 10).is_empty());
-    until("its rows are gone", || registry.counts().is_empty()).await;
+    until("the process's rows are removed", || registry.counts().is_empty()).await;
     // Registering an exited process or a remote process fails.
     let error = registry.register("g", &cart, none()).unwrap_err();
     assert!(matches!(error, DistError::NoProcess(_)), "{error}");
@@ -575,7 +594,7 @@ async fn what_is_out_of_bounds_is_refused_by_name_value_and_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_is_seen_called_and_told_as_one_from_every_node() {
+async fn a_group_reaches_its_members_on_every_node() {
     let nodes = cluster_of(3).await;
     let mut carts = Vec::new();
     let mut watch = nodes[0].dist.groups().monitor("carts", 0);
@@ -631,7 +650,7 @@ async fn a_group_is_seen_called_and_told_as_one_from_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_with_two_devices_is_present_until_the_last_is_gone_whichever_way_it_goes() {
+async fn a_key_stays_present_until_its_last_presence_ends() {
     let mut nodes = cluster_of(3).await;
     let presence = nodes[0].dist.presence().clone();
     let device = |name: &str| Metadata::from_iter([("device", name)]);
@@ -667,7 +686,7 @@ async fn a_user_with_two_devices_is_present_until_the_last_is_gone_whichever_way
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_is_no_flicker_and_a_handler_that_panics_is_called_again() {
+async fn a_client_that_reconnects_after_a_drain_causes_no_leave() {
     let mut nodes = cluster_of(2).await;
     let there = nodes[1].dist.presence().clone();
     let (ada, bob) = (
@@ -695,7 +714,7 @@ async fn a_drain_is_no_flicker_and_a_handler_that_panics_is_called_again() {
     });
     // The other node is drained; ada connects here at once, bob does not.
     nodes[1].cluster.drain(PATIENCE).await;
-    until("its presences are gone", || presence.count("room") == 0).await;
+    until("the drained node's presences are removed", || presence.count("room") == 0).await;
     let back = presence.track_while_held("room", "ada", none()).unwrap();
     let mut next = async || tokio::time::timeout(PATIENCE, told.recv()).await.unwrap().unwrap();
     assert_eq!(next().await, "+ ~ada -");
@@ -764,7 +783,7 @@ impl Copy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
+async fn a_feed_keeps_a_copy_current_across_resumptions() {
     let nodes = [
         Node::with("n1", 1, &[], DistConfig { events_max: 64, ..DistConfig::default() }).await,
         Node::start("n2", 1, &[]).await,
@@ -782,7 +801,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
     there.remove(&0);
     there.remove(&98);
     there[&2].update(Metadata::from_iter([("mood", "calm")])).unwrap();
-    assert_eq!(feed.place(), None, "not all pages have been told");
+    assert_eq!(feed.place(), None, "pages remain");
     let names = |there: &BTreeMap<usize, _>| -> BTreeSet<String> {
         there.keys().map(|n| format!("{n:03}")).collect()
     };
@@ -814,7 +833,7 @@ async fn a_feed_is_a_copy_while_others_come_and_go_and_goes_on_where_it_was() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_wants_the_number_of_a_topic_gets_the_number_and_on_which_nodes() {
+async fn a_count_feed_reports_counts_per_node() {
     let nodes = cluster_of(2).await;
     let presence = nodes[0].dist.presence().clone();
     let there = nodes[1].dist.presence().clone();
@@ -822,7 +841,7 @@ async fn who_wants_the_number_of_a_topic_gets_the_number_and_on_which_nodes() {
     let mut others: Vec<_> = (0..3).map(held).collect();
     let here = presence.track_while_held("room/1", "ada", none()).unwrap();
     let elsewhere = presence.track_while_held("street", "bob", none()).unwrap();
-    until("all are there", || presence.count("room/1") == 4).await;
+    until("all four presences are visible", || presence.count("room/1") == 4).await;
     let mut counts = presence.watch_counts("room/", None, Duration::from_millis(1));
     let said = |counted: Counted| -> Vec<String> {
         let nodes = |nodes: Vec<(NodeId, usize)>| {
@@ -845,7 +864,7 @@ async fn who_wants_the_number_of_a_topic_gets_the_number_and_on_which_nodes() {
     drop(counts);
     drop(here);
     drop(others);
-    until("nobody is there", || presence.count("room/1") == 0).await;
+    until("the topic is empty", || presence.count("room/1") == 0).await;
     let mut counts = presence.watch_counts("room/", place, Duration::ZERO);
     let gone = counts.next().await;
     assert!(!gone.first);
@@ -853,7 +872,7 @@ async fn who_wants_the_number_of_a_topic_gets_the_number_and_on_which_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_key_cannot_use_up_the_place_of_all_others() {
+async fn the_presences_of_one_key_are_limited() {
     let config = DistConfig { presences_per_key_max: 2, ..DistConfig::default() };
     let node = Node::with("n1", 1, &[], config).await;
     let presence = node.dist.presence();
@@ -865,14 +884,14 @@ async fn one_key_cannot_use_up_the_place_of_all_others() {
     let refused = lease("ada", "c").unwrap_err();
     let expected = DistError::TooManyOfKey { key: "ada".into(), count: 2, max: 2 };
     assert_eq!((&refused, refused.outcome()), (&expected, Outcome::NotDone));
-    lease("ada", "a").expect("what is there is renewed");
+    lease("ada", "a").expect("a renewal needs no capacity");
     lease("bob", "a").expect("another key");
     presence.release("room", "ada", "b");
-    lease("ada", "c").expect("there is place again");
+    lease("ada", "c").expect("the release freed capacity");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_readers_of_a_topic_ask_the_database_once() {
+async fn a_thousand_readers_of_a_topic_fetch_each_key_once() {
     let node = Node::start("n1", 1, &[]).await;
     let presence = node.dist.presence();
     let held: Vec<_> = (0..100)
@@ -965,7 +984,7 @@ async fn taken_by(names: &LeasedNames, key: &str, process: &AnyProcess) -> NodeI
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_greater_token() {
+async fn a_leased_name_has_one_holder_at_a_time() {
     let nodes = cluster_of(2).await;
     let leases: Arc<dyn Leases> = Arc::new(InMemoryLeases::new(Arc::new(SystemClock::new())));
     let fencing = Fencing { leases, ttl: PATIENCE };
@@ -1017,7 +1036,7 @@ async fn a_leased_name_belongs_to_one_process_at_a_time_and_each_time_with_a_gre
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cannot_renew_the_lease_of_a_name_is_stopped_before_another_gets_it() {
+async fn a_holder_that_cannot_renew_is_stopped_before_the_name_is_reassigned() {
     let nodes = cluster_of(2).await;
     let hands = Arc::new(Hands::default());
     let leases = Arc::new(InMemoryLeases::new(Arc::clone(&hands) as Arc<dyn Clock>));

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_appended_is_there_for_the_next_life_and_the_bound_holds() {
+    async fn rotation_keeps_the_newest_lines_within_the_size_limit() {
         let dir = tempfile::tempdir().unwrap();
         let limits = LogLimits { file_bytes_max: 200, files_max: 3, ..LogLimits::default() };
         let mut files = Files::of(dir.path(), "job", limits);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_a_line_is_passed_over() {
+    async fn malformed_lines_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let good = "2026-11-20T12:00:00.123Z stdout good line";
         let bad =
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_written_as_everybody_writes_them() {
+    fn timestamps_are_written_as_rfc_3339() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_000, "2000-02-29T00:00:00.000Z"),
@@ -252,7 +252,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_moment_is_read_as_it_was_written(ms in 0_u64..253_402_300_800_000) {
+        fn a_timestamp_round_trips_through_its_text(ms in 0_u64..253_402_300_800_000) {
             let at = WallTime::from_millis(ms);
             prop_assert_eq!(parse_utc(&utc(at)), Some(at));
         }

@@ -102,7 +102,7 @@ pub fn guarded() -> Option<ExitCode> {
 #[non_exhaustive]
 pub enum HostError {
     /// The executable's `main` does not call `guarded`, so it cannot act as a guard.
-    #[error("this program cannot guard others: its main must begin with exec::guarded()")]
+    #[error("this executable cannot run programs: its main must begin with exec::guarded()")]
     NotGuarded,
 }
 
@@ -173,7 +173,7 @@ fn guard() -> io::Result<()> {
     let mut node = own_stdin()?;
     let order = match wire::read(&mut node)? {
         Ask::Run(order) => order,
-        other => return Err(io::Error::other(format!("expected an order, got {other:?}"))),
+        other => return Err(io::Error::other(format!("expected a launch request, got {other:?}"))),
     };
     os::adopt_orphans();
     let told = run(&order, &node).unwrap_or_else(Told::Refused);
@@ -204,7 +204,7 @@ fn start_and_wait(
     let mut node = node.try_clone().map_err(failed)?;
     let listener = node.try_clone().map_err(failed)?;
     let child = spawn(order, cgroup, theirs).map_err(failed)?;
-    let pid = Pid::from_raw(i32::try_from(child.id()).expect("process numbers are positive i32"));
+    let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid fits in an i32"));
     let running = Arc::new(Mutex::new(Some(pid)));
     let silent_max = order.silent_max_ms.map(Duration::from_millis);
     // Listen before any blocking wait: the start can hang, and the node can die meanwhile.
@@ -234,7 +234,7 @@ fn spawn(order: &Order, cgroup: Option<&os::Cgroup>, report: UnixStream) -> io::
         user: order.user.clone(),
         cgroup: cgroup.map(|cgroup| cgroup.dir().to_string_lossy().into_owned()),
         address_space_max: order.limits.memory_max.filter(|_| cgroup.is_none()),
-        guard: i32::try_from(std::process::id()).expect("process numbers are positive i32"),
+        guard: i32::try_from(std::process::id()).expect("a pid fits in an i32"),
     };
     let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
     let child = Command::new(own_program())
@@ -361,7 +361,7 @@ fn start(mut args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let mut report = own_stdin()?;
     let settings = args.next().and_then(|text| Settings::decode(text.to_str()?));
     let (Some(settings), Some(command)) = (settings, args.next()) else {
-        return Err(io::Error::other("this is for guards to start"));
+        return Err(io::Error::other("this subcommand is internal: only a guard may run it"));
     };
     let error = become_program(&settings, &command, args);
     report.write_all(error.as_bytes())
@@ -379,7 +379,7 @@ fn become_program(
     // `exec` resets caught signals but not ignored ones. A node started in the background of a
     // script ignores `SIGINT`, and a shell that inherited this could not even trap the signal.
     if let Err(error) = catch_stop_signals() {
-        return format!("cannot reset its signals: {error}");
+        return format!("cannot reset the signal handlers: {error}");
     }
     let error = program.args(args).stdin(Stdio::null()).exec();
     format!("cannot run {}: {error}", command.display())
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_never_passed_through_it_is_not_started_again() {
+    fn an_executable_that_never_called_guarded_cannot_be_a_guard() {
         // The test harness's `main` does not call `guarded`.
         assert!(matches!(GuardCommand::this_program(), Err(HostError::NotGuarded)));
     }

@@ -110,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_an_end_leaves_in_pieces_and_characters_stay_whole() {
+    fn an_overlong_line_is_split_at_a_character_boundary() {
         let found = cut(&["aaaaaaagrün".as_bytes()], 10);
         assert_eq!(found, [part("aaaaaaagr"), line("ün")]);
         assert_eq!(cut(&[b"12345678\nx\n"], 8), [part("12345678"), line(""), line("x")]);
     }
 
     #[test]
-    fn what_is_not_text_becomes_text() {
+    fn invalid_utf8_is_replaced() {
         assert_eq!(cut(&[b"a\xff\xfe\0b\n"], 64), [line("a\u{fffd}\u{fffd}\0b")]);
     }
 
@@ -132,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_lost_and_no_piece_exceeds_its_bound(
+        fn bounded_pieces_reassemble_to_the_input(
             chunks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..20),
             bytes_max in 8_usize..40,
         ) {

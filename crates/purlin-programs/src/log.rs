@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_fell_behind_is_told_how_many_lines_it_missed() {
+    fn a_slow_reader_learns_how_many_lines_it_missed() {
         let log = log(4 * 72);
         (1..=6).for_each(|n| say(&log, &n.to_string()));
         let page = log.after(1, 1 << 20);
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_of_another_life_shows_all_there_is() {
+    fn a_cursor_of_another_incarnation_reads_from_the_start() {
         let log = log(1 << 20);
         say(&log, "new");
         assert_eq!(texts(&log.after(500, 1 << 20)), ["new"]);
@@ -291,7 +291,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_bound_holds_and_what_is_read_in_pages_is_what_was_written(
+        fn pages_account_for_every_line_of_a_bounded_log(
             sizes in prop::collection::vec(0_usize..40, 1..80),
             page_bytes in 1_usize..500,
         ) {

@@ -384,11 +384,7 @@ async fn write_files(log: Arc<Log>, mut files: Files, done: watch::Sender<u64>, 
         }
         let page = log.after(after, WRITE_BYTES);
         if page.missed > 0 {
-            tracing::warn!(
-                missed = page.missed,
-                ?files,
-                "lines came faster than the disk takes them"
-            );
+            tracing::warn!(missed = page.missed, ?files, "log lines dropped: the disk is too slow");
         }
         let written = files.append(&page.lines).await;
         done.send_replace(page.next);
@@ -423,7 +419,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn output_is_there_after_its_program_and_after_its_node() {
+    async fn output_survives_a_node_restart() {
         let dir = tempfile::tempdir().unwrap();
         let before = logs(Some(dir.path().join("exec")), 8);
         let writer = before.open("job").await;
@@ -451,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_written_to_disk_behind_a_close() {
+    async fn nothing_is_written_to_disk_after_a_close() {
         let dir = tempfile::tempdir().unwrap();
         let logs = logs(Some(dir.path().join("exec")), 8);
         let writer = logs.open("job").await;
@@ -467,7 +463,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ended_longest_ago_goes_first_and_what_runs_stays() {
+    async fn the_log_of_the_earliest_exited_program_is_evicted_first() {
         let dir = tempfile::tempdir().unwrap();
         let logs = logs(Some(dir.path().to_owned()), 2);
         let runs = logs.open("runs").await;
@@ -482,7 +478,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_waits_gets_the_line_and_one_that_waits_in_vain_an_empty_page() {
+    async fn a_read_waits_for_a_line_until_its_timeout() {
         let logs = logs(None, 8);
         let writer = logs.open("job").await;
         let late = ReadLog { wait_ms: 1, ..request(ReadFrom::After { life: 1, seq: 0 }) };

@@ -40,12 +40,12 @@ pub(crate) fn adopt_orphans() {
 pub(crate) fn die_with(parent: i32) -> Result<(), String> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
-        .map_err(|error| format!("cannot tie it to its guard: {error}"))?;
+        .map_err(|error| format!("cannot set the parent-death signal: {error}"))?;
     // The parent may have exited before the signal was set.
     if nix::unistd::getppid() == Pid::from_raw(parent) {
         Ok(())
     } else {
-        Err("its guard is gone".to_owned())
+        Err("the guard process has exited".to_owned())
     }
 }
 
@@ -135,7 +135,7 @@ impl Account {
             (None, Some(entry)) => entry.gid,
             (None, None) => {
                 return Err(format!(
-                    "user {user} has no entry here, so its group must be given, as in {user}:{user}"
+                    "user {user} is not in the user database, so its group must be given, as in {user}:{user}"
                 ));
             }
         };
@@ -205,7 +205,7 @@ impl Cgroup {
         let refused = |what: &str, error: io::Error| {
             format!("cgroup {}: cannot {what}: {error}", dir.display())
         };
-        fs::create_dir(&dir).map_err(|error| refused("make it", error))?;
+        fs::create_dir(&dir).map_err(|error| refused("create it", error))?;
         let group = Self(dir.clone());
         let set = |file: &str, value: String| {
             // Never create the file: if it is missing, the controller is disabled.
@@ -274,12 +274,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_found_by_name_and_number_and_an_unknown_number_needs_a_group() {
+    fn users_are_found_by_name_or_number() {
         let root = Account::find("root").unwrap();
         assert_eq!((root.uid.as_raw(), root.gid.as_raw()), (0, 0));
         assert_eq!(Account::find("0").unwrap().entry.unwrap().name, "root");
         let nobody_knows = Account::find("3999999999:7").unwrap();
         assert_eq!((nobody_knows.uid.as_raw(), nobody_knows.gid.as_raw()), (3_999_999_999, 7));
+    }
+
+    #[test]
+    fn an_unknown_account_is_refused_with_the_reason() {
         for (bad, text) in [
             ("3999999999", "its group must be given"),
             ("no-such-user", "there is no user"),
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_is_off_is_a_refusal_and_leaves_nothing() {
+    fn a_failed_cgroup_setup_leaves_no_directory() {
         let base = tempfile::tempdir().unwrap();
         let limits = Limits { memory_max: Some(1 << 20), ..Limits::default() };
         let error = Cgroup::make(base.path(), "job", &limits).unwrap_err();
@@ -298,6 +302,6 @@ mod tests {
         assert_eq!(fs::read_dir(base.path()).unwrap().count(), 0);
         let missing = base.path().join("missing");
         let error = Cgroup::make(&missing, "job", &limits).unwrap_err();
-        assert!(error.contains("cannot make it"), "{error}");
+        assert!(error.contains("cannot create it"), "{error}");
     }
 }

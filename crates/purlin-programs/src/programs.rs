@@ -145,7 +145,7 @@ pub enum RunError {
     #[error(transparent)]
     Spec(#[from] SpecError),
     /// No node that is up runs programs.
-    #[error("no node runs programs: set exec.enabled in the purlin.toml of those that may")]
+    #[error("no node runs programs: set exec.enabled in the purlin.toml of at least one node")]
     NoHost,
     /// A stopped program of this name has not exited yet. Nothing was started. Retry later.
     #[error("a stopped program of this name has not exited yet: retry after its grace period")]
@@ -457,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stored_spec_is_read_as_it_was_written_and_another_version_is_told_apart() {
+    fn a_stored_spec_of_a_later_version_is_refused() {
         let spec = ExecSpec::new("true").args(["a"]);
         let bytes = postcard::to_stdvec(&StoredSpec::V1(spec.clone())).unwrap();
         assert_eq!(postcard::from_bytes::<StoredSpec>(&bytes).unwrap(), StoredSpec::V1(spec));
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_spec_and_the_longest_fit_what_a_supervisor_keeps() {
+    fn the_largest_spec_fits_in_a_child_record() {
         let mut spec = ExecSpec::new("x").args([" ".repeat(crate::spec::SPEC_BYTES_MAX - 1)]);
         assert_eq!(spec.check(), Ok(()));
         spec.cwd = None;

@@ -51,7 +51,7 @@ const SLICES: usize = 10;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     /// The guard failed to start or exited, typically because system resources are exhausted.
-    #[error("no guard: {0}")]
+    #[error("the guard process failed: {0}")]
     Guard(#[from] io::Error),
     /// The guard reported that the program cannot run as specified.
     #[error("{0}")]
@@ -202,7 +202,7 @@ pub(crate) async fn start(
     let pid = match read_told(&mut reader).await? {
         Told::Started(pid) => pid,
         Told::Refused(why) => return Err(StartError::Refused(why)),
-        Told::Ended(_) => return Err(io::Error::other("it spoke out of turn").into()),
+        Told::Ended(_) => return Err(io::Error::other("exit reported before the start").into()),
     };
     let (signals, to_send) = mpsc::channel(8);
     let (end, ended) = watch::channel(None);
@@ -365,7 +365,7 @@ mod tests {
     use crate::{LogLimits, Logs};
 
     #[test]
-    fn an_end_is_named_by_status_or_signal() {
+    fn an_exit_is_described_by_its_status_or_signal() {
         let end = |status, signal| Outcome::Ended(End { status, signal, dumped: false, left: 0 });
         assert_eq!(end(Some(0), None).reason(), ExitReason::Normal);
         assert_eq!(end(Some(3), None).reason().to_string(), "failed: exit status 3");
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_flood_is_slowed_and_bounded_and_never_stops_being_read() {
+    async fn an_output_flood_is_rate_limited() {
         let log = writer().await;
         let (mut program, output) = tokio::io::duplex(64 << 10);
         let reading = tokio::spawn(read_output(output, LogStream::Out, Arc::clone(&log)));

@@ -175,7 +175,7 @@ impl Exec {
                 let log = Arc::clone(&log);
                 let lost = move |why: &str| {
                     lost_lease.store(true, Ordering::Relaxed);
-                    log.note(format_args!("it must end: {why}"));
+                    log.note(format_args!("stopping: {why}"));
                 };
                 tokio::spawn(turn.last(program, lost));
                 running
@@ -193,7 +193,7 @@ impl Exec {
             }
         };
         let (node, pid, fence) = (&args.host.node.name, running.pid, args.fence);
-        log.note(format_args!("started on {node} as {pid}, fence {fence}: {}", args.spec));
+        log.note(format_args!("started on {node} as {pid}, fencing token {fence}: {}", args.spec));
         let started_at = args.host.clock.wall();
         Ok(Self { args, running, log, started_at })
     }
@@ -224,10 +224,10 @@ impl Exec {
         if self.running.ended(grace).await.is_some() {
             return;
         }
-        self.log.note(format_args!("still there after {grace:?}: killing it"));
+        self.log.note(format_args!("still running after {grace:?}: killing it"));
         self.running.signal(Signal::SIGKILL).await;
         if self.running.ended(KILL_WITHIN).await.is_none() {
-            tracing::error!(name = %self.args.name, pid = self.running.pid, "a killed program does not end");
+            tracing::error!(name = %self.args.name, pid = self.running.pid, "program did not exit after SIGKILL");
         }
     }
 
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_gets_its_own_variables_and_few_of_the_nodes() {
+    fn a_program_inherits_only_the_listed_variables() {
         let mut spec = ExecSpec::new("x");
         spec.env.insert("TZ".into(), "UTC".into());
         let nodes =
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_cannot_be_set_is_refused_and_says_what_would_help() {
+    fn a_cpu_limit_without_a_cgroup_is_refused_with_advice() {
         let mut spec = ExecSpec::new("x");
         spec.cpu_millis = Some(1_500);
         let error = args(spec).check().unwrap_err();

@@ -159,13 +159,13 @@ pub enum SpecError {
     #[error("command is empty")]
     NoCommand,
     /// A string contains a zero byte, which cannot be passed to a program.
-    #[error("{field} holds a zero byte")]
+    #[error("{field} contains a zero byte")]
     ZeroByte {
         /// The invalid field.
         field: &'static str,
     },
     /// An environment variable's name is empty or contains `=`.
-    #[error("env name {0:?} is empty or holds '='")]
+    #[error("env name {0:?} is empty or contains '='")]
     Variable(String),
     /// An environment variable's name has the reserved prefix `PURLIN_`.
     #[error("env name {0:?} begins with PURLIN_, which the node sets itself")]
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_safe_as_a_file_and_in_a_path() {
+    fn only_names_that_are_safe_in_paths_are_accepted() {
         for good in ["nightly", "web.1", "A_b-c", "7"] {
             assert_eq!(check_name(good), Ok(()), "{good}");
         }
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_names_its_field_and_what_is_within_passes() {
+    fn each_spec_error_names_its_field() {
         let good = ExecSpec::new("/bin/true").args(["a b", ""]);
         assert_eq!(good.check(), Ok(()));
         type Spoil = fn(&mut ExecSpec);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn signals_and_restarts_are_read_as_they_are_written() {
+    fn keywords_round_trip_through_their_text() {
         for signal in StopSignal::ALL {
             assert_eq!(signal.as_str().parse(), Ok(signal));
             assert_eq!(signal.as_str()[3..].to_lowercase().parse(), Ok(signal));
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_line_is_shown_as_it_would_be_typed_and_without_its_environment() {
+    fn a_spec_displays_as_its_quoted_command_line() {
         let mut spec = ExecSpec::new("sh").args(["-c", "echo it's", ""]);
         spec.env.insert("SECRET".into(), "hush".into());
         assert_eq!(spec.to_string(), "sh -c 'echo it'\\''s' ''");

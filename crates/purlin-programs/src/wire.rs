@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_a_length_beyond_the_bound_is_refused_before_it_is_allocated() {
+    fn messages_round_trip_through_the_framing() {
         let mut bytes = Vec::new();
         let end = End { status: Some(3), signal: None, dumped: false, left: 2 };
         write(&mut bytes, &Told::Ended(end)).unwrap();
@@ -126,6 +126,10 @@ mod tests {
         assert_eq!(read::<Told>(&mut from).unwrap(), Told::Ended(end));
         assert_eq!(read::<Told>(&mut from).unwrap(), Told::Started(7));
         assert_eq!(read::<Told>(&mut from).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn an_oversized_message_is_refused() {
         assert!(read::<Told>(&mut &u32::MAX.to_le_bytes()[..]).is_err());
         assert!(encode(&Told::Refused("x".repeat(MESSAGE_BYTES_MAX))).is_err());
     }

@@ -73,7 +73,7 @@ impl<C: Default> Children<C> {
             self.in_order.insert(Arc::clone(id));
             self.by_id.insert(Arc::clone(id), Box::default());
         }
-        self.by_id.get_mut(id).expect("it was just put in")
+        self.by_id.get_mut(id).expect("inserted above")
     }
 }
 
@@ -81,7 +81,7 @@ impl<C> Index<&Arc<str>> for Children<C> {
     type Output = C;
 
     fn index(&self, id: &Arc<str>) -> &C {
-        self.get(id).expect("every id in order is one of a child")
+        self.get(id).expect("every ordered id is in the map")
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn they_are_a_map_in_the_order_of_ids(
+        fn children_behave_like_an_ordered_map(
             steps in prop::collection::vec((0_u8..3, 0_u8..20, any::<u8>()), 0..200),
             from in 0_u8..20,
         ) {

@@ -391,16 +391,16 @@ pub enum Refusal {
     #[error("the node is being drained")]
     Draining,
     /// The split policy forbids starts on the node's side of a partition.
-    #[error("this side of a cut starts no children: {0}")]
+    #[error("the split policy forbids starts on this side of the partition: {0}")]
     Split(String),
     /// An earlier process of the child is still stopping on the node.
-    #[error("an earlier process of the child is just ending")]
+    #[error("an earlier process of the child is still stopping")]
     Busy,
     /// The child was removed meanwhile.
     #[error("the child was removed")]
     Removed,
     /// The node cannot write records, for the given reason, so it could not publish the start.
-    #[error("the node can write nothing down: {0}")]
+    #[error("the node cannot write records: {0}")]
     Unwritable(String),
 }
 

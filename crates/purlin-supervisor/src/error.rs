@@ -23,10 +23,10 @@ pub enum SupervisorError {
     #[error(transparent)]
     TooMany(#[from] TooManySupervisors),
     /// Another kind of the same name is registered here.
-    #[error("kind {0:?} is registered already")]
+    #[error("kind {0:?} is already registered")]
     KindTaken(String),
     /// The kind's name is empty or too long.
-    #[error("name of kind of {bytes} bytes is outside 1 to {KIND_BYTES_MAX}")]
+    #[error("kind name of {bytes} bytes is outside 1 to {KIND_BYTES_MAX}")]
     KindName {
         /// The name's length in bytes.
         bytes: usize,
@@ -35,7 +35,9 @@ pub enum SupervisorError {
     #[error("there is no child {0:?}")]
     Absent(String),
     /// The child is neither quarantined nor interrupted, or no node can take it.
-    #[error("child {0:?} cannot be released")]
+    #[error(
+        "child {0:?} cannot be released: it is neither quarantined nor interrupted, or no node is eligible"
+    )]
     NotReleased(String),
     /// The split configuration is invalid.
     #[error(transparent)]
@@ -70,7 +72,7 @@ pub enum StartChildError {
         bytes: usize,
     },
     /// The limit on children has been reached. Nothing was started.
-    #[error("{count} children reach the limit {max}")]
+    #[error("the supervisor is full: {count} children, limit {max}")]
     TooMany {
         /// The current number of children.
         count: usize,
@@ -81,7 +83,7 @@ pub enum StartChildError {
     #[error(transparent)]
     Unplaceable(#[from] Unplaceable),
     /// All eligible nodes refused the child. Nothing was started.
-    #[error("no node started it: {0}")]
+    #[error("no node started the child: {0}")]
     Refused(String),
     /// The kind failed to start the child, or refused it on every node. The child is removed.
     #[error(transparent)]
@@ -90,7 +92,7 @@ pub enum StartChildError {
     #[error(transparent)]
     State(#[from] StateError),
     /// A node did not reply. The child is kept: it runs on that node or will be started.
-    #[error("node {node} gave no answer: {error}")]
+    #[error("node {node} did not reply: {error}")]
     Unknown {
         /// The node that did not reply.
         node: NodeId,
@@ -137,5 +139,5 @@ impl StartChildError {
 
 /// The node has reached its limit on supervisors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a node knows at most {SUPERVISORS_MAX} supervisors")]
+#[error("too many supervisors: the limit per node is {SUPERVISORS_MAX}")]
 pub struct TooManySupervisors;

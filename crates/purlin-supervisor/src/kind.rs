@@ -180,7 +180,7 @@ pub enum KindError {
         reason: String,
     },
     /// The state has a version that this release cannot read.
-    #[error("state of version {found} of kind {kind:?}; this release reads {known}")]
+    #[error("unsupported state version {found} of kind {kind:?}: this release reads {known}")]
     StateVersion {
         /// The kind.
         kind: String,
@@ -204,7 +204,7 @@ pub enum KindError {
     #[error("start failed: {0}")]
     Start(String),
     /// The node has reached its process limit or is shutting down.
-    #[error("no room: {0}")]
+    #[error("the node cannot start a process: {0}")]
     NoRoom(String),
 }
 
@@ -433,7 +433,9 @@ impl<K: Kind> AnyKind for K {
             given.close();
             let bytes = match given.try_recv() {
                 Ok(bytes) => bytes?,
-                Err(_) => return Err(asked.expect_err("who was asked has given").into()),
+                Err(_) => {
+                    return Err(asked.expect_err("a completed visit has sent the state").into());
+                }
             };
             Ok(bytes.map(|bytes| Handed { version: K::STATE_VERSION, bytes }))
         })
@@ -552,7 +554,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_process_goes_on_if_its_state_comes_too_late_or_is_too_large() {
+    async fn a_process_keeps_running_if_its_handoff_is_too_slow_or_too_large() {
         let (go, waits) = mpsc::channel();
         let kind = Arc::new(Slow(Mutex::new(waits)));
         let processes = Processes::for_tests();
@@ -570,7 +572,7 @@ mod tests {
         assert!(matches!(late, Err(HandOffError::Call(CallError::NoReply(_)))), "{late:?}");
         let patience = Duration::from_secs(60);
         go.send(()).unwrap();
-        assert_eq!(process.visit(|_, _| "it goes on", patience).await, Ok("it goes on"));
+        assert_eq!(process.visit(|_, _| "still running", patience).await, Ok("still running"));
         go.send(()).unwrap();
         let large = hand_off(100, patience).await;
         assert_eq!(large, Err(HandOffError::TooLarge { bytes: 101, max: 100 }));

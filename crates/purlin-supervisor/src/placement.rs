@@ -140,10 +140,10 @@ impl Default for Strategy {
 #[non_exhaustive]
 pub enum Unplaceable {
     /// There is no candidate at all.
-    #[error("no node takes children now")]
+    #[error("no node currently accepts children")]
     NoNode,
     /// No candidate satisfies the child's hard constraints.
-    #[error("none of the {nodes} nodes that take children has {pins}")]
+    #[error("none of the {nodes} nodes that accept children has {pins}")]
     NoneFits {
         /// How many candidates there are.
         nodes: usize,
@@ -420,7 +420,7 @@ impl Placer {
                 let least = *among
                     .iter()
                     .min_by(|&&a, &&b| self.by_burden(a, b, 1))
-                    .expect("a node fits, as was checked");
+                    .expect("checked above that a node is eligible");
                 among.retain(|&at| self.by_burden(at, least, 1).is_eq());
                 self.ranked(id, &among)
             }

@@ -235,7 +235,7 @@ impl Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Asked => f.write_str("somebody asked for it"),
+            Self::Asked => f.write_str("started on request"),
             Self::Woken => f.write_str("it was called while asleep"),
             Self::Released => f.write_str("released from quarantine"),
             Self::Ended(why) => write!(f, "its process ended: {why}"),
@@ -245,7 +245,7 @@ impl fmt::Display for Cause {
             Self::Conflict(node) => write!(f, "a second copy ran on node {node}"),
             Self::Refused(why) => write!(f, "could not be started: {why}"),
             Self::Idle => f.write_str("it was idle"),
-            Self::SplitHealed => f.write_str("its side of a cut may run children again"),
+            Self::SplitHealed => f.write_str("the split policy allows children again"),
             Self::Interrupted(why) => write!(f, "interrupted: {why}"),
         }
     }
@@ -345,7 +345,7 @@ impl RecordKey {
 #[non_exhaustive]
 pub enum RecordError {
     /// The record has a format version that this release cannot read.
-    #[error("record of version {0}, this release reads {VERSION}")]
+    #[error("unsupported record version {0}: this release reads {VERSION}")]
     Version(u8),
     /// The record is malformed.
     #[error("record cannot be decoded")]
@@ -452,8 +452,8 @@ impl Spec {
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION, 0, 0, 0, 0];
         bytes = postcard::to_extend(&Head::of(self), bytes)
-            .expect("a head is plain data and grows a vector");
-        let len = u32::try_from(bytes.len() - 5).expect("wish and kind are bounded");
+            .expect("encoding plain data into a vector cannot fail");
+        let len = u32::try_from(bytes.len() - 5).expect("constraints and kind are bounded");
         bytes[1..5].copy_from_slice(&len.to_le_bytes());
         bytes.extend_from_slice(&self.args);
         exactly(bytes)
@@ -478,7 +478,7 @@ pub(crate) fn encode_place(place: &Place, outlook: Option<&Outlook>) -> Bytes {
 fn encode_with(place: &Place, outlook: &Outlook) -> Bytes {
     let bytes = encode(place);
     let bytes = postcard::to_extend(outlook, bytes.to_vec());
-    exactly(bytes.expect("an outlook is plain data and grows a vector"))
+    exactly(bytes.expect("encoding plain data into a vector cannot fail"))
 }
 
 /// Reads what [`encode_place`] wrote, in this release or an earlier one.
@@ -505,7 +505,7 @@ pub(crate) fn decode_place(value: &[u8]) -> Result<(Place, Option<Box<Outlook>>)
 /// Encodes a placement, host or control record.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
     let bytes = postcard::to_extend(record, vec![VERSION]);
-    exactly(bytes.expect("records are plain data and grow a vector"))
+    exactly(bytes.expect("encoding plain data into a vector cannot fail"))
 }
 
 /// Drops spare capacity, because records are long-lived and stored on every node.
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_releases_take_an_interrupted_child_for_quarantined() {
+    fn earlier_releases_read_an_interrupted_child_as_quarantined() {
         let node: NodeId = "n1@7".parse().unwrap();
         let spec = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
         let (state, cause) = (PlaceState::Interrupted, Cause::Interrupted("n1 is down".into()));
@@ -603,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_of_releases_with_and_without_a_cost_read_each_other() {
+    fn host_records_are_compatible_with_releases_without_a_cost() {
         type Earlier = (HlcTimestamp, BTreeSet<Arc<str>>);
         let node: NodeId = "n1@7".parse().unwrap();
         let since = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
@@ -615,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_state_of_a_sleeper_fits_a_value_of_the_replica_set() {
+    fn the_largest_sleeping_state_fits_in_a_replica_value() {
         let name = NodeName::parse(&"n".repeat(NAME_BYTES_MAX)).unwrap();
         let node = NodeId::new(name, Incarnation(u64::MAX));
         let spec = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
@@ -628,7 +628,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_record_or_refused(key: Vec<u8>, bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(key: Vec<u8>, bytes: Vec<u8>) {
             drop(RecordKey::from_bytes(&key));
             let framed: Bytes = [VERSION].into_iter().chain(bytes.iter().copied()).collect();
             for bytes in [Bytes::from(bytes), framed] {

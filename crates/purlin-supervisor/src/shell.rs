@@ -290,7 +290,7 @@ impl Room {
                     let key = RecordKey::Place(Arc::clone(&self.name), id).to_bytes();
                     if let Err(error) = hub.records.remove(key) {
                         // The planner eventually removes a placement that has no spec.
-                        tracing::debug!(%error, "place not removed");
+                        tracing::debug!(%error, "cannot remove a placement");
                     }
                 }
                 Output::Remove(id, version) => {
@@ -327,7 +327,7 @@ impl Room {
                 Output::Look(id) => {
                     let record = RecordKey::Place(Arc::clone(&self.name), id);
                     if let Err(error) = self.hear_in(hub, state, &record) {
-                        tracing::debug!(supervisor = %self.name, ?record, %error, "not readable");
+                        tracing::debug!(supervisor = %self.name, ?record, %error, "cannot decode a placement");
                     }
                 }
                 Output::Probe(id, process) => {

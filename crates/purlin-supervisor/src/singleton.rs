@@ -246,7 +246,8 @@ struct Tell {
 
 impl Drop for Tell {
     fn drop(&mut self) {
-        let over = self.over.take().unwrap_or_else(|| Over(Err("it panicked".to_owned())));
+        let over =
+            self.over.take().unwrap_or_else(|| Over(Err("the singleton panicked".to_owned())));
         // A worker that is already exiting does not need the result.
         self.worker.send_info(over).ok();
     }
@@ -311,7 +312,7 @@ impl Drop for Worker {
 
 /// The result of stopped work. It is never read.
 fn stopped_early() -> Result<(), String> {
-    Err("it was stopped".to_owned())
+    Err("the singleton was stopped".to_owned())
 }
 
 /// Runs the work until it finishes or is stopped.

@@ -209,7 +209,7 @@ pub(crate) fn missing(kind: &str, is_known: bool, wish: &Wish) -> Arc<str> {
         text.push_str(&one);
     }
     if text == "no node" {
-        text.push_str(" takes children");
+        text.push_str(" accepts children");
     }
     text.into()
 }
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_has_is_named() {
+    fn the_status_names_the_unsatisfied_constraints() {
         let wish = |zone: &str, region: &str, roles: &[&str]| Wish {
             zone: (!zone.is_empty()).then(|| zone.to_owned()),
             region: (!region.is_empty()).then(|| region.to_owned()),
@@ -254,7 +254,7 @@ mod tests {
         };
         for (wish, text) in [
             (wish("zone-2", "", &[]), "no node in zone-2"),
-            (wish("", "", &[]), "no node takes children"),
+            (wish("", "", &[]), "no node accepts children"),
             (
                 wish("a", "eu", &["gpu", "db"]),
                 "no node in a of eu with the role db and the role gpu",

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_waits_is_told_once_and_who_goes_away_leaves_nothing_behind() {
+    async fn a_waiter_is_registered_until_notified_or_dropped() {
         let waiters = Waiters::default();
         let id = Arc::from("job");
         let (first, second) = (waiters.wait(&id), waiters.wait(&id));
@@ -98,11 +98,11 @@ mod tests {
         waiters.tell(&id, &7);
         let third = waiters.wait(&id);
         assert_eq!(second.await, Ok(7));
-        assert!(waiters.is_awaited(&id), "the third has heard nothing");
+        assert!(waiters.is_awaited(&id), "the third was not notified");
         drop(third);
         assert!(!waiters.is_awaited(&id));
         let last = waiters.wait(&id);
         drop(waiters);
-        assert!(last.await.is_err(), "nobody is left who could tell");
+        assert!(last.await.is_err(), "the sender was dropped");
     }
 }

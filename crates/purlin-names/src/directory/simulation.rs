@@ -464,14 +464,17 @@ impl World {
             let shown: BTreeSet<&RowKey> = node.told.values().collect();
             for (at, (space, key, _, fate)) in &self.rows {
                 if at.owner == node.id && fate.is_none() {
-                    assert!(node.directory.row(at).is_some(), "seed {seed}: {at:?} is not its own");
+                    assert!(
+                        node.directory.row(at).is_some(),
+                        "seed {seed}: the owner lacks its row {at:?}"
+                    );
                     let holder = node.directory.holder("default", key);
                     assert!(
                         *space != Space::Unique || holder.is_some_and(|it| it.at == *at),
                         "seed {seed}: {} holds {key} and finds {holder:?}",
                         node.id
                     );
-                    assert!(shown.contains(at), "seed {seed}: {at:?} was not told");
+                    assert!(shown.contains(at), "seed {seed}: {at:?} was not reported");
                 }
             }
             for at in shown {
@@ -498,7 +501,7 @@ impl World {
         for node in &self.nodes {
             let shown: BTreeSet<RowKey> = node.told.values().cloned().collect();
             if shown != held {
-                return Err(format!("{} shows {shown:?}, there is {held:?}", node.id));
+                return Err(format!("{} shows {shown:?}, expected {held:?}", node.id));
             }
             let kept = node.sync.store().len();
             if kept != held.len() {
@@ -546,13 +549,17 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
         }
     }
     for (key, (_, fate)) in names {
-        assert_ne!(fate, Some(&Fate::Ended(End::Conflict)), "seed {seed}: the last {key} gave up");
+        assert_ne!(
+            fate,
+            Some(&Fate::Ended(End::Conflict)),
+            "seed {seed}: the latest holder of {key} lost a conflict"
+        );
     }
     (world.happened, world.trace)
 }
 
 #[test]
-fn every_node_ends_with_one_picture_and_everything_that_ended_has_a_reason() {
+fn all_nodes_converge_on_the_same_rows_after_faults() {
     if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
         scenario(seed.parse().unwrap());
         return;
@@ -576,7 +583,7 @@ fn every_node_ends_with_one_picture_and_everything_that_ended_has_a_reason() {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
+fn the_same_seed_gives_the_same_trace() {
     let run = |seed| scenario(seed).1;
     assert_eq!(run(7), run(7));
     assert_ne!(run(7), run(8));

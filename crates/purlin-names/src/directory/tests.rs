@@ -80,7 +80,7 @@ impl World {
 }
 
 #[test]
-fn a_row_is_hidden_while_its_node_is_down_and_shown_again_without_being_sent() {
+fn a_row_is_hidden_only_while_its_node_is_down() {
     let (n1, n2) = (node("n1", 1), node("n2", 1));
     let mut world = World::new();
     assert_eq!(world.step(name(&n2, 1, "a", 10)), ["- -> n2@1/1: registered"]);
@@ -95,20 +95,20 @@ fn a_row_is_hidden_while_its_node_is_down_and_shown_again_without_being_sent() {
 }
 
 #[test]
-fn a_name_taken_over_during_a_cut_stays_where_it_was_taken_to() {
+fn a_name_taken_over_during_a_partition_stays_with_the_new_holder() {
     let (n1, n2) = (node("n1", 1), node("n2", 1));
     let mut world = World::new();
     world.step(name(&n2, 1, "a", 10));
     world.members(&[(&n1, Standing::Present), (&n2, Standing::Down)]);
     assert_eq!(world.step(name(&n1, 1, "a", 20)), ["- -> n1@1/1: registered"]);
     let healed = world.members(&[(&n1, Standing::Present), (&n2, Standing::Present)]);
-    assert!(healed.is_empty(), "the later one keeps it here; its owner ends the other: {healed:?}");
+    assert!(healed.is_empty(), "the later registration keeps the name: {healed:?}");
     assert!(world.step(ends(&n2, 1, End::Conflict)).is_empty());
     assert_eq!(world.directory.holder("default", "a").unwrap().at.owner, n1);
 }
 
 #[test]
-fn the_earlier_of_two_holders_loses_and_only_its_own_node_says_so() {
+fn only_the_node_of_the_earlier_holder_reports_a_lost_conflict() {
     let (n1, n2, n3) = (node("n1", 1), node("n2", 1), node("n3", 1));
     let mut world = World::new();
     world.step(name(&n1, 1, "a", 10));
@@ -124,7 +124,7 @@ fn the_earlier_of_two_holders_loses_and_only_its_own_node_says_so() {
 }
 
 #[test]
-fn when_the_later_holder_goes_the_earlier_one_that_is_left_has_the_name() {
+fn the_earlier_holder_gets_the_name_when_the_later_one_exits() {
     let (n2, n3) = (node("n2", 1), node("n3", 1));
     let mut world = World::new();
     world.step(name(&n2, 1, "a", 10));
@@ -134,7 +134,7 @@ fn when_the_later_holder_goes_the_earlier_one_that_is_left_has_the_name() {
 }
 
 #[test]
-fn rows_of_a_life_that_is_over_go_for_good_and_are_swept_by_one_node() {
+fn one_node_sweeps_the_rows_of_an_ended_incarnation() {
     let (n1, n2, n3) = (node("n1", 1), node("n2", 1), node("n3", 1));
     for (standing, why) in [
         (Standing::Left { drained: true }, "node_drained"),
@@ -145,7 +145,7 @@ fn rows_of_a_life_that_is_over_go_for_good_and_are_swept_by_one_node() {
         world.step(name(&n2, 1, "a", 10));
         let members = [(&n1, Standing::Present), (&n2, standing), (&n3, Standing::Present)];
         assert_eq!(world.members(&members), [format!("n2@1/1 -> -: {why}")]);
-        assert!(world.step(Input::Woke).is_empty(), "others may not have heard why");
+        assert!(world.step(Input::Woke).is_empty(), "other nodes may not know the reason yet");
         world.now = world.directory.wake_at().unwrap();
         assert_eq!(world.now, at(6));
         assert_eq!(world.step(Input::Woke), ["sweep n2@1/1"]);
@@ -168,7 +168,7 @@ fn rows_of_a_life_that_is_over_go_for_good_and_are_swept_by_one_node() {
 }
 
 #[test]
-fn rows_that_come_before_their_node_is_introduced_wait_for_it_a_bounded_time() {
+fn rows_of_an_unknown_node_are_kept_for_a_bounded_time() {
     let (n1, n4) = (node("n1", 1), node("n4", 1));
     let mut world = World::new();
     assert!(world.step(name(&n4, 1, "a", 10)).is_empty());
@@ -180,12 +180,12 @@ fn rows_that_come_before_their_node_is_introduced_wait_for_it_a_bounded_time() {
     world.now = at(61);
     assert!(world.step(Input::Woke).is_empty());
     world.now = at(66);
-    assert_eq!(world.step(Input::Woke), ["sweep n4@1/1"], "nobody knows it");
-    assert_eq!(world.members(&both), ["- -> n4@1/1: node_back"], "and it was here after all");
+    assert_eq!(world.step(Input::Woke), ["sweep n4@1/1"], "the owner never joined");
+    assert_eq!(world.members(&both), ["- -> n4@1/1: node_back"], "the owner joined late");
 }
 
 #[test]
-fn a_row_of_ours_that_others_removed_is_written_again() {
+fn a_local_row_removed_by_another_node_is_restored() {
     let n1 = node("n1", 1);
     let mut world = World::new();
     world.step(name(&n1, 1, "a", 10));
@@ -194,12 +194,20 @@ fn a_row_of_ours_that_others_removed_is_written_again() {
 }
 
 #[test]
-fn an_older_word_changes_nothing_and_counts_follow_what_is_visible() {
-    let (n1, n2) = (node("n1", 1), node("n2", 1));
+fn an_older_version_of_a_row_is_ignored() {
+    let n2 = node("n2", 1);
     let mut world = World::new();
     assert_eq!(world.step(row(&n2, 1, Space::Group, "g", 5, 9)), ["- -> n2@1/1: registered"]);
     assert!(world.step(row(&n2, 1, Space::Group, "g", 5, 8)).is_empty());
     assert_eq!(world.step(row(&n2, 1, Space::Group, "g", 5, 10)), ["n2@1/1 -> n2@1/1: updated"]);
+}
+
+#[test]
+fn counts_include_only_the_visible_rows() {
+    let (n1, n2) = (node("n1", 1), node("n2", 1));
+    let mut world = World::new();
+    world.step(row(&n2, 1, Space::Group, "g", 5, 9));
+    world.step(row(&n2, 1, Space::Group, "g", 5, 10));
     world.step(row(&n2, 2, Space::Group, "g", 6, 6));
     let counts = |world: &World| {
         world.directory.counts(Space::Group).map(|(_, count)| count).collect::<Vec<_>>()
@@ -225,7 +233,7 @@ proptest! {
     /// The visible state does not depend on the order of inputs, and the emitted changes reproduce
     /// it.
     #[test]
-    fn what_is_visible_depends_on_what_was_heard_not_on_when(
+    fn the_visible_rows_do_not_depend_on_the_order_of_inputs(
         rows in prop::collection::vec((0..4_usize, 0..6_u64, 0..3_u64, 0..2_u8, 0..100_u64), 1..40),
         standings in prop::collection::vec(0..4_u8, 4),
         order in prop::collection::vec(any::<prop::sample::Index>(), 60),

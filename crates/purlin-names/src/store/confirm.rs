@@ -36,7 +36,7 @@ pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
     inner.rpc.serve(SEEN, move |context, (life, upto)| {
         let weak = weak.clone();
         async move {
-            let gone = || Rejection::here("this node has ended");
+            let gone = || Rejection::here("this node has shut down");
             let mut pause = Duration::from_micros(250);
             let mut waited = Duration::ZERO;
             loop {

@@ -82,7 +82,7 @@ impl Inner {
             Ok(word) => self.step(state, Input::Row(at, Some(word))),
             Err(error) => {
                 increment(&self.counts.malformed);
-                tracing::debug!(?at, %error, "row of another node not understood");
+                tracing::debug!(?at, %error, "cannot decode a row of another node");
             }
         }
     }

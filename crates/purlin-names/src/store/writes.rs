@@ -40,7 +40,7 @@ impl Inner {
             let place = (draft.space, Arc::clone(draft.scope), Arc::from(draft.key));
             if draft.space == Space::Unique {
                 if let Some(holder) = state.directory.holder(draft.scope, draft.key) {
-                    let by = holder.pid().expect("names are of processes");
+                    let by = holder.pid().expect("every name has a process");
                     self.unbind_if_idle(&mut state, process.id());
                     return Err(DistError::NameTaken { key: draft.key.to_owned(), by });
                 }
@@ -50,7 +50,8 @@ impl Inner {
             let added = self.write_new(&mut state, draft, Some(process));
             match &added {
                 Ok(entry) => {
-                    let bound = state.bound.get_mut(&process.id()).expect("it was just seen");
+                    let bound =
+                        state.bound.get_mut(&process.id()).expect("the entry was looked up above");
                     bound.rows.insert(place, entry.at.number);
                 }
                 Err(_) => self.unbind_if_idle(&mut state, process.id()),
@@ -298,7 +299,7 @@ impl Inner {
         // The tombstone expires on every node, so no second message is needed to delete it.
         let told = self.rows.put(at.to_bytes(), row::ended(&end), Some(REASON_KEPT_FOR));
         if let Err(error) = told {
-            tracing::warn!(?at, %error, "end of a row is told later");
+            tracing::warn!(?at, %error, "cannot replicate the removal of a row, retrying");
             state.owed.insert(number, end);
         }
     }

@@ -143,7 +143,7 @@ impl Core {
                 placer.candidates().map(|(it, _)| it.node.clone()).collect();
             came |= candidates.iter().any(|it| !before.contains(&it.node));
             if let Err(error) = placer.set_candidates(candidates) {
-                tracing::warn!(%kind, %error, ?now, "more hosts than can be looked at");
+                tracing::warn!(%kind, %error, ?now, "too many hosts, keeping the previous candidates");
             }
             self.placers.insert(kind, placer);
         }

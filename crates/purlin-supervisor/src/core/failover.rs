@@ -77,7 +77,7 @@ impl Core {
             if self.is_once(&spec) {
                 // It may have started on a node that could not publish the placement.
                 if waited >= UNPLACED_FOR {
-                    self.interrupt(id, "not known to have begun", out);
+                    self.interrupt(id, "unknown whether it started", out);
                 }
             } else if waited >= self.config.orphan_after {
                 self.give(id, &spec, 0, Vec::new(), Cause::Asked, out);

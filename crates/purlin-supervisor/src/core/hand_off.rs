@@ -56,7 +56,7 @@ impl Core {
             Then::Move { to, cause } => self.deliver(id, to, cause, state, out),
             Then::Again => self.start_again(now, id, None, state, out),
             Then::Sleep => {
-                let local = self.local_of(id, fence).expect("it was just seen");
+                let local = self.local_of(id, fence).expect("the entry was looked up above");
                 let (fence, restarts) = (local.fence, local.restarts);
                 self.forget_local(id);
                 let state = PlaceState::Asleep(state.map(Box::new));
@@ -101,7 +101,7 @@ impl Core {
                 if self.is_mine(id) {
                     // Exceed the fencing token that was sent to the other node.
                     let fence = Fence(fence.0.saturating_add(1));
-                    let local = self.local_of_any(id).expect("it was just seen");
+                    let local = self.local_of_any(id).expect("the entry was looked up above");
                     local.fence = local.fence.max(fence);
                     self.start_again(now, id, None, state, out);
                 } else {

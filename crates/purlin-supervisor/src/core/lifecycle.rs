@@ -46,7 +46,7 @@ impl Core {
         }
         let fence = ask.fence.max(self.next_fence(id));
         let elsewhere = self.runs_elsewhere(id);
-        let child = self.children.get_mut(id).expect("its spec was just taken");
+        let child = self.children.get_mut(id).expect("the spec was applied above");
         // Keep the first requester, which is closer to the spec's writer. A later requester may
         // have learned the spec from this node.
         let is_same = is_known && child.provisional.is_some();
@@ -80,14 +80,14 @@ impl Core {
                 let state = state.or_else(|| self.asleep_state(id));
                 let mut local = Local::new(now, version, fence, restarts, cause, true);
                 local.given = state.clone();
-                let child = self.children.get_mut(id).expect("its spec was just taken");
+                let child = self.children.get_mut(id).expect("the spec was applied above");
                 child.local = Some(Box::new(local));
                 out.push(Output::Start { id: Arc::clone(id), spec, fence, restarts, state });
                 StartAnswer::Starting
             }
             (None, _) => {
                 let place = self.child(id).and_then(|(_, place)| place.cloned());
-                StartAnswer::At(place.expect("it runs elsewhere"))
+                StartAnswer::At(place.expect("a child that runs elsewhere has a placement"))
             }
         };
         self.reconcile(now, id, out);
@@ -375,7 +375,7 @@ impl Core {
     }
 
     /// Quarantines the child. `before` is its number of consecutive earlier quarantines.
-    #[expect(clippy::too_many_arguments, reason = "a place has as many parts")]
+    #[expect(clippy::too_many_arguments, reason = "one argument per field of a placement")]
     pub(super) fn quarantine(
         &mut self,
         id: &Arc<str>,

@@ -141,8 +141,8 @@ mod tests {
         }
 
         fn is_interrupted(&self, why: &str) -> bool {
-            let (_, place) = self.core.child("job").expect("it is listed");
-            let place = place.expect("it has a place");
+            let (_, place) = self.core.child("job").expect("the child exists");
+            let place = place.expect("the child has a placement");
             place.state == PlaceState::Interrupted
                 && place.cause == Cause::Interrupted(why.into())
                 && !self.is_started()
@@ -154,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_lets_it_finish_and_forgets_it_then() {
+    fn a_drain_lets_a_run_once_child_finish() {
         let mut scene = Scene::new("n1");
         scene.core.drain(NOW, &mut scene.out);
-        assert_eq!(scene.out, [], "it is not asked to end");
+        assert_eq!(scene.out, [], "the child is not stopped");
         assert!(scene.core.is_emptying());
         assert!(scene.core.finishing().eq([&scene.id]));
         scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Normal, &mut scene.out);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_fails_while_its_node_is_drained_is_listed_as_interrupted() {
+    fn a_failure_during_a_drain_counts_as_an_interruption() {
         let mut scene = Scene::new("n1");
         scene.core.drain(NOW, &mut scene.out);
         let reason = ExitReason::failed("killed by SIGTERM");
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_killed_is_listed_as_interrupted_and_one_that_failed_is_over() {
+    fn a_kill_counts_as_an_interruption_unlike_a_failure() {
         let ended = |reason| {
             let mut scene = Scene::new("n1");
             scene.core.ended(NOW, &scene.id, ProcessId(7), &reason, &mut scene.out);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn one_whose_node_is_gone_is_interrupted_and_started_by_nobody_but_an_operator() {
+    fn a_run_once_child_of_a_lost_node_restarts_only_when_released() {
         for (standing, why) in
             [(Standing::Down, "n2 is down"), (Standing::Left { drained: true }, "n2 has left")]
         {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_partition_stopped_does_not_begin_again_when_that_heals() {
+    fn a_run_once_child_stopped_by_a_partition_does_not_restart_after_the_heal() {
         let mut scene = Scene::new("n1");
         scene.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut scene.out);
         let stopped = |it: &Output| matches!(it, Output::Stop(_, _, StopWhy::Split(_)));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_partition_stopped_does_not_begin_on_another_node_in_a_drain() {
+    fn a_run_once_child_stopped_by_a_partition_does_not_move_in_a_drain() {
         let mut scene = Scene::new("n1");
         scene.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut scene.out);
         scene.core.drain(NOW, &mut scene.out);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_taken_for_lost_and_still_runs_goes_on() {
+    fn a_run_once_child_wrongly_considered_lost_keeps_running() {
         let mut scene = Scene::new("n1");
         let cause = Cause::Interrupted("n1 is down".into());
         scene.place_is(Place { state: PlaceState::Interrupted, cause, ..scene.place.clone() });

@@ -116,7 +116,7 @@ impl Core {
                 out.push(local.hand_off(id, process, Then::Again));
             }
             Stage::Losing(_) if is_current && is_placed => {
-                let place = place.expect("it is placed").clone();
+                let place = place.expect("checked by is_placed").clone();
                 self.contest(now, id, place, out);
             }
             Stage::Running(_)
@@ -143,7 +143,7 @@ impl Core {
             }
             (None, None) => false,
         };
-        let child = self.children.get_mut(id).expect("it was just seen");
+        let child = self.children.get_mut(id).expect("the entry was looked up above");
         child.lacking = if lacks { child.lacking.or(Some(now)) } else { None };
     }
 }

@@ -35,7 +35,8 @@ impl Core {
                 self.drop_spec(now, id, None, out);
             }
             if self.take_spec(id, version, &spec, out) {
-                self.children.get_mut(id).expect("it was just seen").provisional = None;
+                self.children.get_mut(id).expect("the entry was looked up above").provisional =
+                    None;
             }
         } else if let Some(child) = self.children.get(id)
             && child.provisional.is_none()
@@ -299,7 +300,7 @@ impl Core {
     ) {
         let child = self.children.of(id);
         let before = child.place.replace((version, place));
-        let (_, place) = child.place.as_ref().expect("it was just set");
+        let (_, place) = child.place.as_ref().expect("set above");
         if place.state == PlaceState::Quarantined
             && before.as_ref().is_none_or(|(_, before)| before != place)
         {
@@ -346,7 +347,7 @@ impl Core {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "a place has as many parts")]
+    #[expect(clippy::too_many_arguments, reason = "one argument per field of a placement")]
     pub(super) fn write_place(
         &mut self,
         id: &Arc<str>,

@@ -509,7 +509,7 @@ impl World {
         if event.what == What::Quarantined {
             assert!(
                 !event.id.contains("needy"),
-                "what it needs is away, it did not fail: {event:?}"
+                "an unavailable dependency must not cause a quarantine: {event:?}"
             );
         }
         self.happened.released += u64::from(event.cause == Some(Cause::Released));
@@ -534,7 +534,7 @@ impl World {
         asked.id = Arc::clone(&id);
         self.nodes[n].asked.insert(number, asked);
         self.later(n, Duration::ZERO, Task::GiveUp(number));
-        let (_, given) = self.tasks.pop_last().expect("it was just put in");
+        let (_, given) = self.tasks.pop_last().expect("inserted above");
         self.tasks.insert((self.now + ASK_WITHIN, number), given);
         self.say(n, to, Word::Start { id, ask, number });
     }
@@ -979,7 +979,10 @@ impl World {
                     let key = RecordKey::Spec("s".into(), Arc::clone(id));
                     let n = self.find(&node.id).unwrap();
                     let (held, child) = (self.held(n, &key), &node.core.children[id]);
-                    return Err(format!("{} knows no place of {id}: {held:?} {child:?}", node.id));
+                    return Err(format!(
+                        "{} has no placement of {id}: {held:?} {child:?}",
+                        node.id
+                    ));
                 };
                 match (&*spec.kind, &place.state) {
                     ("poison", PlaceState::Quarantined) => {
@@ -996,7 +999,7 @@ impl World {
                             return Err(format!("{id} runs on {on} and not as {place:?}"));
                         }
                         if !self.kills && self.fences[id] != place.fence {
-                            return Err(format!("{id} had fence {:?}: {place:?}", self.fences[id]));
+                            return Err(format!("{id} had token {:?}: {place:?}", self.fences[id]));
                         }
                     }
                     // With crashes on top of a conflict a plain child may fail too often too.
@@ -1053,7 +1056,7 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
 }
 
 #[test]
-fn every_child_runs_once_in_the_end_and_what_was_removed_does_not() {
+fn every_child_runs_exactly_once_after_faults_end() {
     if let Ok(seed) = std::env::var("PURLIN_SIM_SEED") {
         scenario(seed.parse().unwrap());
         return;
@@ -1108,7 +1111,7 @@ fn every_child_runs_once_in_the_end_and_what_was_removed_does_not() {
 }
 
 #[test]
-fn the_same_seed_tells_the_same_story() {
+fn the_same_seed_gives_the_same_trace() {
     let run = |seed| scenario(seed).1;
     assert_eq!(run(7), run(7));
     assert_ne!(run(7), run(8));

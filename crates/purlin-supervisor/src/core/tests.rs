@@ -38,7 +38,7 @@ fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Place)) {
 }
 
 #[test]
-fn a_place_told_as_an_answer_is_not_forgotten_because_the_replica_is_behind() {
+fn a_placement_from_a_reply_survives_a_stale_removal() {
     let (mut core, id, _, place) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.place_answered(now, &id, place.clone(), &mut out);
@@ -51,7 +51,7 @@ fn a_place_told_as_an_answer_is_not_forgotten_because_the_replica_is_behind() {
 }
 
 #[test]
-fn a_start_that_was_outdone_while_it_was_under_way_goes_on_above_the_greater_fence() {
+fn a_child_whose_token_was_raised_during_its_start_restarts_above_that_token() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.ended(now, &id, ProcessId(7), &ExitReason::Panicked("boom".into()), &mut out);
@@ -61,7 +61,7 @@ fn a_start_that_was_outdone_while_it_was_under_way_goes_on_above_the_greater_fen
             Output::Start { fence, .. } => Some(*fence),
             _ => None,
         });
-        fence.expect("it is started again")
+        fence.expect("the child restarts")
     };
     let first = starts(&out);
     // A losing copy on another node had a greater fencing token.
@@ -80,7 +80,7 @@ fn a_start_that_was_outdone_while_it_was_under_way_goes_on_above_the_greater_fen
 }
 
 #[test]
-fn a_place_that_was_removed_elsewhere_gives_way_to_the_earlier_one_that_is_left() {
+fn removing_a_placement_exposes_the_earlier_concurrent_one() {
     let (mut core, id, version, (at, place)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let later = Place { node: node("n3"), fence: Fence(2), ..place.clone() };
@@ -91,7 +91,7 @@ fn a_place_that_was_removed_elsewhere_gives_way_to_the_earlier_one_that_is_left(
 }
 
 #[test]
-fn a_place_told_as_an_answer_is_believed_for_a_while_against_what_the_replica_holds() {
+fn a_placement_from_a_reply_overrides_the_replica_for_a_bounded_time() {
     let (mut core, id, version, (at, place)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let earlier = (version, Place { node: node("n3"), ..place.clone() });
@@ -128,7 +128,7 @@ fn runs_here() -> (Core, Arc<str>, Hlc, Place) {
 }
 
 fn given() -> Option<Handed> {
-    Some(Handed { version: 1, bytes: Bytes::from_static(b"what it knew") })
+    Some(Handed { version: 1, bytes: Bytes::from_static(b"child state") })
 }
 
 /// The state that the next process is started from.
@@ -144,7 +144,7 @@ fn loses(out: &[Output]) -> bool {
 }
 
 #[test]
-fn state_given_by_a_copy_that_turns_out_to_be_the_loser_is_brought_to_the_one_that_stays() {
+fn state_handed_off_by_a_losing_copy_is_merged_into_the_winner() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     assert!(core.move_here(now, &id, &node("n2"), &mut out));
@@ -158,11 +158,15 @@ fn state_given_by_a_copy_that_turns_out_to_be_the_loser_is_brought_to_the_one_th
     out.clear();
     core.started(now, &id, Fence(1), ProcessId(8), &mut out);
     assert!(loses(&out), "{out:?}");
-    assert_eq!(core.child("job").unwrap().1.unwrap().node, node("n3"), "it stays there");
+    assert_eq!(
+        core.child("job").unwrap().1.unwrap().node,
+        node("n3"),
+        "the winner keeps the placement"
+    );
 }
 
 #[test]
-fn state_that_its_new_node_did_not_take_is_brought_to_the_copy_there() {
+fn state_that_the_destination_did_not_use_is_merged_into_its_copy() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     assert!(core.move_here(now, &id, &node("n2"), &mut out));
@@ -192,7 +196,7 @@ fn state_that_its_new_node_did_not_take_is_brought_to_the_copy_there() {
 }
 
 #[test]
-fn a_side_that_had_to_stop_starts_nothing_again_before_it_has_heard_what_the_others_started() {
+fn a_stopped_side_restarts_nothing_until_all_records_have_arrived() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
@@ -242,7 +246,7 @@ fn ends(out: &[Output]) -> bool {
 }
 
 #[test]
-fn a_copy_that_runs_does_not_end_for_one_whose_node_is_lost() {
+fn a_running_copy_does_not_lose_to_a_copy_on_a_lost_node() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
@@ -260,7 +264,7 @@ fn a_copy_that_runs_does_not_end_for_one_whose_node_is_lost() {
 }
 
 #[test]
-fn a_copy_that_was_to_end_goes_on_when_the_other_ones_node_is_lost_before_it_did() {
+fn a_losing_copy_survives_if_the_winners_node_is_lost() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let state = PlaceState::Running(ProcessId(9));
@@ -280,7 +284,7 @@ fn a_copy_that_was_to_end_goes_on_when_the_other_ones_node_is_lost_before_it_did
 }
 
 #[test]
-fn two_copies_run_on_while_it_is_not_known_whether_the_other_ones_node_is_lost() {
+fn both_copies_run_while_the_state_of_the_other_node_is_unknown() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let state = PlaceState::Running(ProcessId(9));
@@ -300,7 +304,7 @@ fn two_copies_run_on_while_it_is_not_known_whether_the_other_ones_node_is_lost()
 }
 
 #[test]
-fn a_copy_that_runs_does_not_end_for_one_in_quarantine() {
+fn a_running_copy_does_not_lose_to_a_quarantined_copy() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let there = Place { node: node("n2"), state: PlaceState::Quarantined, ..place.clone() };
@@ -312,7 +316,7 @@ fn a_copy_that_runs_does_not_end_for_one_in_quarantine() {
 }
 
 #[test]
-fn what_nobody_else_can_hear_of_yet_is_not_begun() {
+fn a_child_does_not_start_before_its_placement_is_written() {
     let (mut core, id, _, place) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let hlc = Hlc::new(&node("n2"));
@@ -328,7 +332,7 @@ fn what_nobody_else_can_hear_of_yet_is_not_begun() {
         Output::Write(_, place) => Some(place.clone()),
         _ => None,
     });
-    let given = given.expect("it is given to somebody");
+    let given = given.expect("the child is reassigned");
     assert_eq!(given.node, node("n1"));
     let is_start = |it: &Output| matches!(it, Output::Start { .. });
     // The placement write could still fail, so the child must not start yet.
@@ -359,7 +363,7 @@ fn unheard_of(n2: Standing) -> (Core, Arc<str>, HlcTimestamp, Vec<Output>) {
 }
 
 #[test]
-fn a_child_that_only_its_caller_knew_of_is_removed_if_the_caller_says_so() {
+fn an_unreplicated_child_is_removed_if_its_requester_removed_it() {
     for (answer, left) in [(Some(true), 1), (None, 1), (Some(false), 0)] {
         let (mut core, id, version, mut out) = unheard_of(Standing::Present);
         let asks = out.iter().any(|it| matches!(it, Output::AskAbout { .. }));
@@ -370,7 +374,7 @@ fn a_child_that_only_its_caller_knew_of_is_removed_if_the_caller_says_so() {
 }
 
 #[test]
-fn a_child_that_only_its_caller_knew_of_outlives_the_caller() {
+fn an_unreplicated_child_outlives_its_requester() {
     for (standing, is_adopted) in [
         (Standing::Superseded, true),
         (Standing::Left { drained: true }, true),
@@ -384,7 +388,7 @@ fn a_child_that_only_its_caller_knew_of_outlives_the_caller() {
 }
 
 #[test]
-fn what_is_removed_altogether_is_gone_whatever_was_answered() {
+fn removing_the_spec_overrides_a_placement_from_a_reply() {
     let (mut core, id, _, place) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.place_answered(now, &id, place, &mut out);
@@ -401,7 +405,7 @@ fn set_options(core: &mut Core, options: ChildOptions) {
 }
 
 #[test]
-fn a_process_that_gives_no_state_for_a_greater_fence_goes_on_and_is_found() {
+fn a_process_whose_handoff_for_a_greater_token_fails_keeps_running() {
     let (mut core, id, hlc, place) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let state = PlaceState::Assigned { refused: Vec::new() };
@@ -411,7 +415,7 @@ fn a_process_that_gives_no_state_for_a_greater_fence_goes_on_and_is_found() {
     let mut asked = 0;
     while hands_off(&out) {
         asked += 1;
-        assert!(asked <= HAND_OFFS_MAX, "it is asked for ever");
+        assert!(asked <= HAND_OFFS_MAX, "too many handoff attempts");
         out.clear();
         let kept = Err(("state cannot be encoded".into(), true));
         core.handed(now, &id, Fence(1), kept, &mut out);
@@ -422,7 +426,7 @@ fn a_process_that_gives_no_state_for_a_greater_fence_goes_on_and_is_found() {
 }
 
 #[test]
-fn a_process_that_gives_no_state_to_sleep_is_asked_again_when_it_was_idle_once_more() {
+fn a_failed_handoff_before_sleep_is_retried_after_another_idle_period() {
     let (mut core, id, ..) = runs_here();
     let idle_for = Duration::from_secs(10);
     set_options(&mut core, ChildOptions { idle_for: Some(idle_for), ..ChildOptions::default() });
@@ -439,7 +443,7 @@ fn a_process_that_gives_no_state_to_sleep_is_asked_again_when_it_was_idle_once_m
 }
 
 #[test]
-fn while_memory_is_short_children_sleep_after_a_part_of_their_time() {
+fn children_sleep_sooner_under_memory_pressure() {
     let (mut core, id, ..) = runs_here();
     let idle_for = Duration::from_secs(160);
     set_options(&mut core, ChildOptions { idle_for: Some(idle_for), ..ChildOptions::default() });
@@ -455,17 +459,17 @@ fn while_memory_is_short_children_sleep_after_a_part_of_their_time() {
     core.probed(at(9), &id, 0, 0, &mut out);
     assert!(!hands_off(&out), "it was idle for 9 s of 10");
     core.woke(at(10), &mut out);
-    assert_eq!(probes(&out), 2, "it is looked at again after a second");
+    assert_eq!(probes(&out), 2, "the child is probed again after a second");
     core.set_short_of_memory(at(10), false);
     core.probed(at(10), &id, 0, 0, &mut out);
-    assert!(!hands_off(&out), "there is memory again");
+    assert!(!hands_off(&out), "the memory pressure has ended");
     core.set_short_of_memory(at(10), true);
     core.probed(at(10), &id, 0, 0, &mut out);
     assert!(hands_off(&out));
 }
 
 #[test]
-fn a_host_that_came_in_a_pause_gets_its_share_after_it() {
+fn a_host_that_joined_during_a_pause_gets_its_share_afterwards() {
     let (mut core, _, of, (at, place)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let spec = Arc::clone(core.child("job").unwrap().0);
@@ -484,7 +488,7 @@ fn a_host_that_came_in_a_pause_gets_its_share_after_it() {
     let later = paused_at + Duration::from_secs(60);
     out.clear();
     core.woke(later, &mut out);
-    assert!(core.wake_at() > Some(later), "it wakes for what must wait");
+    assert!(core.wake_at() > Some(later), "a paused rebalance must set no timer");
     let moves = |out: &[Output]| out.iter().any(|it| matches!(it, Output::RequestMove(_)));
     assert!(!moves(&out), "{out:?}");
     core.set_paused(false);
@@ -494,13 +498,13 @@ fn a_host_that_came_in_a_pause_gets_its_share_after_it() {
 }
 
 #[test]
-fn the_story_says_why_a_child_ended_and_not_why_it_was_started() {
+fn a_stop_event_carries_the_reason_for_the_stop() {
     let why = |out: &[Output], what: &str| {
         let mut events = out.iter().filter_map(|it| match it {
             Output::Event(event) if event.what.as_str() == what => Some(event.why()),
             _ => None,
         });
-        events.next().expect("it is told")
+        events.next().expect("the event is emitted")
     };
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let (mut core, id, ..) = runs_here();
@@ -518,7 +522,7 @@ fn the_story_says_why_a_child_ended_and_not_why_it_was_started() {
 }
 
 #[test]
-fn the_least_loaded_host_is_the_one_that_says_so() {
+fn least_loaded_placement_uses_the_reported_costs() {
     let (mut core, _, since, _) = started();
     let now = Instant::ZERO;
     let config = CoreConfig { strategy: Strategy::LeastLoaded, ..CoreConfig::default() };
@@ -537,7 +541,7 @@ fn the_least_loaded_host_is_the_one_that_says_so() {
 }
 
 #[test]
-fn a_node_that_is_drained_hands_nothing_over_to_itself() {
+fn a_draining_node_does_not_hand_off_to_itself() {
     let (mut core, id, ..) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let since = core.version(&id).unwrap();
@@ -550,7 +554,9 @@ fn a_node_that_is_drained_hands_nothing_over_to_itself() {
 /// Returns the child's status text at `secs`.
 fn status(core: &Core, secs: u64) -> String {
     let now = Instant::ZERO + Duration::from_secs(secs);
-    core.status(now, WallTime::from_millis(secs * 1_000), "job").expect("it is to run").to_string()
+    core.status(now, WallTime::from_millis(secs * 1_000), "job")
+        .expect("the child exists")
+        .to_string()
 }
 
 #[test]
@@ -579,7 +585,7 @@ fn a_child_runs_only_as_long_as_its_node_is_a_member() {
 }
 
 #[test]
-fn a_child_between_restarts_says_when_and_why() {
+fn a_restarting_child_reports_its_delay_with_the_reason() {
     let (mut core, id, ..) = runs_here();
     assert_eq!(status(&core, 0), "running on n1");
     let options = ChildOptions {
@@ -636,7 +642,7 @@ fn runs_on_the_only_host() -> (Core, Arc<str>, Hlc) {
 }
 
 #[test]
-fn a_child_whose_dependency_is_away_is_tried_until_that_is_back() {
+fn a_child_is_retried_until_its_dependency_is_available() {
     let (mut core, id, hlc) = runs_on_the_only_host();
     let (mut now, mut out) = (Instant::ZERO, Vec::new());
     core.ended(now, &id, ProcessId(7), &ExitReason::failed("connection lost"), &mut out);
@@ -657,7 +663,7 @@ fn a_child_whose_dependency_is_away_is_tried_until_that_is_back() {
 }
 
 #[test]
-fn a_child_that_panics_again_and_again_is_left_alone_for_longer_each_time() {
+fn each_consecutive_quarantine_lasts_longer() {
     let (mut core, id, hlc) = runs_on_the_only_host();
     let quarantine = purlin_process::Intensity { restarts_max: 0, within: Duration::from_secs(60) };
     set_options(&mut core, ChildOptions { quarantine, ..ChildOptions::default() });
@@ -685,7 +691,11 @@ fn a_child_that_panics_again_and_again_is_left_alone_for_longer_each_time() {
     core.ended(now, &id, ProcessId(100), &reason, &mut out);
     written(&mut core, &hlc, now, out);
     let (_, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
-    assert_eq!(at.saturating_since(now), Duration::from_secs(30), "it starts over");
+    assert_eq!(
+        at.saturating_since(now),
+        Duration::from_secs(30),
+        "the quarantine duration is reset"
+    );
 }
 
 #[test]
@@ -711,7 +721,7 @@ fn a_quarantine_of_an_earlier_release_or_of_a_node_that_was_restarted_ends() {
 }
 
 #[test]
-fn a_child_that_every_node_refused_is_tried_when_another_node_comes() {
+fn a_child_that_every_node_refused_is_retried_when_a_host_joins() {
     let (mut core, id, hlc) = runs_on_the_only_host();
     core.forget_local(&id);
     let place = core.child("job").unwrap().1.unwrap().clone();
@@ -729,7 +739,7 @@ fn a_child_that_every_node_refused_is_tried_when_another_node_comes() {
 }
 
 #[test]
-fn what_a_sleeper_knows_outlives_a_slow_start_that_fails() {
+fn the_state_of_a_sleeping_child_survives_a_slow_failed_start() {
     let (mut core, id, hlc, place) = runs_here();
     core.forget_local(&id);
     let asleep = PlaceState::Asleep(given().map(Box::new));
@@ -756,7 +766,7 @@ fn what_a_sleeper_knows_outlives_a_slow_start_that_fails() {
 }
 
 #[test]
-fn a_child_says_on_all_nodes_what_it_waits_for() {
+fn the_reason_for_waiting_is_visible_on_other_nodes() {
     let (mut core, id, hlc, _) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let needs = Some("a lease: held by n2".into());
@@ -777,7 +787,7 @@ fn a_child_says_on_all_nodes_what_it_waits_for() {
 }
 
 #[test]
-fn a_process_that_fails_after_its_child_was_given_a_greater_fence_does_not_lower_it() {
+fn a_failure_does_not_lower_a_raised_fencing_token() {
     for restarts_max in [5, 0] {
         let (mut core, id, hlc, place) = runs_here();
         let quarantine =

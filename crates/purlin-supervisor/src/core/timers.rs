@@ -81,7 +81,7 @@ impl Core {
                 _ => {}
             }
         }
-        let child = self.children.get_mut(id).expect("it was just seen");
+        let child = self.children.get_mut(id).expect("the entry was looked up above");
         if child.due == due {
             return;
         }

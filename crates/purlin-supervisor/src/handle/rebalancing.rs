@@ -21,7 +21,7 @@ impl Supervisor {
 
     /// Starts rebalancing from this node at the configured rate, and returns the number of planned
     /// moves. While rebalancing is paused, the moves stay queued.
-    #[expect(clippy::must_use_candidate, reason = "the number is for whoever is curious")]
+    #[expect(clippy::must_use_candidate, reason = "called for its effect")]
     pub fn rebalance(&self) -> usize {
         self.room.step(&self.hub, |core, now, out| core.rebalance(now, out))
     }

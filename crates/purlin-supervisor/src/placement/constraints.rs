@@ -80,7 +80,7 @@ impl fmt::Display for Wish {
 #[non_exhaustive]
 pub enum WishError {
     /// There are too many roles or labels.
-    #[error("wish has {len} {field}, limit {PINS_MAX}")]
+    #[error("placement constraints have {len} {field}, limit {PINS_MAX}")]
     TooMany {
         /// `roles` or `labels`.
         field: &'static str,
@@ -88,7 +88,7 @@ pub enum WishError {
         len: usize,
     },
     /// A string is too long.
-    #[error("wish {field} of {len} bytes exceeds limit {WISH_TEXT_BYTES_MAX}")]
+    #[error("placement constraint {field} of {len} bytes exceeds limit {WISH_TEXT_BYTES_MAX}")]
     TextTooLong {
         /// The invalid field.
         field: &'static str,

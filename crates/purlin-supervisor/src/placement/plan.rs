@@ -59,11 +59,11 @@ pub enum Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Gone => "its node is gone",
-            Self::Unfit => "its node no longer fits",
-            Self::With => "to be with another child",
-            Self::Apart => "to be apart from another child",
-            Self::Load => "to level the load",
+            Self::Gone => "its node no longer accepts children",
+            Self::Unfit => "its node no longer satisfies its constraints",
+            Self::With => "affinity with another child",
+            Self::Apart => "anti-affinity with another child",
+            Self::Load => "to balance the load",
         })
     }
 }

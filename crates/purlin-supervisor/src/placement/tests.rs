@@ -81,7 +81,7 @@ impl Children {
 }
 
 #[test]
-fn a_join_moves_the_new_nodes_share_and_only_to_it() {
+fn a_join_moves_only_the_share_of_the_new_node() {
     for strategy in [ring(25), Strategy::Rendezvous, Strategy::LeastLoaded] {
         let mut placer = placer(strategy, nodes(4));
         let mut children = Children::default();
@@ -102,7 +102,7 @@ fn a_join_moves_the_new_nodes_share_and_only_to_it() {
 }
 
 #[test]
-fn those_that_the_ring_gives_to_the_new_node_move_first() {
+fn children_that_hash_to_the_new_node_move_first() {
     let mut placer = placer(ring(25), nodes(4));
     let mut children = Children::default();
     children.start(&mut placer, "room", 1_000, &Wish::default());
@@ -113,7 +113,7 @@ fn those_that_the_ring_gives_to_the_new_node_move_first() {
 }
 
 #[test]
-fn the_children_of_a_lost_node_are_spread_and_no_other_moves() {
+fn losing_a_node_moves_only_its_children() {
     let mut placer = placer(ring(25), nodes(3));
     let mut children = Children::default();
     children.start(&mut placer, "room", 999, &Wish::default());
@@ -129,7 +129,7 @@ fn the_children_of_a_lost_node_are_spread_and_no_other_moves() {
 }
 
 #[test]
-fn a_later_life_of_a_node_is_another_node() {
+fn a_new_incarnation_counts_as_another_node() {
     let mut placer = placer(ring(25), nodes(1));
     let mut children = Children::default();
     children.start(&mut placer, "room", 3, &Wish::default());
@@ -143,7 +143,7 @@ fn a_later_life_of_a_node_is_another_node() {
 }
 
 #[test]
-fn what_a_node_had_is_still_counted_when_it_comes_back() {
+fn a_returning_node_keeps_its_child_count() {
     let mut placer = placer(Strategy::LeastLoaded, nodes(2));
     for _ in 0..2 {
         placer.add(&node("n1"), &apart("a"));
@@ -158,7 +158,7 @@ fn what_a_node_had_is_still_counted_when_it_comes_back() {
 }
 
 #[test]
-fn no_node_and_no_fitting_node_are_told_apart() {
+fn the_error_distinguishes_no_node_from_no_eligible_node() {
     let none = placer(ring(25), vec![]);
     assert_eq!(none.place("a", &Wish::default(), |_| None), Err(Unplaceable::NoNode));
     let some = placer(ring(25), zoned(&["a", "b"]));
@@ -166,12 +166,12 @@ fn no_node_and_no_fitting_node_are_told_apart() {
     wish.zone = Some("a".to_owned());
     assert_eq!(
         some.place("a", &wish, |_| None).unwrap_err().to_string(),
-        "none of the 2 nodes that take children has role=gpu zone=a"
+        "none of the 2 nodes that accept children has role=gpu zone=a"
     );
 }
 
 #[test]
-fn a_node_without_weight_takes_nothing_and_is_emptied() {
+fn a_node_of_weight_zero_holds_no_children() {
     let mut nodes = nodes(2);
     nodes[0].weight = 0;
     let placer = placer(ring(25), nodes);
@@ -183,7 +183,7 @@ fn a_node_without_weight_takes_nothing_and_is_emptied() {
 }
 
 #[test]
-fn children_pinned_to_few_nodes_do_not_push_the_others_around() {
+fn pinned_children_do_not_unbalance_the_other_nodes() {
     let mut candidates = nodes(5);
     for candidate in &mut candidates[..2] {
         candidate.roles.insert("gpu".to_owned());
@@ -205,7 +205,7 @@ fn children_pinned_to_few_nodes_do_not_push_the_others_around() {
 }
 
 #[test]
-fn a_child_that_no_longer_fits_moves_to_where_it_does_unless_it_must_stay() {
+fn a_movable_child_leaves_a_node_that_violates_its_constraints() {
     let mut candidates = nodes(3);
     candidates[2].roles.insert("gpu".to_owned());
     let placer = placer(ring(25), candidates);
@@ -219,7 +219,7 @@ fn a_child_that_no_longer_fits_moves_to_where_it_does_unless_it_must_stay() {
 }
 
 #[test]
-fn a_child_follows_the_one_it_wants_to_be_with() {
+fn a_child_follows_its_affinity_target() {
     let mut placer = placer(Strategy::LeastLoaded, nodes(4));
     let mut children = Children::default();
     children.start(&mut placer, "db", 1, &Wish::default());
@@ -227,7 +227,7 @@ fn a_child_follows_the_one_it_wants_to_be_with() {
     children.start(&mut placer, "cache", 5, &near);
     let home = children.where_is("db-0").unwrap();
     assert_eq!(children.on(&home), 6);
-    assert_eq!(children.moves(&placer, 10, usize::MAX), [], "load does not part them");
+    assert_eq!(children.moves(&placer, 10, usize::MAX), [], "affinity overrides load");
 
     let elsewhere = placer.candidates().map(|(c, _)| c.node.clone()).find(|n| *n != home).unwrap();
     children.0.get_mut("db-0").unwrap().1 = elsewhere.clone();
@@ -237,7 +237,7 @@ fn a_child_follows_the_one_it_wants_to_be_with() {
 }
 
 #[test]
-fn two_that_want_to_be_with_each_other_meet_rather_than_change_places() {
+fn children_with_mutual_affinity_do_not_swap_nodes() {
     let placer = placer(ring(25), nodes(2));
     let with = |id: &str| Wish { with: Some(id.to_owned()), ..Wish::default() };
     let mut children = Children::default();
@@ -250,7 +250,7 @@ fn two_that_want_to_be_with_each_other_meet_rather_than_change_places() {
 }
 
 #[test]
-fn a_burst_onto_nodes_of_known_cost_does_not_go_to_one() {
+fn a_burst_of_starts_is_spread_despite_unchanged_costs() {
     let mut candidates = nodes(3);
     for (candidate, cost) in candidates.iter_mut().zip([900, 500, 520]) {
         candidate.cost = Some(cost);
@@ -270,7 +270,7 @@ fn a_burst_onto_nodes_of_known_cost_does_not_go_to_one() {
 }
 
 #[test]
-fn an_unknown_cost_makes_children_count() {
+fn child_counts_are_used_while_a_cost_is_unknown() {
     let mut candidates = nodes(2);
     candidates[0].cost = Some(1_000_000);
     let mut placer = placer(Strategy::LeastLoaded, candidates);
@@ -289,19 +289,28 @@ fn a_plan_ends_at_its_limit() {
 }
 
 #[test]
-fn a_wish_beyond_its_bounds_says_which() {
+fn oversized_constraints_are_refused_with_the_field_name() {
     let many = (0..33).map(|n| format!("r{n}")).collect();
     let wish = Wish { roles: many, ..Wish::default() };
-    assert_eq!(wish.check().unwrap_err().to_string(), "wish has 33 roles, limit 32");
+    assert_eq!(
+        wish.check().unwrap_err().to_string(),
+        "placement constraints have 33 roles, limit 32"
+    );
     let wish = apart(&"x".repeat(256));
-    assert_eq!(wish.check().unwrap_err().to_string(), "wish apart of 256 bytes exceeds limit 255");
+    assert_eq!(
+        wish.check().unwrap_err().to_string(),
+        "placement constraint apart of 256 bytes exceeds limit 255"
+    );
     let wish = Wish { labels: BTreeMap::from([("k".into(), "v".repeat(999))]), ..Wish::default() };
-    assert_eq!(wish.check().unwrap_err().to_string(), "wish labels of 999 bytes exceeds limit 255");
+    assert_eq!(
+        wish.check().unwrap_err().to_string(),
+        "placement constraint labels of 999 bytes exceeds limit 255"
+    );
     assert_eq!(role("gpu").check(), Ok(()));
 }
 
 #[test]
-fn more_candidates_than_a_ring_can_hold_are_refused_and_the_old_ones_stay() {
+fn too_many_candidates_leave_the_previous_ones_in_effect() {
     let mut placer = placer(ring(25), nodes(2));
     let error = placer.set_candidates(nodes(CANDIDATES_MAX + 1)).unwrap_err();
     assert_eq!(error.to_string(), "32769 candidates exceed limit 32768");
@@ -387,7 +396,7 @@ proptest! {
     }
 
     #[test]
-    fn a_pinned_child_is_never_where_it_does_not_fit(
+    fn a_child_is_placed_only_where_its_constraints_hold(
         strategy in strategies(),
         before in clusters(),
         after in clusters(),
@@ -427,7 +436,7 @@ proptest! {
     }
 
     #[test]
-    fn those_apart_share_no_node_while_there_is_one_and_spread_over_zones(
+    fn anti_affinity_spreads_children_over_failure_domains(
         strategy in strategies(),
         candidates in clusters(),
         copies in 1..12_usize,
@@ -457,7 +466,7 @@ proptest! {
     }
 
     #[test]
-    fn plans_end_and_never_make_the_fullest_fuller(
+    fn one_plan_balances_the_load_within_the_slack(
         strategy in strategies(),
         before in clusters(),
         joined in clusters(),

@@ -1,11 +1,10 @@
-
 use purlin_process::{CALL_WITHIN, ProcessId};
 
 use super::*;
 use crate::core::{Core, CoreConfig};
 
 #[test]
-fn who_calls_a_child_that_never_comes_leaves_nothing_behind() {
+fn an_abandoned_call_to_a_missing_child_leaves_no_waiter() {
     let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
     let id = Arc::from("nobody");
     assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
@@ -55,7 +54,7 @@ impl ReplySlot for Gone {
 }
 
 #[test]
-fn a_call_that_is_over_while_it_is_being_sent_is_withdrawn_there() {
+fn a_call_that_completes_during_its_send_is_cancelled_remotely() {
     let pid = Pid { node: "n2@1".parse().unwrap(), process: ProcessId(7) };
     let there = Arc::new(There(pid, Mutex::default()));
     let call = Routed {
@@ -71,11 +70,11 @@ fn a_call_that_is_over_while_it_is_being_sent_is_withdrawn_there() {
     };
     let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&there) as _, request);
     was_sent(0, 1);
-    assert!(there.1.lock().is_empty(), "somebody waits for it");
+    assert!(there.1.lock().is_empty(), "the call is still pending");
     call.state.lock().hops = 1;
     was_sent(1, 2);
     was_sent(0, 3);
-    assert_eq!(*there.1.lock(), [3], "it has gone on to another place since");
+    assert_eq!(*there.1.lock(), [3], "the call was rerouted during the send");
     call.complete(None, Err(CallError::Draining));
     was_sent(1, 4);
     assert_eq!(*there.1.lock(), [3, 4]);

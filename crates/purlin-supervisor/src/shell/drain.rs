@@ -68,7 +68,9 @@ impl DrainHook for HandOver {
                     if !interrupted.is_empty() {
                         return Err(format!("interrupted before they had finished: {interrupted}"));
                     }
-                    return Err(format!("{here} children stay behind; others start them afresh"));
+                    return Err(format!(
+                        "{here} children were not handed off in time and will restart without their state"
+                    ));
                 }
                 if rooms.iter().any(|room| room.state.lock().core.is_emptying()) {
                     emptied_at = now;
@@ -76,8 +78,9 @@ impl DrainHook for HandOver {
                     return Err(problem);
                 } else if now.saturating_since(emptied_at) >= NO_TAKER_FOR {
                     stop_stranded();
-                    stranded =
-                        Some(format!("{here} children end here: no other node could take them"));
+                    stranded = Some(format!(
+                        "{here} children stop with this node: no other node could take them"
+                    ));
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -20,7 +20,7 @@ impl Hub {
                     let Some(hub) = hub.upgrade() else { return };
                     let is_short = used().is_some_and(|used| used > high);
                     if hub.is_short.swap(is_short, Ordering::SeqCst) != is_short {
-                        tracing::info!(is_short, high, "children sleep by the memory that is left");
+                        tracing::info!(is_short, high, "memory pressure changed");
                         hub.all().iter().for_each(|room| room.take_memory(&hub));
                     }
                 }

@@ -53,7 +53,7 @@ impl Room {
         if !is_losing() {
             return;
         }
-        process.stop(ExitReason::stopped(format!("the copy on {winner} stays")));
+        process.stop(ExitReason::stopped(format!("lost a conflict with the copy on {winner}")));
         if tokio::time::timeout(self.stop_within(), process.exited()).await.is_err() {
             process.kill();
         }

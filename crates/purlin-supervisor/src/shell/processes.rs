@@ -63,7 +63,7 @@ impl Room {
             match answer {
                 StartAnswer::Starting => (told, begun),
                 StartAnswer::At(place) => {
-                    let version = state.core.place_version(id).expect("it has a place");
+                    let version = state.core.place_version(id).expect("the child has a placement");
                     return Ok((version, place));
                 }
                 StartAnswer::Refused(refusal) => return Err(refusal.into()),
@@ -243,9 +243,11 @@ pub(super) async fn stop_process(process: AnyProcess, why: StopWhy, within: Dura
     match why {
         // There is no successor, so handle the queued messages first.
         StopWhy::Removed => process.drain(),
-        StopWhy::Replaced => process.stop(ExitReason::stopped("started anew from other arguments")),
+        StopWhy::Replaced => {
+            process.stop(ExitReason::stopped("replaced by a child with other arguments"))
+        }
         StopWhy::Split(why) => process.stop(ExitReason::stopped(why)),
-        StopWhy::Elsewhere => process.stop(ExitReason::stopped("it must leave this node")),
+        StopWhy::Elsewhere => process.stop(ExitReason::stopped("no longer placed on this node")),
         StopWhy::Fresh => process.kill(),
     }
     if tokio::time::timeout(within, process.exited()).await.is_err() {

@@ -24,7 +24,7 @@ impl Hub {
         };
         if room.hear(self, &key).is_err() {
             self.malformed.fetch_add(1, Ordering::Relaxed);
-            tracing::debug!(?key, "record of another node not understood");
+            tracing::debug!(?key, "cannot decode a record of another node");
         }
     }
 }
@@ -82,7 +82,7 @@ impl Room {
                 // A concurrent write arrived after the read. Retry.
                 Err(StateError::Write(WriteError::Overwritten { .. })) => {}
                 Err(error) => {
-                    tracing::warn!(supervisor = %self.name, %id, %error, "place is written later");
+                    tracing::warn!(supervisor = %self.name, %id, %error, "cannot write a placement, retrying");
                     state.owed.insert(Arc::clone(id), place);
                     break;
                 }
@@ -102,7 +102,7 @@ impl Room {
             } else {
                 let record = RecordKey::Place(Arc::clone(&self.name), Arc::clone(&id));
                 if let Err(error) = self.hear_in(hub, &mut state, &record) {
-                    tracing::warn!(supervisor = %self.name, %id, %error, "its place cannot be read");
+                    tracing::warn!(supervisor = %self.name, %id, %error, "cannot decode a placement");
                 }
             }
             state.settle_starting(&id);
@@ -215,7 +215,7 @@ impl Room {
                 self.step_in(hub, state, |core, now, out| core.spec_changed(now, id, spec, out));
             }
             // A concurrent write arrives as a change. Any other failure is retried by the timer.
-            Err(error) => tracing::debug!(%id, %error, "spec not written"),
+            Err(error) => tracing::debug!(%id, %error, "cannot write a spec"),
         }
     }
 }

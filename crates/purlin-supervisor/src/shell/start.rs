@@ -60,7 +60,11 @@ impl Room {
             }
             match state.core.gate() {
                 Gate::Open => {}
-                Gate::Waiting => return Err(StartChildError::Refused("undecided cut".to_owned())),
+                Gate::Waiting => {
+                    return Err(StartChildError::Refused(
+                        "the split policy has not decided yet".to_owned(),
+                    ));
+                }
                 Gate::Shut(why) => return Err(StartChildError::Refused(why.to_string())),
             }
             let count = state.core.count();
@@ -166,7 +170,7 @@ impl Room {
                 started.map(drop).map_err(|error| error.to_string())
             }
             (ToWake::Unplaceable(error), _) => Err(error.to_string()),
-            (ToWake::Unknown, None) => Err("it was removed".to_owned()),
+            (ToWake::Unknown, None) => Err("the child was removed".to_owned()),
             (ToWake::Unknown, Some(spec)) => {
                 match self.start_child(hub, id, Arc::clone(spec), By::Id).await {
                     Ok(_) | Err(StartChildError::Exists { .. }) => Ok(()),

@@ -29,7 +29,7 @@ impl<T: Send + 'static> Future for GoesOn<T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
         // Take the future out while polling, so that `Drop` does not respawn it after a panic.
-        let mut work = self.0.take().expect("it is not over");
+        let mut work = self.0.take().expect("a future is not polled after completion");
         let polled = work.as_mut().poll(cx);
         if polled.is_pending() {
             self.0 = Some(work);

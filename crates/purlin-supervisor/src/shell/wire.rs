@@ -46,7 +46,7 @@ pub(crate) enum NotStarted {
     Refused(#[from] Refusal),
     #[error(transparent)]
     Kind(#[from] KindError),
-    #[error("not understood: {0}")]
+    #[error("malformed start request: {0}")]
     Malformed(String),
 }
 
@@ -109,7 +109,7 @@ impl Hub {
     }
 
     pub(super) fn serve(&self) -> Result<(), ServeError> {
-        let gone = || Rejection::here("this node has ended");
+        let gone = || Rejection::here("this node has shut down");
         let found = move |hub: Option<Arc<Self>>, supervisor: &str| {
             let hub = hub.ok_or_else(gone)?;
             let room = hub.room(supervisor).map_err(|error| Rejection::new(error.to_string()))?;

@@ -109,7 +109,7 @@ fn run_by(
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_wakes_up_after_its_lease_takes_no_step_whatever_wakes_it() {
+async fn work_woken_after_its_lease_expired_takes_no_step() {
     let (leases, steps) = (leases(), Arc::new(Steps::default()));
     let (turn, _stop) = run(&steps, &leases, 0);
     settle().await;
@@ -123,11 +123,11 @@ async fn work_that_wakes_up_after_its_lease_takes_no_step_whatever_wakes_it() {
     let over = turn.await.unwrap();
     assert_eq!(over, Err("the lease could not be renewed in time".to_owned()));
     assert_eq!(steps.taken(), 2);
-    assert_eq!(holder(&leases).await, None, "given back");
+    assert_eq!(holder(&leases).await, None, "the lease was released");
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_on_a_machine_that_was_suspended_for_longer_than_its_lease_takes_no_step() {
+async fn work_takes_no_step_after_a_suspend_longer_than_its_lease() {
     let (leases, steps, clock) = (leases(), Arc::new(Steps::default()), Paused::begin());
     let (turn, _stop) = run_by(clock.clone(), &steps, &leases, 0);
     settle().await;
@@ -141,7 +141,7 @@ async fn work_on_a_machine_that_was_suspended_for_longer_than_its_lease_takes_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_is_renewed_is_used_on_and_one_missed_answer_ends_nothing() {
+async fn work_survives_a_short_outage_of_the_lease_service() {
     let (leases, steps) = (leases(), Arc::new(Steps::default()));
     let (turn, stop) = run(&steps, &leases, 0);
     for _ in 0..30 {
@@ -164,13 +164,13 @@ async fn a_lease_that_is_renewed_is_used_on_and_one_missed_answer_ends_nothing()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_turn_after_one_that_was_killed_here_has_a_token_of_its_own() {
+async fn a_run_after_a_killed_local_run_gets_a_greater_token() {
     let (leases, steps) = (leases(), Arc::new(Steps::default()));
     let (killed, _stop) = run(&steps, &leases, 0);
     settle().await;
     killed.abort();
     killed.await.unwrap_err();
-    assert_eq!(holder(&leases).await, Some(me()), "nobody gave it back");
+    assert_eq!(holder(&leases).await, Some(me()), "the lease was not released");
     let last = steps.tokens.lock()[0];
     let (_turn, _stop) = run(&steps, &leases, last);
     settle().await;

@@ -80,7 +80,7 @@ impl fmt::Display for Policy {
 /// A string is not a valid [`Policy`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "policy {0:?} is none of none, keep-majority, static-quorum=SIZE, keep-oldest, keep-oldest-even-alone, down-all, lease"
+    "policy must be none, keep-majority, static-quorum=SIZE, keep-oldest, keep-oldest-even-alone, down-all or lease, not {0:?}"
 )]
 pub struct PolicyError(String);
 
@@ -198,14 +198,14 @@ pub enum SplitError {
         len: usize,
     },
     /// Both `role` and `voters` are set.
-    #[error("role {role:?} and voters both say who counts; give one")]
+    #[error("role {role:?} and voters cannot both be set")]
     RoleAndVoters {
         /// The role.
         role: String,
     },
     /// The quorum size is not a majority of the voters, or exceeds their number.
     #[error(
-        "a quorum of {size} does not suit {voters} voters: it takes more than half of them and at most all"
+        "invalid quorum of {size} for {voters} voters: it must be more than half of them and at most all"
     )]
     NoQuorum {
         /// The given quorum size.

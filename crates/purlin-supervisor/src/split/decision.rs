@@ -94,9 +94,9 @@ pub enum Why {
 impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Whole => f.write_str("nobody is missing"),
-            Self::NoPolicy => f.write_str("no policy stops it"),
-            Self::All => f.write_str("the policy stops all"),
+            Self::Whole => f.write_str("all members are reachable"),
+            Self::NoPolicy => f.write_str("no split policy is set"),
+            Self::All => f.write_str("the policy stops every side"),
             Self::Votes { here, of } => write!(f, "{here} of {of} voters"),
             Self::Half { lowest } => write!(f, "half of the voters; {lowest} decides"),
             Self::Quorum { here, needs } => write!(f, "{here} voters, quorum {needs}"),
@@ -107,9 +107,9 @@ impl fmt::Display for Why {
             Self::OldestAlone { oldest } => write!(f, "the oldest, {oldest}, is alone"),
             Self::NeverSeen { voter } => write!(f, "{voter} was never seen and may be the oldest"),
             Self::Lease { holder } => write!(f, "{holder} has the lease"),
-            Self::LeaseUnknown => f.write_str("the lease was not asked for"),
-            Self::LeaseUnreachable => f.write_str("the lease cannot be asked for"),
-            Self::Indirect { to } => write!(f, "does not reach {to}, which others do"),
+            Self::LeaseUnknown => f.write_str("the lease has not been requested yet"),
+            Self::LeaseUnreachable => f.write_str("the lease service is unreachable"),
+            Self::Indirect { to } => write!(f, "cannot reach {to}, which other nodes reach"),
             Self::Unstable => f.write_str("the members keep changing"),
         }
     }

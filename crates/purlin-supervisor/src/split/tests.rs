@@ -39,7 +39,7 @@ fn kept(policy: Policy, count: usize, cut: &str) -> String {
 }
 
 #[test]
-fn the_majority_goes_on_and_of_two_halves_the_one_with_the_least_name() {
+fn keep_majority_keeps_the_larger_side_with_ties_broken_by_name() {
     assert_eq!(kept(Policy::KeepMajority, 5, "n1,n2/n3,n4,n5"), "n3,n4,n5");
     assert_eq!(kept(Policy::KeepMajority, 4, "n1,n4/n2,n3"), "n1,n4");
     assert_eq!(kept(Policy::KeepMajority, 3, "n1/n2/n3"), "");
@@ -50,25 +50,25 @@ fn configured_voters_count_whether_they_were_ever_seen_or_not() {
     let mut config = SplitConfig::new(Policy::KeepMajority);
     config.voters = names("n1,n2,n3,n4,n5");
     assert_eq!(keepers(&config, 3, &Cut::default()), "n1,n2,n3");
-    assert_eq!(keepers(&config, 2, &Cut::default()), "", "two of five, though nobody was lost");
+    assert_eq!(keepers(&config, 2, &Cut::default()), "", "only two of five voters have joined");
 }
 
 #[test]
-fn a_static_quorum_holds_also_when_nobody_is_missing() {
+fn a_static_quorum_applies_without_a_partition_too() {
     assert_eq!(kept(quorum(3), 5, "n1,n2/n3,n4,n5"), "n3,n4,n5");
     assert_eq!(kept(quorum(3), 2, "n1,n2"), "");
-    assert_eq!(kept(quorum(2), 4, "n1,n2/n3,n4"), "", "two sides could have it");
+    assert_eq!(kept(quorum(2), 4, "n1,n2/n3,n4"), "", "both sides could have a quorum");
 }
 
 #[test]
-fn the_oldest_goes_on_unless_it_is_alone() {
+fn the_oldest_voter_keeps_running_unless_it_is_alone() {
     let (careful, stubborn) =
         (Policy::KeepOldest { down_if_alone: true }, Policy::KeepOldest { down_if_alone: false });
     assert_eq!(kept(careful, 5, "n1,n2/n3,n4,n5"), "n1,n2");
     assert_eq!(kept(careful, 5, "n1/n2,n3,n4,n5"), "n2,n3,n4,n5");
     assert_eq!(kept(stubborn, 5, "n1/n2,n3,n4,n5"), "n1");
     assert_eq!(kept(careful, 2, "n1/n2"), "n2");
-    assert_eq!(kept(careful, 3, "n1/n2/n3"), "", "nobody else knows whether it is alone");
+    assert_eq!(kept(careful, 3, "n1/n2/n3"), "", "the others cannot know that the oldest is alone");
     assert_eq!(kept(careful, 1, "n1"), "n1");
 }
 
@@ -80,9 +80,13 @@ fn a_voter_of_unknown_age_may_be_the_oldest() {
 }
 
 #[test]
-fn down_all_stops_all_and_none_stops_nobody() {
+fn down_all_stops_every_side_of_a_partition() {
     assert_eq!(kept(Policy::DownAll, 3, "n1,n2/n3"), "");
-    assert_eq!(kept(Policy::DownAll, 3, "n1,n2,n3"), "n1,n2,n3", "nothing is cut");
+    assert_eq!(kept(Policy::DownAll, 3, "n1,n2,n3"), "n1,n2,n3", "no partition");
+}
+
+#[test]
+fn no_policy_stops_no_side() {
     assert_eq!(kept(Policy::None, 3, "n1,n2/n3"), "n1,n2,n3");
 }
 
@@ -93,20 +97,23 @@ fn the_lease_goes_to_one_side_with_a_majority_if_there_is_one() {
 }
 
 #[test]
-fn a_crash_looks_like_a_cut_to_those_who_are_left() {
+fn survivors_treat_a_crash_like_a_partition() {
     let cut = Cut { crashed: names("n3,n4,n5"), ..Cut::default() };
     assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 5, &cut), "");
     assert_eq!(keepers(&SplitConfig::new(Policy::Lease), 5, &cut), "n1,n2");
 }
 
 #[test]
-fn both_ends_of_a_broken_link_stop_and_the_others_decide_without_them() {
+fn both_ends_of_a_broken_link_stop() {
     let broken = Cut { broken: [(name(2), name(1))].into(), ..Cut::default() };
     assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 5, &broken), "n3,n4,n5");
     assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 3, &broken), "");
     let sides = simulate(&SplitConfig::new(Policy::KeepMajority), &cluster(5), &broken);
     assert_eq!(sides.len(), 1);
-    assert_eq!(sides[0].nodes[&name(1)].why.to_string(), "does not reach n2, which others do");
+    assert_eq!(
+        sides[0].nodes[&name(1)].why.to_string(),
+        "cannot reach n2, which other nodes reach"
+    );
 }
 
 #[test]
@@ -124,7 +131,7 @@ fn only_members_with_the_role_count() {
 }
 
 #[test]
-fn a_configuration_that_cannot_keep_its_promise_is_refused_with_the_reason() {
+fn an_invalid_configuration_is_refused_with_the_reason() {
     let refusal = |change: fn(&mut SplitConfig)| {
         let mut config = SplitConfig::new(quorum(2));
         config.voters = names("n1,n2,n3");
@@ -133,12 +140,12 @@ fn a_configuration_that_cannot_keep_its_promise_is_refused_with_the_reason() {
         Split::new(config).unwrap_err().to_string()
     };
     let no_quorum =
-        "a quorum of 4 does not suit 3 voters: it takes more than half of them and at most all";
+        "invalid quorum of 4 for 3 voters: it must be more than half of them and at most all";
     assert_eq!(refusal(|config| config.policy = quorum(4)), no_quorum);
-    assert!(refusal(|config| config.policy = quorum(1)).contains("a quorum of 1 does not suit"));
+    assert!(refusal(|config| config.policy = quorum(1)).contains("invalid quorum of 1 for"));
     assert_eq!(
         refusal(|config| config.role = Some("db".to_owned())),
-        "role \"db\" and voters both say who counts; give one"
+        "role \"db\" and voters cannot both be set"
     );
     assert_eq!(
         refusal(|config| config.stable_after = Duration::from_secs(601)),
@@ -158,7 +165,8 @@ fn every_policy_reads_back_from_its_text() {
     for text in ["", "majority", "static-quorum", "static-quorum=0", "static-quorum=x", "None"] {
         let error = text.parse::<Policy>().unwrap_err().to_string();
         assert!(
-            error.starts_with(&format!("policy {text:?} is none of none, keep-maj")),
+            error.starts_with("policy must be none, keep-maj")
+                && error.ends_with(&format!(", not {text:?}")),
             "{error}"
         );
     }
@@ -194,7 +202,7 @@ fn is_stop(verdict: &Verdict) -> bool {
 }
 
 #[test]
-fn the_loser_stops_when_the_view_is_stable_and_the_winner_takes_over_later() {
+fn the_losing_side_stops_before_the_winning_side_takes_over() {
     let (mut few, mut many) = (split(Policy::KeepMajority), split(Policy::KeepMajority));
     assert!(is_keep(&few.step(at(0), &seen(1, 3, "n1,n2,n3"))));
     assert!(is_keep(&many.step(at(0), &seen(2, 3, "n1,n2,n3"))));
@@ -217,7 +225,7 @@ fn the_loser_stops_when_the_view_is_stable_and_the_winner_takes_over_later() {
 }
 
 #[test]
-fn who_loses_the_others_one_by_one_stops_before_they_take_over() {
+fn a_node_that_loses_members_one_by_one_stops_before_the_takeover() {
     let (mut few, mut many) = (split(Policy::KeepMajority), split(Policy::KeepMajority));
     few.step(at(0), &seen(1, 5, "n1,n2,n3,n4,n5"));
     many.step(at(0), &seen(2, 5, "n1,n2,n3,n4,n5"));
@@ -235,7 +243,7 @@ fn who_loses_the_others_one_by_one_stops_before_they_take_over() {
 }
 
 #[test]
-fn who_hears_nobody_is_alone_whatever_its_view_says_unless_it_was_only_paused() {
+fn a_node_that_receives_nothing_considers_itself_isolated() {
     let mut split = split(Policy::KeepMajority);
     let heard = |seconds| Sight { heard_at: at(seconds), ..seen(1, 3, "n1,n2,n3") };
     assert!(is_keep(&split.step(at(10), &heard(10))));
@@ -254,7 +262,7 @@ fn who_hears_nobody_is_alone_whatever_its_view_says_unless_it_was_only_paused() 
 }
 
 #[test]
-fn what_joins_during_a_cut_does_not_make_a_majority() {
+fn nodes_that_join_during_a_partition_do_not_make_a_majority() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 5, "n1,n2,n3,n4,n5"));
     split.step(at(10), &seen(1, 5, "n1,n2"));
@@ -265,7 +273,7 @@ fn what_joins_during_a_cut_does_not_make_a_majority() {
 }
 
 #[test]
-fn members_that_are_only_forgotten_still_count_until_somebody_says_they_are_dead() {
+fn members_dropped_from_the_view_count_until_they_are_forgotten() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 3, "n1,n2,n3"));
     split.step(at(10), &seen(1, 3, "n1"));
@@ -277,7 +285,7 @@ fn members_that_are_only_forgotten_still_count_until_somebody_says_they_are_dead
 }
 
 #[test]
-fn whoever_leaves_in_peace_no_longer_counts() {
+fn a_member_that_left_no_longer_counts() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 3, "n1,n2,n3"));
     let mut sight = seen(1, 1, "n1");
@@ -286,7 +294,7 @@ fn whoever_leaves_in_peace_no_longer_counts() {
 }
 
 #[test]
-fn a_view_that_never_rests_stops_all_unless_that_is_off() {
+fn an_unstable_view_stops_the_node_if_so_configured() {
     let flapping = |stop_when_unstable| {
         let mut config = SplitConfig::new(Policy::KeepMajority);
         config.stop_when_unstable = stop_when_unstable;
@@ -304,7 +312,7 @@ fn a_view_that_never_rests_stops_all_unless_that_is_off() {
 }
 
 #[test]
-fn a_view_that_is_whole_again_is_no_part_of_what_never_rests() {
+fn a_heal_resets_the_instability_timer() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 3, "n1,n2,n3"));
     for t in 10..30 {
@@ -316,7 +324,7 @@ fn a_view_that_is_whole_again_is_no_part_of_what_never_rests() {
 }
 
 #[test]
-fn it_recovers_from_an_unstable_view_when_that_rests() {
+fn a_node_resumes_once_its_view_is_stable() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 3, "n1,n2,n3"));
     for t in 10..30 {
@@ -326,7 +334,7 @@ fn it_recovers_from_an_unstable_view_when_that_rests() {
 }
 
 #[test]
-fn a_smaller_side_asks_for_the_lease_later_and_stops_when_another_has_it() {
+fn the_majority_side_gets_the_first_chance_at_the_lease() {
     let (mut few, mut many) = (split(Policy::Lease), split(Policy::Lease));
     few.step(at(0), &seen(1, 3, "n1,n2,n3"));
     many.step(at(0), &seen(2, 3, "n1,n2,n3"));
@@ -369,7 +377,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn two_nodes_that_do_not_reach_each_other_never_both_go_on(
+    fn two_nodes_that_cannot_reach_each_other_never_both_keep_running(
         count in 1..9_usize,
         sides in proptest::collection::vec(0..3_usize, 9),
         broken in proptest::collection::vec((1..9_usize, 1..9_usize), 0..4),
@@ -400,14 +408,14 @@ proptest! {
             let keepers: Vec<_> = nodes.iter().filter(|(_, o)| o.keeps).map(|(node, _)| node).collect();
             for a in &keepers {
                 for b in &keepers {
-                    prop_assert!(a == b || cut.reaches(a, b), "{policy}: {a} and {b} both go on");
+                    prop_assert!(a == b || cut.reaches(a, b), "{policy}: {a} and {b} both keep running");
                 }
             }
         }
     }
 
     #[test]
-    fn whoever_loses_has_stopped_when_the_winner_takes_over_if_they_notice_within_the_margin(
+    fn the_loser_stops_before_the_takeover_if_detection_is_within_the_margin(
         count in 2..8_usize,
         left in 1..7_usize,
         skew in 0..5_000_u64,
