@@ -14,7 +14,7 @@ pub const ROWS: ServiceId = ServiceId(12);
 pub const DEFAULT_SCOPE: &str = "default";
 
 /// How long rows are batched for a node that was just sent some.
-const GATHER_FOR: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// One node's limits for names, groups and presences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +60,14 @@ impl DistConfig {
         let mut config = ReplicaConfig::new(ROWS, "rows");
         // `entries_max` already limits the rows per node and kind.
         config.keys_max = usize::MAX;
-        config.sync.gather_for = GATHER_FOR;
+        config.sync.gather_for = BATCH_DELAY;
         config
     }
 }
 
 /// The services that names, groups and presences depend on.
 #[derive(Debug, Clone)]
-pub struct Ground {
+pub struct Dependencies {
     /// Cluster membership.
     pub cluster: Cluster,
     /// Calls between members.

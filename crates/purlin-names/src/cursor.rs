@@ -18,7 +18,7 @@ impl Cursor {
         Self { key: Arc::clone(&entry.key), at: entry.at.clone() }
     }
 
-    pub(crate) fn place(&self) -> (&str, &RowKey) {
+    pub(crate) fn position(&self) -> (&str, &RowKey) {
         (&self.key, &self.at)
     }
 }

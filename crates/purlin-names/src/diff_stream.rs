@@ -11,7 +11,7 @@ use futures_core::Stream;
 use purlin_core::{Clock, event_log::Missed};
 
 use crate::{
-    diffs::{Diff, Diffs},
+    diffs::{Diff, DiffBuilder},
     history::{Event, Watch},
     timer::Timer,
 };
@@ -20,19 +20,19 @@ use crate::{
 const DIFF_MAX: usize = 1_000;
 
 /// A stream of one topic's diffs.
-pub(crate) struct Following {
+pub(crate) struct DiffStream {
     watch: Watch,
-    diffs: Diffs,
+    diffs: DiffBuilder,
     clock: Arc<dyn Clock>,
     /// The revision up to which all changes were returned, except held-back leaves.
     taken: u64,
     timer: Timer,
 }
 
-impl Following {
-    pub(crate) fn new(watch: Watch, calm_for: Duration, clock: Arc<dyn Clock>) -> Self {
+impl DiffStream {
+    pub(crate) fn new(watch: Watch, leave_delay: Duration, clock: Arc<dyn Clock>) -> Self {
         let taken = watch.revision();
-        Self { watch, diffs: Diffs::new(calm_for), clock, taken, timer: Timer::default() }
+        Self { watch, diffs: DiffBuilder::new(leave_delay), clock, taken, timer: Timer::default() }
     }
 
     /// Returns the pending changes, if any.
@@ -40,9 +40,9 @@ impl Following {
         while self.diffs.waiting() < DIFF_MAX
             && let Some(next) = self.watch.try_next()
         {
-            self.take_in(next);
+            self.apply(next);
         }
-        self.diffs.woke(self.clock.now());
+        self.diffs.handle_timers(self.clock.now());
         let diff = self.diffs.take();
         self.taken = self.watch.revision();
         Some(diff).filter(|diff| !diff.is_empty())
@@ -51,10 +51,10 @@ impl Following {
     /// Is ready with `true` when a diff may be ready, or with `false` when none will follow.
     pub(crate) fn poll_changed(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         match (Pin::new(&mut self.watch).poll_next(cx), self.diffs.wake_at()) {
-            (Poll::Ready(Some(next)), _) => self.take_in(next),
+            (Poll::Ready(Some(next)), _) => self.apply(next),
             (Poll::Ready(None), None) => return Poll::Ready(false),
             // No key can rejoin after the last event, so release the held-back leaves now.
-            (Poll::Ready(None), Some(due)) => self.diffs.woke(due),
+            (Poll::Ready(None), Some(due)) => self.diffs.handle_timers(due),
             (Poll::Pending, Some(due)) => ready!(self.timer.poll_until(cx, &*self.clock, due)),
             (Poll::Pending, None) => return Poll::Pending,
         }
@@ -62,11 +62,11 @@ impl Following {
     }
 
     /// Returns the resume cursor for a reader that has received all diffs so far.
-    pub(crate) fn told_until(&self) -> u64 {
-        self.diffs.told_until(self.taken)
+    pub(crate) fn resume_revision(&self) -> u64 {
+        self.diffs.resume_revision(self.taken)
     }
 
-    fn take_in(&mut self, next: Result<Arc<Event>, Missed>) {
+    fn apply(&mut self, next: Result<Arc<Event>, Missed>) {
         match next {
             Ok(event) => self.diffs.step(self.clock.now(), &event),
             Err(_missed) => self.diffs.missed(),
@@ -75,7 +75,7 @@ impl Following {
 }
 
 /// Ends after the node has shut down.
-impl Stream for Following {
+impl Stream for DiffStream {
     type Item = Diff;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

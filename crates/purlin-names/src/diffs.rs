@@ -17,7 +17,7 @@ use std::{
 use purlin_core::Instant;
 
 use crate::{
-    directory::Why,
+    directory::ChangeReason,
     history::Event,
     row::{Entry, RowKey},
 };
@@ -34,7 +34,7 @@ pub struct Diff {
     /// Presences that changed.
     pub updates: Vec<Update>,
     /// Presences that left, each with the reason.
-    pub leaves: Vec<(Arc<Entry>, Why)>,
+    pub leaves: Vec<(Arc<Entry>, ChangeReason)>,
     /// Whether changes were lost because the reader fell behind. If so, list the topic again.
     pub missed: bool,
 }
@@ -99,45 +99,45 @@ pub struct Field<'a> {
 
 /// A leave that is held back.
 #[derive(Debug)]
-struct Held {
+struct DelayedLeave {
     until: Instant,
     entry: Arc<Entry>,
-    why: Why,
+    why: ChangeReason,
 }
 
 /// The net change to one row since the last diff.
 #[derive(Debug)]
-struct Net {
+struct NetChange {
     before: Option<Arc<Entry>>,
     now: Option<Arc<Entry>>,
-    why: Why,
+    why: ChangeReason,
 }
 
 /// Accumulates the changes of one topic into diffs.
 #[derive(Debug)]
-pub struct Diffs {
-    calm_for: Duration,
+pub struct DiffBuilder {
+    leave_delay: Duration,
     /// Held-back leaves, by event revision.
-    held: BTreeMap<u64, Held>,
+    held: BTreeMap<u64, DelayedLeave>,
     /// The revisions in `held` for each key, oldest first.
-    held_of: BTreeMap<Arc<str>, VecDeque<u64>>,
+    held_by_key: BTreeMap<Arc<str>, VecDeque<u64>>,
     /// Net changes since the last diff, ordered by each row's first change.
-    nets: Vec<Net>,
-    /// The index of each changed row in `nets`.
-    places: BTreeMap<RowKey, usize>,
+    net_changes: Vec<NetChange>,
+    /// The index of each changed row in `net_changes`.
+    positions: BTreeMap<RowKey, usize>,
     missed: bool,
 }
 
-impl Diffs {
-    /// Holds leaves of drained nodes back for `calm_for`.
+impl DiffBuilder {
+    /// Holds leaves of drained nodes back for `leave_delay`.
     #[must_use]
-    pub fn new(calm_for: Duration) -> Self {
+    pub fn new(leave_delay: Duration) -> Self {
         Self {
-            calm_for,
+            leave_delay,
             held: BTreeMap::new(),
-            held_of: BTreeMap::new(),
-            nets: Vec::new(),
-            places: BTreeMap::new(),
+            held_by_key: BTreeMap::new(),
+            net_changes: Vec::new(),
+            positions: BTreeMap::new(),
             missed: false,
         }
     }
@@ -151,17 +151,24 @@ impl Diffs {
                 self.add(before, Some(Arc::clone(joined)), change.why.clone());
             }
             (Some(left), None) => {
-                let is_calm = matches!(change.why, Why::NodeDrained | Why::NodeLeft);
-                if !is_calm || self.calm_for.is_zero() {
+                let is_graceful =
+                    matches!(change.why, ChangeReason::NodeDrained | ChangeReason::NodeLeft);
+                if !is_graceful || self.leave_delay.is_zero() {
                     self.add(Some(Arc::clone(left)), None, change.why.clone());
                     return;
                 }
                 if self.held.len() >= HELD_MAX {
-                    self.let_first_go();
+                    self.release_oldest();
                 }
                 let (entry, why) = (Arc::clone(left), change.why.clone());
-                self.held_of.entry(Arc::clone(&left.key)).or_default().push_back(event.revision);
-                self.held.insert(event.revision, Held { until: now + self.calm_for, entry, why });
+                self.held_by_key
+                    .entry(Arc::clone(&left.key))
+                    .or_default()
+                    .push_back(event.revision);
+                self.held.insert(
+                    event.revision,
+                    DelayedLeave { until: now + self.leave_delay, entry, why },
+                );
             }
             (before, after) => self.add(before.clone(), after.clone(), change.why.clone()),
         }
@@ -173,13 +180,13 @@ impl Diffs {
     }
 
     /// Releases the held-back leaves whose delay has expired.
-    pub fn woke(&mut self, now: Instant) {
+    pub fn handle_timers(&mut self, now: Instant) {
         while self.held.first_key_value().is_some_and(|(_, held)| held.until <= now) {
-            self.let_first_go();
+            self.release_oldest();
         }
     }
 
-    /// When [`Diffs::woke`] is due next, if ever.
+    /// When [`DiffBuilder::handle_timers`] is due next, if ever.
     #[must_use]
     pub fn wake_at(&self) -> Option<Instant> {
         self.held.first_key_value().map(|(_, held)| held.until)
@@ -188,14 +195,14 @@ impl Diffs {
     /// Returns an upper bound on the number of changes in the next diff.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.nets.len()
+        self.net_changes.len()
     }
 
     /// Takes the changes accumulated since the previous diff.
     pub fn take(&mut self) -> Diff {
-        self.places.clear();
+        self.positions.clear();
         let mut diff = Diff { missed: std::mem::take(&mut self.missed), ..Diff::default() };
-        for Net { before, now, why } in self.nets.drain(..) {
+        for NetChange { before, now, why } in self.net_changes.drain(..) {
             match (before, now) {
                 (Some(before), Some(now)) if before != now => {
                     diff.updates.push(Update { before, now });
@@ -211,37 +218,40 @@ impl Diffs {
     /// Returns the revision after which a new reader can resume without missing a change, given
     /// that all events up to `read` were applied. It precedes every held-back leave.
     #[must_use]
-    pub fn told_until(&self, read: u64) -> u64 {
+    pub fn resume_revision(&self, read: u64) -> u64 {
         self.held.first_key_value().map_or(read, |(revision, _)| revision - 1)
     }
 
-    fn add(&mut self, before: Option<Arc<Entry>>, now: Option<Arc<Entry>>, why: Why) {
+    fn add(&mut self, before: Option<Arc<Entry>>, now: Option<Arc<Entry>>, why: ChangeReason) {
         let Some(at) = before.as_ref().or(now.as_ref()).map(|entry| entry.at.clone()) else {
             return;
         };
         let moved_to = now.as_ref().map(|now| now.at.clone()).filter(|to| *to != at);
-        let place = match self.places.get(&at) {
-            Some(&place) => {
-                self.nets[place] = Net { before: self.nets[place].before.take(), now, why };
-                place
+        let position = match self.positions.get(&at) {
+            Some(&position) => {
+                self.net_changes[position] =
+                    NetChange { before: self.net_changes[position].before.take(), now, why };
+                position
             }
             None => {
-                self.nets.push(Net { before, now, why });
-                self.places.insert(at, self.nets.len() - 1);
-                self.nets.len() - 1
+                self.net_changes.push(NetChange { before, now, why });
+                self.positions.insert(at, self.net_changes.len() - 1);
+                self.net_changes.len() - 1
             }
         };
         if let Some(at) = moved_to {
-            self.places.insert(at, place);
+            self.positions.insert(at, position);
         }
     }
 
-    fn let_first_go(&mut self) {
-        let Some((revision, Held { entry, why, .. })) = self.held.pop_first() else { return };
-        if let Some(revisions) = self.held_of.get_mut(&entry.key) {
+    fn release_oldest(&mut self) {
+        let Some((revision, DelayedLeave { entry, why, .. })) = self.held.pop_first() else {
+            return;
+        };
+        if let Some(revisions) = self.held_by_key.get_mut(&entry.key) {
             revisions.retain(|it| *it != revision);
             if revisions.is_empty() {
-                self.held_of.remove(&entry.key);
+                self.held_by_key.remove(&entry.key);
             }
         }
         self.add(Some(entry), None, why);
@@ -249,14 +259,18 @@ impl Diffs {
 
     /// Takes the oldest held-back leave of `key`.
     fn take_held(&mut self, key: &str) -> Option<Arc<Entry>> {
-        let revisions = self.held_of.get_mut(key)?;
+        let revisions = self.held_by_key.get_mut(key)?;
         let revision = revisions.pop_front()?;
         if revisions.is_empty() {
-            self.held_of.remove(key);
+            self.held_by_key.remove(key);
         }
         self.held.remove(&revision).map(|held| held.entry)
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Diffs;
 
 #[cfg(test)]
 mod tests {
@@ -267,10 +281,10 @@ mod tests {
     use crate::{directory::Change, row::Space};
 
     fn entry(node: &str, key: &str) -> Arc<Entry> {
-        said(node, key, 1, &[])
+        entry_with(node, key, 1, &[])
     }
 
-    fn said(node: &str, key: &str, millis: u64, metadata: &[(&str, &str)]) -> Arc<Entry> {
+    fn entry_with(node: &str, key: &str, millis: u64, metadata: &[(&str, &str)]) -> Arc<Entry> {
         let owner = NodeId::new(NodeName::parse(node).unwrap(), Incarnation(1));
         let version = Hlc::new(&owner).now(WallTime::from_millis(millis)).unwrap();
         // Derive the row number from the key, so that each key has its own row.
@@ -299,7 +313,7 @@ mod tests {
         revision: u64,
         before: Option<&Arc<Entry>>,
         now: Option<&Arc<Entry>>,
-        why: Why,
+        why: ChangeReason,
     ) -> Event {
         let change = Change { before: before.cloned(), now: now.cloned(), why };
         Event { revision, at: WallTime::from_millis(1), change }
@@ -307,27 +321,27 @@ mod tests {
 
     #[test]
     fn a_key_that_rejoins_soon_after_a_drain_is_reported_as_an_update() {
-        let mut diffs = Diffs::new(Duration::from_secs(5));
+        let mut diffs = DiffBuilder::new(Duration::from_secs(5));
         let (ada, bob) = (entry("n1", "ada"), entry("n1", "bob"));
-        diffs.step(seconds(1), &event(7, Some(&ada), None, Why::NodeDrained));
-        diffs.step(seconds(1), &event(8, Some(&bob), None, Why::NodeDrained));
+        diffs.step(seconds(1), &event(7, Some(&ada), None, ChangeReason::NodeDrained));
+        diffs.step(seconds(1), &event(8, Some(&bob), None, ChangeReason::NodeDrained));
         assert!(diffs.take().is_empty());
-        assert_eq!((diffs.wake_at(), diffs.told_until(8)), (Some(seconds(6)), 6));
+        assert_eq!((diffs.wake_at(), diffs.resume_revision(8)), (Some(seconds(6)), 6));
         let again = entry("n2", "ada");
-        diffs.step(seconds(2), &event(9, None, Some(&again), Why::Registered));
+        diffs.step(seconds(2), &event(9, None, Some(&again), ChangeReason::Registered));
         assert_eq!(diffs.take().updates, [Update { before: ada, now: again }]);
-        assert_eq!(diffs.told_until(9), 7, "bob's leave is still delayed");
-        diffs.woke(seconds(6));
+        assert_eq!(diffs.resume_revision(9), 7, "bob's leave is still delayed");
+        diffs.handle_timers(seconds(6));
         let late = diffs.take();
-        assert_eq!(late.leaves, [(bob, Why::NodeDrained)]);
-        assert_eq!((late.len(), diffs.wake_at(), diffs.told_until(9)), (1, None, 9));
+        assert_eq!(late.leaves, [(bob, ChangeReason::NodeDrained)]);
+        assert_eq!((late.len(), diffs.wake_at(), diffs.resume_revision(9)), (1, None, 9));
     }
 
     #[test]
     fn a_leave_without_a_drain_is_reported_immediately() {
-        let mut diffs = Diffs::new(Duration::from_secs(5));
+        let mut diffs = DiffBuilder::new(Duration::from_secs(5));
         let ada = entry("n1", "ada");
-        for why in [Why::NodeDown, Why::Normal, Why::Unregistered] {
+        for why in [ChangeReason::NodeDown, ChangeReason::Normal, ChangeReason::Unregistered] {
             diffs.step(seconds(1), &event(1, Some(&ada), None, why.clone()));
             assert_eq!(diffs.take().leaves, [(Arc::clone(&ada), why)]);
         }
@@ -335,10 +349,11 @@ mod tests {
 
     #[test]
     fn an_update_lists_only_the_changed_fields() {
-        let before = said("n1", "ada", 1, &[("device", "phone"), ("mood", "calm"), ("x", "1")]);
-        let now = said("n1", "ada", 2, &[("device", "desk"), ("mood", "calm"), ("y", "2")]);
-        let mut diffs = Diffs::new(Duration::ZERO);
-        diffs.step(seconds(1), &event(1, Some(&before), Some(&now), Why::Updated));
+        let before =
+            entry_with("n1", "ada", 1, &[("device", "phone"), ("mood", "calm"), ("x", "1")]);
+        let now = entry_with("n1", "ada", 2, &[("device", "desk"), ("mood", "calm"), ("y", "2")]);
+        let mut diffs = DiffBuilder::new(Duration::ZERO);
+        diffs.step(seconds(1), &event(1, Some(&before), Some(&now), ChangeReason::Updated));
         let diff = diffs.take();
         assert_eq!(
             diff.updates[0].fields(),
@@ -352,32 +367,33 @@ mod tests {
 
     #[test]
     fn each_presence_appears_at_most_once_in_a_diff() {
-        let mut diffs = Diffs::new(Duration::ZERO);
+        let mut diffs = DiffBuilder::new(Duration::ZERO);
         let lost = entry("n1", "lost and found");
-        diffs.step(seconds(1), &event(1, Some(&lost), None, Why::NodeDown));
-        diffs.step(seconds(1), &event(2, None, Some(&lost), Why::NodeBack));
+        diffs.step(seconds(1), &event(1, Some(&lost), None, ChangeReason::NodeDown));
+        diffs.step(seconds(1), &event(2, None, Some(&lost), ChangeReason::NodeBack));
         let brief = entry("n1", "brief");
-        diffs.step(seconds(1), &event(3, None, Some(&brief), Why::Registered));
-        diffs.step(seconds(1), &event(4, Some(&brief), None, Why::Unregistered));
-        let (first, last) = (said("n1", "new", 1, &[]), said("n1", "new", 2, &[("a", "b")]));
-        diffs.step(seconds(1), &event(5, None, Some(&first), Why::Registered));
-        diffs.step(seconds(1), &event(6, Some(&first), Some(&last), Why::Updated));
+        diffs.step(seconds(1), &event(3, None, Some(&brief), ChangeReason::Registered));
+        diffs.step(seconds(1), &event(4, Some(&brief), None, ChangeReason::Unregistered));
+        let (first, last) =
+            (entry_with("n1", "new", 1, &[]), entry_with("n1", "new", 2, &[("a", "b")]));
+        diffs.step(seconds(1), &event(5, None, Some(&first), ChangeReason::Registered));
+        diffs.step(seconds(1), &event(6, Some(&first), Some(&last), ChangeReason::Updated));
         let diff = diffs.take();
         assert_eq!((diff.joins.as_slice(), diff.len()), (&[last][..], 1));
     }
 
     #[test]
     fn leaves_beyond_the_delay_limit_are_reported_early() {
-        let mut diffs = Diffs::new(Duration::from_secs(5));
+        let mut diffs = DiffBuilder::new(Duration::from_secs(5));
         let count = HELD_MAX + 10;
         for n in 0..count {
             let left = entry("n1", &format!("{n:06}"));
             let revision = u64::try_from(n).unwrap() + 1;
-            diffs.step(seconds(1), &event(revision, Some(&left), None, Why::NodeDrained));
+            diffs.step(seconds(1), &event(revision, Some(&left), None, ChangeReason::NodeDrained));
         }
         assert_eq!(diffs.take().leaves.len(), 10);
-        diffs.woke(seconds(6));
+        diffs.handle_timers(seconds(6));
         assert_eq!(diffs.take().leaves.len(), HELD_MAX);
-        assert!(diffs.held_of.is_empty());
+        assert!(diffs.held_by_key.is_empty());
     }
 }

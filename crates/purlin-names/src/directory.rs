@@ -27,7 +27,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use purlin_cluster::{Member, State};
 use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
 
-use crate::row::{End, Entry, RowKey, Space, Word};
+use crate::row::{EndReason, Entry, RowKey, RowValue, Space};
 
 /// Maximum number of departed nodes' rows removed per batch.
 const SWEEP_ROWS: usize = 1_000;
@@ -39,7 +39,7 @@ const SWEEP_AFTER: Duration = Duration::from_secs(5);
 
 /// A member's state, as far as it affects the member's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberStatus {
     /// Alive or suspect.
     Present,
     /// Unreachable. The same incarnation may return.
@@ -53,7 +53,7 @@ pub enum Standing {
     Superseded,
 }
 
-impl From<&Member> for Standing {
+impl From<&Member> for MemberStatus {
     fn from(member: &Member) -> Self {
         match member.state {
             State::Alive | State::Suspect => Self::Present,
@@ -67,7 +67,7 @@ impl From<&Member> for Standing {
 /// The reason why an entry appeared, changed or disappeared.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum Why {
+pub enum ChangeReason {
     /// The entry was registered, joined or tracked.
     Registered,
     /// The entry's metadata changed.
@@ -98,7 +98,7 @@ pub enum Why {
     Unexplained,
 }
 
-impl Why {
+impl ChangeReason {
     /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
@@ -121,14 +121,14 @@ impl Why {
     }
 }
 
-impl From<End> for Why {
-    fn from(end: End) -> Self {
+impl From<EndReason> for ChangeReason {
+    fn from(end: EndReason) -> Self {
         match end {
-            End::Asked => Self::Unregistered,
-            End::Normal => Self::Normal,
-            End::Crashed(text) => Self::Crashed(text),
-            End::Conflict => Self::Conflict,
-            End::Expired => Self::Expired,
+            EndReason::Asked => Self::Unregistered,
+            EndReason::Normal => Self::Normal,
+            EndReason::Crashed(text) => Self::Crashed(text),
+            EndReason::Conflict => Self::Conflict,
+            EndReason::Expired => Self::Expired,
         }
     }
 }
@@ -141,7 +141,7 @@ pub struct Change {
     /// The entry after the change.
     pub now: Option<Arc<Entry>>,
     /// The reason for the change.
-    pub why: Why,
+    pub why: ChangeReason,
 }
 
 impl Change {
@@ -157,9 +157,9 @@ impl Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// The replica's current value for this row, or `None` if the row is absent.
-    Row(RowKey, Option<Word>),
+    Row(RowKey, Option<RowValue>),
     /// The complete member list. Including this node is optional.
-    Members(Vec<(NodeId, Standing)>),
+    Members(Vec<(NodeId, MemberStatus)>),
     /// The timer fired. Early or repeated wake-ups are harmless.
     Woke,
 }
@@ -183,33 +183,33 @@ pub enum Output {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Belief {
+enum OwnerState {
     /// The owner has rows but is not in the member list. Its join may not have arrived yet.
     Unknown {
         since: Instant,
     },
     Present,
     Down,
-    Gone(Why),
+    Departed(ChangeReason),
 }
 
-impl Belief {
-    fn of(standing: Standing) -> Self {
-        match standing {
-            Standing::Present => Self::Present,
-            Standing::Down => Self::Down,
-            Standing::Left { drained: true } => Self::Gone(Why::NodeDrained),
-            Standing::Left { drained: false } => Self::Gone(Why::NodeLeft),
-            Standing::Superseded => Self::Gone(Why::NodeRestarted),
+impl OwnerState {
+    fn of(status: MemberStatus) -> Self {
+        match status {
+            MemberStatus::Present => Self::Present,
+            MemberStatus::Down => Self::Down,
+            MemberStatus::Left { drained: true } => Self::Departed(ChangeReason::NodeDrained),
+            MemberStatus::Left { drained: false } => Self::Departed(ChangeReason::NodeLeft),
+            MemberStatus::Superseded => Self::Departed(ChangeReason::NodeRestarted),
         }
     }
 }
 
 #[derive(Debug)]
 struct Owner {
-    belief: Belief,
-    /// When `belief` became `Gone`.
-    gone_since: Option<Instant>,
+    state: OwnerState,
+    /// When `state` became `Departed`.
+    departed_since: Option<Instant>,
     rows: BTreeMap<u64, Arc<Entry>>,
     /// Number of rows in each space.
     counts: [usize; 4],
@@ -218,7 +218,7 @@ struct Owner {
 impl Owner {
     /// Returns the earliest time at which a departed owner's rows may be removed.
     fn sweep_from(&self) -> Instant {
-        self.gone_since.map_or(Instant::ZERO, |since| since + SWEEP_AFTER)
+        self.departed_since.map_or(Instant::ZERO, |since| since + SWEEP_AFTER)
     }
 }
 
@@ -242,7 +242,7 @@ pub struct Directory {
     owners: BTreeMap<NodeId, Owner>,
     /// The visible holders of each unique name, with the winner last.
     names: BTreeMap<Name, Vec<Arc<Entry>>>,
-    members: BTreeMap<NodeName, (NodeId, Standing)>,
+    members: BTreeMap<NodeName, (NodeId, MemberStatus)>,
     sweep_at: Instant,
 }
 
@@ -264,20 +264,20 @@ impl Directory {
     /// Applies one input. Never blocks, never fails; effects are pushed to `out`, in order.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         match input {
-            Input::Row(at, Some(Word::Held(entry))) => self.handle_held(now, at, entry, out),
-            Input::Row(at, Some(Word::Ended(end))) => self.handle_gone(&at, end.into(), out),
+            Input::Row(at, Some(RowValue::Held(entry))) => self.handle_written(now, at, entry, out),
+            Input::Row(at, Some(RowValue::Ended(end))) => self.handle_removed(&at, end.into(), out),
             Input::Row(at, None) if at.owner == self.me => {
                 out.extend(self.row(&at).cloned().map(Output::Restore));
             }
-            Input::Row(at, None) => self.handle_gone(&at, Why::Unexplained, out),
+            Input::Row(at, None) => self.handle_removed(&at, ChangeReason::Unexplained, out),
             Input::Members(members) => {
                 let by_name =
-                    |(node, standing): (NodeId, Standing)| (node.name.clone(), (node, standing));
+                    |(node, status): (NodeId, MemberStatus)| (node.name.clone(), (node, status));
                 self.members = members.into_iter().map(by_name).collect();
-                self.look_at_owners(now, out);
+                self.refresh_owners(now, out);
             }
             Input::Woke => {
-                self.look_at_owners(now, out);
+                self.refresh_owners(now, out);
                 self.sweep(now, out);
             }
         }
@@ -288,10 +288,12 @@ impl Directory {
     pub fn wake_at(&self) -> Option<Instant> {
         let mut wake = None;
         for owner in self.owners.values() {
-            let due = match owner.belief {
-                Belief::Unknown { since } => since + self.unknown_for,
-                Belief::Gone(_) if self.is_sweeper() => self.sweep_at.max(owner.sweep_from()),
-                Belief::Gone(_) | Belief::Present | Belief::Down => continue,
+            let due = match owner.state {
+                OwnerState::Unknown { since } => since + self.unknown_for,
+                OwnerState::Departed(_) if self.is_sweeper() => {
+                    self.sweep_at.max(owner.sweep_from())
+                }
+                OwnerState::Departed(_) | OwnerState::Present | OwnerState::Down => continue,
             };
             wake = Some(wake.map_or(due, |wake: Instant| wake.min(due)));
         }
@@ -312,7 +314,7 @@ impl Directory {
     /// Returns the visible rows, ordered by owner and number. Includes every holder of a unique
     /// name while a conflict is unresolved.
     pub fn visible(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        let visible = self.owners.values().filter(|owner| owner.belief == Belief::Present);
+        let visible = self.owners.values().filter(|owner| owner.state == OwnerState::Present);
         visible.flat_map(|owner| owner.rows.values())
     }
 
@@ -324,7 +326,7 @@ impl Directory {
 
     /// How many visible rows of `space` each node has.
     pub fn counts(&self, space: Space) -> impl Iterator<Item = (&NodeId, usize)> {
-        let visible = self.owners.iter().filter(|(_, owner)| owner.belief == Belief::Present);
+        let visible = self.owners.iter().filter(|(_, owner)| owner.state == OwnerState::Present);
         let counts = visible.map(move |(node, owner)| (node, owner.counts[slot(space)]));
         counts.filter(|(_, count)| *count > 0)
     }
@@ -335,11 +337,17 @@ impl Directory {
         self.owners.get(&self.me).map_or(0, |owner| owner.counts[slot(space)])
     }
 
-    fn handle_held(&mut self, now: Instant, at: RowKey, entry: Arc<Entry>, out: &mut Vec<Output>) {
-        let belief = self.belief(now, &at.owner, None);
+    fn handle_written(
+        &mut self,
+        now: Instant,
+        at: RowKey,
+        entry: Arc<Entry>,
+        out: &mut Vec<Output>,
+    ) {
+        let state = self.owner_state(now, &at.owner, None);
         let owner = self.owners.entry(at.owner.clone()).or_insert_with(|| Owner {
-            gone_since: matches!(belief, Belief::Gone(_)).then_some(now),
-            belief,
+            departed_since: matches!(state, OwnerState::Departed(_)).then_some(now),
+            state,
             rows: BTreeMap::new(),
             counts: [0; 4],
         });
@@ -352,82 +360,91 @@ impl Directory {
             owner.counts[slot(before.space)] -= 1;
         }
         owner.counts[slot(entry.space)] += 1;
-        if owner.belief == Belief::Present {
-            let why = if before.is_some() { Why::Updated } else { Why::Registered };
-            self.show(before, Some(entry), why, out);
+        if owner.state == OwnerState::Present {
+            let why =
+                if before.is_some() { ChangeReason::Updated } else { ChangeReason::Registered };
+            self.emit_change(before, Some(entry), why, out);
         }
     }
 
-    fn handle_gone(&mut self, at: &RowKey, why: Why, out: &mut Vec<Output>) {
+    fn handle_removed(&mut self, at: &RowKey, why: ChangeReason, out: &mut Vec<Output>) {
         let Some(owner) = self.owners.get_mut(&at.owner) else { return };
         let Some(before) = owner.rows.remove(&at.number) else { return };
         owner.counts[slot(before.space)] -= 1;
-        let was_visible = owner.belief == Belief::Present;
+        let was_visible = owner.state == OwnerState::Present;
         if owner.rows.is_empty() {
             self.owners.remove(&at.owner);
         }
         if was_visible {
-            self.show(Some(before), None, why, out);
+            self.emit_change(Some(before), None, why, out);
         }
     }
 
     /// Derives the state of `owner` from the member list and its previous state.
-    fn belief(&self, now: Instant, owner: &NodeId, before: Option<&Belief>) -> Belief {
+    fn owner_state(&self, now: Instant, owner: &NodeId, before: Option<&OwnerState>) -> OwnerState {
         if *owner == self.me {
-            return Belief::Present;
+            return OwnerState::Present;
         }
         match (self.members.get(&owner.name), before) {
-            (Some((member, standing)), _) if member == owner => Belief::of(*standing),
-            (Some((member, _)), _) if member.supersedes(owner) => Belief::Gone(Why::NodeRestarted),
-            (_, Some(Belief::Unknown { since })) if now - *since >= self.unknown_for => {
-                Belief::Gone(Why::NodeForgotten)
+            (Some((member, status)), _) if member == owner => OwnerState::of(*status),
+            (Some((member, _)), _) if member.supersedes(owner) => {
+                OwnerState::Departed(ChangeReason::NodeRestarted)
             }
-            (_, Some(before @ (Belief::Unknown { .. } | Belief::Gone(_)))) => before.clone(),
+            (_, Some(OwnerState::Unknown { since })) if now - *since >= self.unknown_for => {
+                OwnerState::Departed(ChangeReason::NodeForgotten)
+            }
+            (_, Some(before @ (OwnerState::Unknown { .. } | OwnerState::Departed(_)))) => {
+                before.clone()
+            }
             // The owner was dropped from the member list.
-            (_, Some(Belief::Present | Belief::Down)) => Belief::Gone(Why::NodeForgotten),
-            (_, None) => Belief::Unknown { since: now },
+            (_, Some(OwnerState::Present | OwnerState::Down)) => {
+                OwnerState::Departed(ChangeReason::NodeForgotten)
+            }
+            (_, None) => OwnerState::Unknown { since: now },
         }
     }
 
-    fn look_at_owners(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let changed: Vec<(NodeId, Belief)> = self
+    fn refresh_owners(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let changed: Vec<(NodeId, OwnerState)> = self
             .owners
             .iter()
-            .map(|(node, owner)| (node, owner, self.belief(now, node, Some(&owner.belief))))
-            .filter(|(_, owner, belief)| owner.belief != *belief)
-            .map(|(node, _, belief)| (node.clone(), belief))
+            .map(|(node, owner)| (node, owner, self.owner_state(now, node, Some(&owner.state))))
+            .filter(|(_, owner, state)| owner.state != *state)
+            .map(|(node, _, state)| (node.clone(), state))
             .collect();
-        for (node, belief) in changed {
+        for (node, state) in changed {
             let owner =
                 self.owners.get_mut(&node).expect("the node was taken from the owners above");
-            let was = std::mem::replace(&mut owner.belief, belief.clone());
-            owner.gone_since = match belief {
-                Belief::Gone(_) => owner.gone_since.or(Some(now)),
-                Belief::Unknown { .. } | Belief::Present | Belief::Down => None,
+            let was = std::mem::replace(&mut owner.state, state.clone());
+            owner.departed_since = match state {
+                OwnerState::Departed(_) => owner.departed_since.or(Some(now)),
+                OwnerState::Unknown { .. } | OwnerState::Present | OwnerState::Down => None,
             };
-            let why = match (was, belief) {
-                (Belief::Present, Belief::Down) => Why::NodeDown,
-                (Belief::Present, Belief::Gone(why)) => why,
-                (Belief::Unknown { .. }, Belief::Present) => Why::Registered,
-                (Belief::Down | Belief::Gone(_), Belief::Present) => Why::NodeBack,
+            let why = match (was, state) {
+                (OwnerState::Present, OwnerState::Down) => ChangeReason::NodeDown,
+                (OwnerState::Present, OwnerState::Departed(why)) => why,
+                (OwnerState::Unknown { .. }, OwnerState::Present) => ChangeReason::Registered,
+                (OwnerState::Down | OwnerState::Departed(_), OwnerState::Present) => {
+                    ChangeReason::NodeBack
+                }
                 // The rows were hidden and stay hidden.
                 _ => continue,
             };
-            let is_back = owner.belief == Belief::Present;
+            let is_back = owner.state == OwnerState::Present;
             let rows: Vec<Arc<Entry>> = owner.rows.values().cloned().collect();
             for row in rows {
                 let (before, now) = if is_back { (None, Some(row)) } else { (Some(row), None) };
-                self.show(before, now, why.clone(), out);
+                self.emit_change(before, now, why.clone(), out);
             }
         }
     }
 
     /// Emits the outputs for a change to a visible row, resolving name conflicts.
-    fn show(
+    fn emit_change(
         &mut self,
         before: Option<Arc<Entry>>,
         now: Option<Arc<Entry>>,
-        why: Why,
+        why: ChangeReason,
         out: &mut Vec<Output>,
     ) {
         let of = now.as_ref().or(before.as_ref()).expect("a change has an old or a new entry");
@@ -437,22 +454,27 @@ impl Directory {
         }
         let name = Name::of(of);
         let holders = self.names.entry(name.clone()).or_default();
-        let had_it = holders.last().cloned();
+        let old_holder = holders.last().cloned();
         holders.retain(|holder| before.as_ref().is_none_or(|before| holder.at != before.at));
         holders.extend(now);
         holders.sort_by(|a, b| a.precedence().cmp(&b.precedence()));
-        let has_it = holders.last().cloned();
-        if had_it != has_it {
-            let is_other = had_it.as_ref().zip(has_it.as_ref()).is_some_and(|(a, b)| a.at != b.at);
+        let new_holder = holders.last().cloned();
+        if old_holder != new_holder {
+            let is_other =
+                old_holder.as_ref().zip(new_holder.as_ref()).is_some_and(|(a, b)| a.at != b.at);
             // A new row that displaces the holder is a conflict. If the previous holder was
             // removed, keep the reason for its removal.
             let why = match why {
-                Why::Registered | Why::NodeBack | Why::Updated if is_other => Why::Conflict,
+                ChangeReason::Registered | ChangeReason::NodeBack | ChangeReason::Updated
+                    if is_other =>
+                {
+                    ChangeReason::Conflict
+                }
                 why => why,
             };
-            out.push(Output::Changed(Change { before: had_it, now: has_it.clone(), why }));
+            out.push(Output::Changed(Change { before: old_holder, now: new_holder.clone(), why }));
         }
-        match has_it {
+        match new_holder {
             None => drop(self.names.remove(&name)),
             Some(winner) => {
                 let losers = self.names[&name].iter().filter(|it| it.at != winner.at);
@@ -465,7 +487,7 @@ impl Directory {
     /// Whether this node removes orphaned rows. During a partition each side has a sweeper. Both
     /// may remove the same rows, which is harmless.
     fn is_sweeper(&self) -> bool {
-        let present = self.members.values().filter(|(_, standing)| *standing == Standing::Present);
+        let present = self.members.values().filter(|(_, status)| *status == MemberStatus::Present);
         present.map(|(node, _)| node).min().is_none_or(|first| *first >= self.me)
     }
 
@@ -474,8 +496,8 @@ impl Directory {
             return;
         }
         self.sweep_at = now + SWEEP_EVERY;
-        let gone = self.owners.values().filter(|owner| owner.gone_since.is_some());
-        let due = gone.filter(|owner| owner.sweep_from() <= now);
+        let departed = self.owners.values().filter(|owner| owner.departed_since.is_some());
+        let due = departed.filter(|owner| owner.sweep_from() <= now);
         let rows = due.flat_map(|owner| owner.rows.values()).take(SWEEP_ROWS);
         out.extend(rows.map(|row| Output::Sweep(row.at.clone())));
     }
@@ -497,5 +519,9 @@ fn slot(space: Space) -> usize {
 
 #[cfg(test)]
 mod simulation;
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Standing, Why};
+
 #[cfg(test)]
 mod tests;

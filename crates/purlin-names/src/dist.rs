@@ -6,18 +6,18 @@ use purlin_core::Rng;
 use purlin_net::rpc::ServeError;
 use purlin_replica::ReplicaSet;
 
-use crate::{groups::Groups, presence::Presence, registry::Registry, store::Inner};
+use crate::{groups::Groups, presence::Presence, registry::Registry, store::RowStore};
 
 pub use crate::{
-    config::{DEFAULT_SCOPE, DistConfig, Ground, ROWS},
-    registry::Lost,
+    config::{DEFAULT_SCOPE, Dependencies, DistConfig, ROWS},
+    registry::NameConflict,
     stats::DistStats,
 };
 
 /// Names, groups and presences of a cluster, as this node sees and writes them. Cheap to clone.
 #[derive(Clone)]
 pub struct Dist {
-    inner: Arc<Inner>,
+    store: Arc<RowStore>,
     registry: Registry,
     groups: Groups,
     presence: Presence,
@@ -34,12 +34,16 @@ impl Dist {
     ///
     /// # Errors
     /// [`ServeError`] if this service is already registered on `rpc`.
-    pub fn start(config: DistConfig, ground: Ground, rng: Rng) -> Result<Self, ServeError> {
-        let inner = Inner::start(config, ground, rng)?;
-        let registry = Registry::new(Arc::clone(&inner), DEFAULT_SCOPE);
-        let groups = Groups::new(Arc::clone(&inner), DEFAULT_SCOPE);
-        let presence = Presence::new(Arc::clone(&inner));
-        Ok(Self { inner, registry, groups, presence })
+    pub fn start(
+        config: DistConfig,
+        dependencies: Dependencies,
+        rng: Rng,
+    ) -> Result<Self, ServeError> {
+        let store = RowStore::start(config, dependencies, rng)?;
+        let registry = Registry::new(Arc::clone(&store), DEFAULT_SCOPE);
+        let groups = Groups::new(Arc::clone(&store), DEFAULT_SCOPE);
+        let presence = Presence::new(Arc::clone(&store));
+        Ok(Self { store, registry, groups, presence })
     }
 
     /// Names of processes, in the default scope.
@@ -63,13 +67,13 @@ impl Dist {
     /// Returns the current counters.
     #[must_use]
     pub fn stats(&self) -> DistStats {
-        self.inner.counts.read()
+        self.store.counts.read()
     }
 
     /// Returns the replica set that holds the rows, for inspecting its status.
     #[must_use]
     pub fn rows(&self) -> &ReplicaSet {
-        &self.inner.rows
+        &self.store.rows
     }
 
     /// Publishes the counters as metrics. Call it periodically, for example at every scrape.
@@ -86,3 +90,7 @@ impl Dist {
         }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Ground, Lost};

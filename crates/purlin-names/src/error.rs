@@ -184,7 +184,7 @@ impl SyncError {
 /// The registered process is not of the requested kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("process {pid} under {key:?} is a {found}, not a {wanted}")]
-pub struct AnotherKind {
+pub struct KindMismatch {
     /// The name.
     pub key: String,
     /// The process.

@@ -23,33 +23,33 @@ use futures_core::Stream;
 
 use crate::{
     cursor::Cursor,
-    diff_stream::Following,
+    diff_stream::DiffStream,
     diffs::Diff,
     history::next_or_pending,
-    presence::{CALM_FOR, Presence},
+    presence::{DRAIN_LEAVE_DELAY, Presence},
     row::Entry,
 };
 
-pub use counts::{Counted, Counts, TopicCount};
+pub use counts::{CountBatch, CountFeed, TopicCount};
 
 /// Options of a [`Feed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeedOptions {
     /// How many presences a page has at most; 0 counts as 1. Default 1,000.
     pub page: usize,
-    /// How long leaves of drained nodes are held back. Default [`CALM_FOR`].
+    /// How long leaves of drained nodes are held back. Default [`DRAIN_LEAVE_DELAY`].
     pub calm_for: Duration,
 }
 
 impl Default for FeedOptions {
     fn default() -> Self {
-        Self { page: 1_000, calm_for: CALM_FOR }
+        Self { page: 1_000, calm_for: DRAIN_LEAVE_DELAY }
     }
 }
 
 /// An item of a [`Feed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fed {
+pub enum FeedItem {
     /// A page of current presences.
     Page(Page),
     /// Changes, which may also arrive between pages. [`Diff::missed`] is never set: the feed sends
@@ -75,17 +75,17 @@ pub struct Feed {
     presence: Presence,
     topic: Arc<str>,
     options: FeedOptions,
-    following: Following,
+    diffs: DiffStream,
     /// The cursor of the next page, or `None` after the last page.
     paging: Option<Paging>,
     /// Whether pending changes are sent before the next page.
-    is_turn_of_diff: bool,
-    place: Option<u64>,
+    is_diff_next: bool,
+    cursor: Option<u64>,
 }
 
 impl fmt::Debug for Feed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Feed").field("topic", &self.topic).field("place", &self.place).finish()
+        f.debug_struct("Feed").field("topic", &self.topic).field("place", &self.cursor).finish()
     }
 }
 
@@ -98,7 +98,7 @@ impl Presence {
     /// Streams the presences of `topic` in pages and then its changes, for a client that keeps a
     /// copy.
     ///
-    /// To resume, pass the [`Feed::place`] of an earlier feed on this node as `after`. The feed
+    /// To resume, pass the [`Feed::cursor`] of an earlier feed on this node as `after`. The feed
     /// then sends only the changes since that cursor, if they are still retained.
     #[must_use]
     pub fn feed(&self, topic: &str, after: Option<u64>, options: FeedOptions) -> Feed {
@@ -114,10 +114,10 @@ impl Feed {
         let watch = presence.watch(topic, after.unwrap_or(revision));
         let clock = Arc::clone(presence.clock());
         Self {
-            following: Following::new(watch, options.calm_for, clock),
+            diffs: DiffStream::new(watch, options.calm_for, clock),
             paging: after.is_none().then_some(Paging { after: None }),
-            is_turn_of_diff: false,
-            place: after,
+            is_diff_next: false,
+            cursor: after,
             topic: topic.into(),
             presence,
             options,
@@ -128,43 +128,43 @@ impl Feed {
     ///
     /// # Cancel safety
     /// Safe: no item is skipped.
-    pub async fn next(&mut self) -> Fed {
+    pub async fn next(&mut self) -> FeedItem {
         next_or_pending(self).await
     }
 
     /// Returns the next item if one is ready.
-    pub fn try_next(&mut self) -> Option<Fed> {
-        if self.paging.is_some() && !std::mem::take(&mut self.is_turn_of_diff) {
-            return self.page().map(Fed::Page);
+    pub fn try_next(&mut self) -> Option<FeedItem> {
+        if self.paging.is_some() && !std::mem::take(&mut self.is_diff_next) {
+            return self.page().map(FeedItem::Page);
         }
-        match self.following.try_diff() {
+        match self.diffs.try_diff() {
             Some(diff) if diff.missed => {
-                self.start_over();
-                self.page().map(Fed::Page)
+                self.restart();
+                self.page().map(FeedItem::Page)
             }
             Some(diff) => {
                 if self.paging.is_none() {
-                    self.place = Some(self.following.told_until());
+                    self.cursor = Some(self.diffs.resume_revision());
                 }
-                Some(Fed::Diff(diff))
+                Some(FeedItem::Diff(diff))
             }
-            None => self.page().map(Fed::Page),
+            None => self.page().map(FeedItem::Page),
         }
     }
 
     /// Returns the cursor from which a later feed on this node can resume, or `None` until the last
     /// page has been returned.
     #[must_use]
-    pub fn place(&self) -> Option<u64> {
-        self.place
+    pub fn cursor(&self) -> Option<u64> {
+        self.cursor
     }
 
-    fn start_over(&mut self) {
+    fn restart(&mut self) {
         let watch = self.presence.watch(&self.topic, self.presence.revision());
         let clock = Arc::clone(self.presence.clock());
-        self.following = Following::new(watch, self.options.calm_for, clock);
+        self.diffs = DiffStream::new(watch, self.options.calm_for, clock);
         self.paging = Some(Paging { after: None });
-        self.place = None;
+        self.cursor = None;
     }
 
     fn page(&mut self) -> Option<Page> {
@@ -176,16 +176,16 @@ impl Feed {
         let (first, last) = (after.is_none(), next.is_none());
         match next {
             Some(next) => self.paging = Some(Paging { after: Some(next) }),
-            None => self.place = Some(self.following.told_until()),
+            None => self.cursor = Some(self.diffs.resume_revision()),
         }
-        self.is_turn_of_diff = true;
+        self.is_diff_next = true;
         Some(Page { entries, first, last, count: self.presence.count(&self.topic) })
     }
 }
 
 /// Ends after the node has shut down.
 impl Stream for Feed {
-    type Item = Fed;
+    type Item = FeedItem;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -194,9 +194,13 @@ impl Stream for Feed {
                 return Poll::Ready(Some(item));
             }
             // Pages are always ready, so only changes need waiting for.
-            if !ready!(this.following.poll_changed(cx)) {
+            if !ready!(this.diffs.poll_changed(cx)) {
                 return Poll::Ready(None);
             }
         }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Counted, Counts, Fed};

@@ -27,10 +27,10 @@ use tokio::{
 };
 
 /// The result of a fetch callback: the values of the keys that exist, or an error.
-pub type Fetched<V> = Result<BTreeMap<Arc<str>, V>, Box<dyn Error + Send + Sync>>;
+pub type FetchResult<V> = Result<BTreeMap<Arc<str>, V>, Box<dyn Error + Send + Sync>>;
 
 /// The result returned to a caller.
-type Brought<V> = Result<BTreeMap<Arc<str>, V>, FetchError>;
+type Response<V> = Result<BTreeMap<Arc<str>, V>, FetchError>;
 
 /// The limits of a [`Fetcher`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,12 +109,12 @@ impl FetchError {
 
 /// Loads and caches external data by key. Cheap to clone. Stops when the last clone is dropped.
 pub struct Fetcher<V> {
-    asks: mpsc::Sender<Ask<V>>,
+    requests: mpsc::Sender<Request<V>>,
 }
 
 impl<V> Clone for Fetcher<V> {
     fn clone(&self) -> Self {
-        Self { asks: self.asks.clone() }
+        Self { requests: self.requests.clone() }
     }
 }
 
@@ -125,11 +125,11 @@ impl<V> fmt::Debug for Fetcher<V> {
 }
 
 /// Capacity of the request channel, which the task drains immediately.
-const ASKS: usize = 256;
+const REQUESTS_MAX: usize = 256;
 
 /// A request to the fetcher task.
-enum Ask<V> {
-    For(BTreeSet<Arc<str>>, oneshot::Sender<Brought<V>>),
+enum Request<V> {
+    Get(BTreeSet<Arc<str>>, oneshot::Sender<Response<V>>),
     Forget(Arc<str>),
 }
 
@@ -139,11 +139,11 @@ impl<V: Clone + Send + Sync + 'static> Fetcher<V> {
     pub(crate) fn start<F, Fut>(config: FetchConfig, clock: Arc<dyn Clock>, fetch: F) -> Self
     where
         F: Fn(Vec<Arc<str>>) -> Fut + Send + 'static,
-        Fut: Future<Output = Fetched<V>> + Send + 'static,
+        Fut: Future<Output = FetchResult<V>> + Send + 'static,
     {
-        let (asks, asked) = mpsc::channel(ASKS);
-        tokio::spawn(work(Batches::new(config), clock, asked, fetch));
-        Self { asks }
+        let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
+        tokio::spawn(run_fetcher(Batches::new(config), clock, receiver, fetch));
+        Self { requests }
     }
 
     /// Returns the values of `keys`, from the cache or fetched in batches shared with other
@@ -159,33 +159,33 @@ impl<V: Clone + Send + Sync + 'static> Fetcher<V> {
         keys: impl IntoIterator<Item = K>,
     ) -> Result<BTreeMap<Arc<str>, V>, FetchError> {
         let keys = keys.into_iter().map(Into::into).collect();
-        let (tell, told) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         // The task never blocks while accepting requests, so senders do not pile up here.
-        self.asks.send(Ask::For(keys, tell)).await.map_err(|_over| FetchError::Over)?;
-        told.await.unwrap_or(Err(FetchError::Over))
+        self.requests.send(Request::Get(keys, reply)).await.map_err(|_closed| FetchError::Over)?;
+        response.await.unwrap_or(Err(FetchError::Over))
     }
 
     /// Invalidates the cached value of `key`. A fetch in progress, which may have read the old
     /// value, still returns it but does not cache it.
     pub async fn forget(&self, key: impl Into<Arc<str>>) {
         // If the task has stopped, there is no cache to invalidate.
-        self.asks.send(Ask::Forget(key.into())).await.ok();
+        self.requests.send(Request::Forget(key.into())).await.ok();
     }
 }
 
-async fn work<V, F, Fut>(
+async fn run_fetcher<V, F, Fut>(
     mut batches: Batches<V>,
     clock: Arc<dyn Clock>,
-    mut asked: mpsc::Receiver<Ask<V>>,
+    mut receiver: mpsc::Receiver<Request<V>>,
     fetch: F,
 ) where
     V: Clone + Send + Sync + 'static,
     F: Fn(Vec<Arc<str>>) -> Fut + Send + 'static,
-    Fut: Future<Output = Fetched<V>> + Send + 'static,
+    Fut: Future<Output = FetchResult<V>> + Send + 'static,
 {
-    let mut running: JoinSet<(u64, Brought<V>)> = JoinSet::new();
+    let mut running: JoinSet<(u64, Response<V>)> = JoinSet::new();
     let mut waiting = BTreeMap::new();
-    let (mut next_asker, mut out) = (0, Vec::new());
+    let (mut next_caller, mut out) = (0, Vec::new());
     loop {
         let mut input = tokio::select! {
             biased;
@@ -194,31 +194,31 @@ async fn work<V, F, Fut>(
                 let Ok((batch, fetched)) = done else { continue };
                 Some(Input::Fetched(batch, fetched))
             }
-            ask = asked.recv() => match ask {
-                Some(ask) => Some(take_in(ask, &mut next_asker, &mut waiting)),
+            request = receiver.recv() => match request {
+                Some(request) => Some(accept(request, &mut next_caller, &mut waiting)),
                 None => return,
             },
         };
         // Drain the channel first, so that concurrent requests share a batch.
         while let Some(next) = input {
             batches.step(clock.now(), next, &mut out);
-            let ask = asked.try_recv().ok();
-            input = ask.map(|ask| take_in(ask, &mut next_asker, &mut waiting));
+            let request = receiver.try_recv().ok();
+            input = request.map(|request| accept(request, &mut next_caller, &mut waiting));
         }
-        batches.begin(&mut out);
+        batches.start_batches(&mut out);
         let within = batches.config.within;
         for output in out.drain(..) {
             match output {
-                Output::Answer(asker, answer) => {
-                    if let Some(tell) = waiting.remove(&asker) {
+                Output::Reply(caller, result) => {
+                    if let Some(reply) = waiting.remove(&caller) {
                         // The caller may have stopped waiting.
-                        oneshot::Sender::send(tell, answer).ok();
+                        oneshot::Sender::send(reply, result).ok();
                     }
                 }
                 Output::Fetch(batch, keys) => {
-                    let begun = std::panic::catch_unwind(AssertUnwindSafe(|| fetch(keys)));
+                    let started = std::panic::catch_unwind(AssertUnwindSafe(|| fetch(keys)));
                     running.spawn(async move {
-                        let Ok(fetching) = begun else {
+                        let Ok(fetching) = started else {
                             return (batch, Err(FetchError::Panicked));
                         };
                         let fetching = AssertUnwindSafe(fetching).catch_unwind();
@@ -236,16 +236,20 @@ async fn work<V, F, Fut>(
     }
 }
 
-type Answers<V> = BTreeMap<u64, oneshot::Sender<Brought<V>>>;
+type ReplySenders<V> = BTreeMap<u64, oneshot::Sender<Response<V>>>;
 
-fn take_in<V>(ask: Ask<V>, next_asker: &mut u64, waiting: &mut Answers<V>) -> Input<V> {
-    match ask {
-        Ask::Forget(key) => Input::Forget(key),
-        Ask::For(keys, tell) => {
-            let asker = *next_asker;
-            *next_asker += 1;
-            waiting.insert(asker, tell);
-            Input::Asked(asker, keys)
+fn accept<V>(
+    request: Request<V>,
+    next_caller: &mut u64,
+    waiting: &mut ReplySenders<V>,
+) -> Input<V> {
+    match request {
+        Request::Forget(key) => Input::Forget(key),
+        Request::Get(keys, reply) => {
+            let caller = *next_caller;
+            *next_caller += 1;
+            waiting.insert(caller, reply);
+            Input::Requested(caller, keys)
         }
     }
 }
@@ -253,9 +257,9 @@ fn take_in<V>(ask: Ask<V>, next_asker: &mut u64, waiting: &mut Answers<V>) -> In
 #[derive(Debug)]
 enum Input<V> {
     /// A caller requested these keys.
-    Asked(u64, BTreeSet<Arc<str>>),
+    Requested(u64, BTreeSet<Arc<str>>),
     /// A batch completed.
-    Fetched(u64, Brought<V>),
+    Fetched(u64, Response<V>),
     /// The cached value of this key is stale.
     Forget(Arc<str>),
 }
@@ -265,23 +269,23 @@ enum Output<V> {
     /// Fetch these keys under this batch id.
     Fetch(u64, Vec<Arc<str>>),
     /// Reply to this caller.
-    Answer(u64, Brought<V>),
+    Reply(u64, Response<V>),
 }
 
 /// The fetcher's pure core: the cache, pending requests and running batches.
 #[derive(Debug)]
 struct Batches<V> {
     config: FetchConfig,
-    kept: BTreeMap<Arc<str>, (Instant, Option<V>)>,
+    cache: BTreeMap<Arc<str>, (Instant, Option<V>)>,
     /// Cache expiry times, earliest first.
-    ends: BTreeSet<(Instant, Arc<str>)>,
-    askers: BTreeMap<u64, Asker<V>>,
+    expiries: BTreeSet<(Instant, Arc<str>)>,
+    callers: BTreeMap<u64, Caller<V>>,
     /// The callers waiting for each queued or in-flight key.
     wanted: BTreeMap<Arc<str>, Vec<u64>>,
     queue: VecDeque<Arc<str>>,
     running: BTreeMap<u64, Vec<Arc<str>>>,
     /// In-flight keys that were invalidated and must not be cached.
-    old: BTreeSet<Arc<str>>,
+    invalidated: BTreeSet<Arc<str>>,
     next_batch: u64,
     /// The number of pending keys, counted once per waiting caller.
     waiting: usize,
@@ -289,7 +293,7 @@ struct Batches<V> {
 
 /// A waiting caller.
 #[derive(Debug)]
-struct Asker<V> {
+struct Caller<V> {
     found: BTreeMap<Arc<str>, V>,
     missing: BTreeSet<Arc<str>>,
 }
@@ -298,13 +302,13 @@ impl<V: Clone> Batches<V> {
     fn new(config: FetchConfig) -> Self {
         Self {
             config,
-            kept: BTreeMap::new(),
-            ends: BTreeSet::new(),
-            askers: BTreeMap::new(),
+            cache: BTreeMap::new(),
+            expiries: BTreeSet::new(),
+            callers: BTreeMap::new(),
             wanted: BTreeMap::new(),
             queue: VecDeque::new(),
             running: BTreeMap::new(),
-            old: BTreeSet::new(),
+            invalidated: BTreeSet::new(),
             next_batch: 0,
             waiting: 0,
         }
@@ -312,27 +316,27 @@ impl<V: Clone> Batches<V> {
 
     fn step(&mut self, now: Instant, input: Input<V>, out: &mut Vec<Output<V>>) {
         match input {
-            Input::Asked(asker, keys) => self.handle_asked(now, asker, keys, out),
+            Input::Requested(caller, keys) => self.handle_request(now, caller, keys, out),
             Input::Fetched(batch, Ok(values)) => self.handle_fetched(now, batch, values, out),
             Input::Fetched(batch, Err(error)) => {
                 for key in self.running.remove(&batch).unwrap_or_default() {
-                    self.old.remove(&key);
-                    for asker in self.wanted.remove(&key).unwrap_or_default() {
-                        self.end(asker, Err(error.clone()), out);
+                    self.invalidated.remove(&key);
+                    for caller in self.wanted.remove(&key).unwrap_or_default() {
+                        self.complete(caller, Err(error.clone()), out);
                     }
                 }
             }
             Input::Forget(key) => {
-                self.let_go(&key);
+                self.evict(&key);
                 if self.running.values().any(|keys| keys.contains(&key)) {
-                    self.old.insert(key);
+                    self.invalidated.insert(key);
                 }
             }
         }
     }
 
     /// Starts as many batches as the limit allows. Call it after applying all ready inputs.
-    fn begin(&mut self, out: &mut Vec<Output<V>>) {
+    fn start_batches(&mut self, out: &mut Vec<Output<V>>) {
         while self.running.len() < self.config.batches_max.max(1) {
             let mut keys = Vec::new();
             while keys.len() < self.config.batch_max.max(1)
@@ -340,7 +344,9 @@ impl<V: Clone> Batches<V> {
             {
                 // Skip a key whose callers have all failed because of another batch.
                 match self.wanted.get(&key) {
-                    Some(askers) if askers.iter().any(|asker| self.askers.contains_key(asker)) => {
+                    Some(callers)
+                        if callers.iter().any(|caller| self.callers.contains_key(caller)) =>
+                    {
                         keys.push(key);
                     }
                     Some(_) | None => drop(self.wanted.remove(&key)),
@@ -355,44 +361,44 @@ impl<V: Clone> Batches<V> {
         }
     }
 
-    fn handle_asked(
+    fn handle_request(
         &mut self,
         now: Instant,
-        asker: u64,
+        caller: u64,
         keys: BTreeSet<Arc<str>>,
         out: &mut Vec<Output<V>>,
     ) {
-        while let Some((until, key)) = self.ends.first().cloned()
+        while let Some((until, key)) = self.expiries.first().cloned()
             && until <= now
         {
-            self.let_go(&key);
+            self.evict(&key);
         }
-        let mut waits = Asker { found: BTreeMap::new(), missing: BTreeSet::new() };
+        let mut pending = Caller { found: BTreeMap::new(), missing: BTreeSet::new() };
         for key in keys {
-            match self.kept.get(&key) {
-                Some((_, Some(value))) => drop(waits.found.insert(key, value.clone())),
+            match self.cache.get(&key) {
+                Some((_, Some(value))) => drop(pending.found.insert(key, value.clone())),
                 Some((_, None)) => {}
-                None => drop(waits.missing.insert(key)),
+                None => drop(pending.missing.insert(key)),
             }
         }
-        let (wanted, waiting, max) = (waits.missing.len(), self.waiting, self.config.waiting_max);
+        let (wanted, waiting, max) = (pending.missing.len(), self.waiting, self.config.waiting_max);
         if wanted == 0 {
-            out.push(Output::Answer(asker, Ok(waits.found)));
+            out.push(Output::Reply(caller, Ok(pending.found)));
             return;
         }
         if wanted + waiting > max {
-            out.push(Output::Answer(asker, Err(FetchError::Full { wanted, waiting, max })));
+            out.push(Output::Reply(caller, Err(FetchError::Full { wanted, waiting, max })));
             return;
         }
         self.waiting += wanted;
-        for key in &waits.missing {
-            let askers = self.wanted.entry(Arc::clone(key)).or_default();
-            if askers.is_empty() {
+        for key in &pending.missing {
+            let callers = self.wanted.entry(Arc::clone(key)).or_default();
+            if callers.is_empty() {
                 self.queue.push_back(Arc::clone(key));
             }
-            askers.push(asker);
+            callers.push(caller);
         }
-        self.askers.insert(asker, waits);
+        self.callers.insert(caller, pending);
     }
 
     fn handle_fetched(
@@ -404,53 +410,57 @@ impl<V: Clone> Batches<V> {
     ) {
         for key in self.running.remove(&batch).unwrap_or_default() {
             let value = values.remove(&key);
-            for asker in self.wanted.remove(&key).unwrap_or_default() {
-                let Some(waits) = self.askers.get_mut(&asker) else { continue };
-                if waits.missing.remove(&key) {
+            for caller in self.wanted.remove(&key).unwrap_or_default() {
+                let Some(pending) = self.callers.get_mut(&caller) else { continue };
+                if pending.missing.remove(&key) {
                     self.waiting -= 1;
                 }
                 if let Some(value) = &value {
-                    waits.found.insert(Arc::clone(&key), value.clone());
+                    pending.found.insert(Arc::clone(&key), value.clone());
                 }
-                if waits.missing.is_empty() {
-                    let found = std::mem::take(&mut waits.found);
-                    self.end(asker, Ok(found), out);
+                if pending.missing.is_empty() {
+                    let found = std::mem::take(&mut pending.found);
+                    self.complete(caller, Ok(found), out);
                 }
             }
-            if !self.old.remove(&key) {
-                self.keep(now, key, value);
+            if !self.invalidated.remove(&key) {
+                self.insert_cached(now, key, value);
             }
         }
     }
 
-    fn end(&mut self, asker: u64, answer: Brought<V>, out: &mut Vec<Output<V>>) {
-        if let Some(waits) = self.askers.remove(&asker) {
-            self.waiting -= waits.missing.len();
-            out.push(Output::Answer(asker, answer));
+    fn complete(&mut self, caller: u64, result: Response<V>, out: &mut Vec<Output<V>>) {
+        if let Some(pending) = self.callers.remove(&caller) {
+            self.waiting -= pending.missing.len();
+            out.push(Output::Reply(caller, result));
         }
     }
 
-    fn keep(&mut self, now: Instant, key: Arc<str>, value: Option<V>) {
-        self.let_go(&key);
+    fn insert_cached(&mut self, now: Instant, key: Arc<str>, value: Option<V>) {
+        self.evict(&key);
         if self.config.kept_max == 0 || self.config.kept_for.is_zero() {
             return;
         }
-        if self.kept.len() >= self.config.kept_max
-            && let Some((_, oldest)) = self.ends.first().cloned()
+        if self.cache.len() >= self.config.kept_max
+            && let Some((_, oldest)) = self.expiries.first().cloned()
         {
-            self.let_go(&oldest);
+            self.evict(&oldest);
         }
         let until = now + self.config.kept_for;
-        self.ends.insert((until, Arc::clone(&key)));
-        self.kept.insert(key, (until, value));
+        self.expiries.insert((until, Arc::clone(&key)));
+        self.cache.insert(key, (until, value));
     }
 
-    fn let_go(&mut self, key: &Arc<str>) {
-        if let Some((until, _)) = self.kept.remove(key) {
-            self.ends.remove(&(until, Arc::clone(key)));
+    fn evict(&mut self, key: &Arc<str>) {
+        if let Some((until, _)) = self.cache.remove(key) {
+            self.expiries.remove(&(until, Arc::clone(key)));
         }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Fetched;
 
 #[cfg(test)]
 mod tests {
@@ -482,7 +492,7 @@ mod tests {
     fn step(batches: &mut Batches<u64>, now: u64, input: Input<u64>) -> Vec<Output<u64>> {
         let mut out = Vec::new();
         batches.step(at(now), input, &mut out);
-        batches.begin(&mut out);
+        batches.start_batches(&mut out);
         out
     }
 
@@ -493,33 +503,33 @@ mod tests {
     #[test]
     fn concurrent_requests_share_batches() {
         let mut batches = Batches::new(config());
-        assert_eq!(step(&mut batches, 0, Input::Asked(0, keys("a b"))), [fetch(0, "a b")]);
-        assert_eq!(step(&mut batches, 0, Input::Asked(1, keys("b c"))), []);
-        assert_eq!(step(&mut batches, 0, Input::Asked(2, keys("d"))), []);
+        assert_eq!(step(&mut batches, 0, Input::Requested(0, keys("a b"))), [fetch(0, "a b")]);
+        assert_eq!(step(&mut batches, 0, Input::Requested(1, keys("b c"))), []);
+        assert_eq!(step(&mut batches, 0, Input::Requested(2, keys("d"))), []);
         // `b` has no value, but the request still completes.
         assert_eq!(
             step(&mut batches, 1, Input::Fetched(0, Ok(values("a")))),
-            [Output::Answer(0, Ok(values("a"))), fetch(1, "c d")]
+            [Output::Reply(0, Ok(values("a"))), fetch(1, "c d")]
         );
         assert_eq!(
             step(&mut batches, 1, Input::Fetched(1, Ok(values("c d")))),
-            [Output::Answer(1, Ok(values("c"))), Output::Answer(2, Ok(values("d")))]
+            [Output::Reply(1, Ok(values("c"))), Output::Reply(2, Ok(values("d")))]
         );
-        assert_eq!((batches.waiting, batches.wanted.len(), batches.askers.len()), (0, 0, 0));
+        assert_eq!((batches.waiting, batches.wanted.len(), batches.callers.len()), (0, 0, 0));
         // Only the last two values are cached.
-        assert_eq!(step(&mut batches, 2, Input::Asked(3, keys("a c"))), [fetch(2, "a")]);
+        assert_eq!(step(&mut batches, 2, Input::Requested(3, keys("a c"))), [fetch(2, "a")]);
         // Cached values expire.
-        assert_eq!(step(&mut batches, 6, Input::Asked(4, keys("d"))), []);
+        assert_eq!(step(&mut batches, 6, Input::Requested(4, keys("d"))), []);
     }
 
     #[test]
     fn a_request_beyond_the_pending_limit_is_refused() {
         let mut batches = Batches::new(config());
-        step(&mut batches, 0, Input::Asked(0, keys("a b c d")));
+        step(&mut batches, 0, Input::Requested(0, keys("a b c d")));
         let full = FetchError::Full { wanted: 3, waiting: 4, max: 6 };
         assert_eq!(
-            step(&mut batches, 0, Input::Asked(1, keys("e f g"))),
-            [Output::Answer(1, Err(full))]
+            step(&mut batches, 0, Input::Requested(1, keys("e f g"))),
+            [Output::Reply(1, Err(full))]
         );
         assert_eq!(step(&mut batches, 0, Input::Fetched(0, Ok(values("a b c")))), [fetch(1, "d")]);
     }
@@ -527,27 +537,27 @@ mod tests {
     #[test]
     fn a_failed_batch_fails_only_its_own_callers() {
         let mut batches = Batches::new(config());
-        step(&mut batches, 0, Input::Asked(0, keys("a b c d")));
-        step(&mut batches, 0, Input::Asked(1, keys("e")));
+        step(&mut batches, 0, Input::Requested(0, keys("a b c d")));
+        step(&mut batches, 0, Input::Requested(1, keys("e")));
         // Caller 0 fails, so `d` is no longer needed.
         assert_eq!(
             step(&mut batches, 0, Input::Fetched(0, Err(FetchError::Panicked))),
-            [Output::Answer(0, Err(FetchError::Panicked)), fetch(1, "e")]
+            [Output::Reply(0, Err(FetchError::Panicked)), fetch(1, "e")]
         );
         assert_eq!(batches.waiting, 1);
         step(&mut batches, 0, Input::Fetched(1, Ok(values("e"))));
-        assert_eq!(step(&mut batches, 0, Input::Asked(2, keys("a d"))), [fetch(2, "a d")]);
+        assert_eq!(step(&mut batches, 0, Input::Requested(2, keys("a d"))), [fetch(2, "a d")]);
     }
 
     #[test]
     fn a_value_invalidated_during_its_fetch_is_not_cached() {
         let mut batches = Batches::new(config());
-        step(&mut batches, 0, Input::Asked(0, keys("a")));
+        step(&mut batches, 0, Input::Requested(0, keys("a")));
         step(&mut batches, 0, Input::Forget("a".into()));
-        let answer = [Output::Answer(0, Ok(values("a")))];
-        assert_eq!(step(&mut batches, 0, Input::Fetched(0, Ok(values("a")))), answer);
-        assert_eq!(step(&mut batches, 0, Input::Asked(1, keys("a"))), [fetch(1, "a")]);
-        assert!(batches.old.is_empty());
+        let result = [Output::Reply(0, Ok(values("a")))];
+        assert_eq!(step(&mut batches, 0, Input::Fetched(0, Ok(values("a")))), result);
+        assert_eq!(step(&mut batches, 0, Input::Requested(1, keys("a"))), [fetch(1, "a")]);
+        assert!(batches.invalidated.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

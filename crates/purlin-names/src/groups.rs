@@ -16,12 +16,12 @@ use purlin_process::{
 use crate::{
     conflict::OnConflict,
     cursor::Cursor,
-    error::{AnotherKind, DistError, check_scope},
+    error::{DistError, KindMismatch, check_scope},
     history::{Filter, Watch},
-    index::Shelf,
-    local_process::ProcessOf,
+    index::ScopeIndex,
+    local_process::LocalProcess,
     row::{Entry, Space},
-    store::{Draft, Inner},
+    store::{NewRow, RowStore},
 };
 
 /// Maximum concurrent calls of one [`Groups::multi_call`].
@@ -29,7 +29,7 @@ const CALLS_AT_ONCE: usize = 256;
 
 /// The result of [`Groups::publish`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Published {
+pub struct PublishReport {
     /// The number of members that the message was sent to.
     pub sent: usize,
     /// The members whose cast failed, each with its error.
@@ -53,10 +53,10 @@ pub struct Published {
 /// process counts once however often it joins.
 #[derive(Clone)]
 pub struct Groups {
-    inner: Arc<Inner>,
+    store: Arc<RowStore>,
     scope: Arc<str>,
     /// The scope's index, cached once the scope has entries. Reads never create a scope.
-    shelf: OnceLock<Arc<Shelf>>,
+    scope_index: OnceLock<Arc<ScopeIndex>>,
 }
 
 impl fmt::Debug for Groups {
@@ -66,12 +66,12 @@ impl fmt::Debug for Groups {
 }
 
 impl Groups {
-    pub(crate) fn new(inner: Arc<Inner>, scope: &str) -> Self {
-        Self { inner, scope: scope.into(), shelf: OnceLock::new() }
+    pub(crate) fn new(store: Arc<RowStore>, scope: &str) -> Self {
+        Self { store, scope: scope.into(), scope_index: OnceLock::new() }
     }
 
-    fn shelf(&self) -> Option<Cow<'_, Arc<Shelf>>> {
-        self.inner.index.get_known(Space::Group, &self.scope, &self.shelf)
+    fn scope_index(&self) -> Option<Cow<'_, Arc<ScopeIndex>>> {
+        self.store.index.get_cached(Space::Group, &self.scope, &self.scope_index)
     }
 
     /// The groups of the scope `scope`.
@@ -80,7 +80,7 @@ impl Groups {
     /// As [`Registry::scope`](crate::Registry::scope).
     pub fn scope(&self, scope: &str) -> Result<Self, DistError> {
         check_scope("scope", scope)?;
-        Ok(Self::new(Arc::clone(&self.inner), scope))
+        Ok(Self::new(Arc::clone(&self.store), scope))
     }
 
     /// Returns the scope's name.
@@ -92,14 +92,14 @@ impl Groups {
     /// Lists up to `limit` scopes that begin with `prefix`, after `after`.
     #[must_use]
     pub fn scopes(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<str>> {
-        let scopes = self.inner.index.list(Space::Group, prefix, after, limit);
+        let scopes = self.store.index.list(Space::Group, prefix, after, limit);
         scopes.into_iter().map(|(scope, _)| scope).collect()
     }
 
     /// Limits the scope's memberships, counted across all nodes and checked when this node adds
     /// one. See [`Registry::set_quota`](crate::Registry::set_quota).
     pub fn set_quota(&self, max: Option<usize>) {
-        self.inner.set_quota(Space::Group, &self.scope, max);
+        self.store.set_quota(Space::Group, &self.scope, max);
     }
 
     /// Adds a local process to `group` until it exits or leaves.
@@ -109,12 +109,12 @@ impl Groups {
     pub fn join<'a>(
         &self,
         group: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         metadata: Metadata,
     ) -> Result<Arc<Entry>, DistError> {
         let (space, on_conflict) = (Space::Group, OnConflict::Tell);
-        let draft = Draft { space, scope: &self.scope, key: group, metadata, on_conflict };
-        self.inner.add(&draft, &process.into().0)
+        let new_row = NewRow { space, scope: &self.scope, key: group, metadata, on_conflict };
+        self.store.add(&new_row, &process.into().0)
     }
 
     /// Replaces the metadata of a local process in `group`, if its version is still `expected`.
@@ -124,17 +124,17 @@ impl Groups {
     pub fn update<'a>(
         &self,
         group: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         expected: HlcTimestamp,
         metadata: Metadata,
     ) -> Result<Arc<Entry>, DistError> {
-        let place = (Space::Group, &self.scope, group);
-        self.inner.update_shared(place, process.into().0.id(), expected, metadata)
+        let slot = (Space::Group, &self.scope, group);
+        self.store.update_shared(slot, process.into().0.id(), expected, metadata)
     }
 
     /// Removes a local process from `group`. Returns whether it was a member.
-    pub fn leave<'a>(&self, group: &str, process: impl Into<ProcessOf<'a>>) -> bool {
-        self.inner.remove(Space::Group, &self.scope, group, process.into().0.id())
+    pub fn leave<'a>(&self, group: &str, process: impl Into<LocalProcess<'a>>) -> bool {
+        self.store.remove(Space::Group, &self.scope, group, process.into().0.id())
     }
 
     /// All members of `group`, in the order of their nodes. Local; takes no lock.
@@ -146,73 +146,77 @@ impl Groups {
     /// Lists up to `limit` members of `group`, after the cursor `after`.
     #[must_use]
     pub fn page(&self, group: &str, after: Option<&Cursor>, limit: usize) -> Vec<Arc<Entry>> {
-        let after = after.map(|cursor| cursor.place().1);
-        self.shelf().map(|shelf| shelf.of_key(group, after, limit)).unwrap_or_default()
+        let after = after.map(|cursor| cursor.position().1);
+        self.scope_index()
+            .map(|scope_index| scope_index.of_key(group, after, limit))
+            .unwrap_or_default()
     }
 
     /// The members of `group` that run on this node.
     #[must_use]
     pub fn local_members(&self, group: &str) -> Vec<Arc<Entry>> {
-        self.members_on(group, &self.inner.me)
+        self.members_on(group, &self.store.me)
     }
 
     /// Returns the members of `group` on `node`, in time linear in their number.
     #[must_use]
     pub fn members_on(&self, group: &str, node: &NodeId) -> Vec<Arc<Entry>> {
-        self.shelf().map(|shelf| shelf.of_key_on(group, node)).unwrap_or_default()
+        self.scope_index().map(|scope_index| scope_index.of_key_on(group, node)).unwrap_or_default()
     }
 
     /// How many members `group` has. Costs one lookup.
     #[must_use]
     pub fn count(&self, group: &str) -> usize {
-        self.shelf().map_or(0, |shelf| shelf.count(group))
+        self.scope_index().map_or(0, |scope_index| scope_index.count(group))
     }
 
     /// How many members `group` has on this node. Costs one lookup.
     #[must_use]
     pub fn local_count(&self, group: &str) -> usize {
-        self.count_on(group, &self.inner.me)
+        self.count_on(group, &self.store.me)
     }
 
     /// How many members `group` has on `node`. Costs one lookup.
     #[must_use]
     pub fn count_on(&self, group: &str, node: &NodeId) -> usize {
-        self.shelf().map_or(0, |shelf| shelf.count_on(group, node))
+        self.scope_index().map_or(0, |scope_index| scope_index.count_on(group, node))
     }
 
     /// Returns each node's number of memberships across all groups and scopes, in time linear in
     /// the number of nodes.
     #[must_use]
     pub fn counts(&self) -> Vec<(NodeId, usize)> {
-        self.inner.counts(Space::Group).into_iter().collect()
+        self.store.counts(Space::Group).into_iter().collect()
     }
 
     /// Up to `limit` groups that begin with `prefix`, in order, after the group `after`, with how
     /// many members each has.
     #[must_use]
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<(Arc<str>, usize)> {
-        self.shelf().map(|shelf| shelf.keys(prefix, after, limit)).unwrap_or_default()
+        self.scope_index()
+            .map(|scope_index| scope_index.keys(prefix, after, limit))
+            .unwrap_or_default()
     }
 
     /// Returns the nearest member of `group`. Prefers this node, then this zone, then this region,
     /// then the lowest round-trip time. Members on draining nodes are a last resort.
     #[must_use]
     pub fn nearest(&self, group: &str) -> Option<Arc<Entry>> {
-        let view = self.inner.cluster.view();
-        let me = view.get(&self.inner.me.name);
+        let view = self.store.cluster.view();
+        let me = view.get(&self.store.me.name);
         let distance = |entry: &Arc<Entry>| {
-            let its = view.get(&entry.at.owner.name);
-            let is_draining = its.is_some_and(|member| member.meta.draining);
+            let theirs = view.get(&entry.at.owner.name);
+            let is_draining = theirs.is_some_and(|member| member.meta.draining);
             let differs = |of: fn(&purlin_cluster::Meta) -> &Option<String>| {
-                let (mine, its) = (me.map(|it| of(&it.meta)), its.map(|it| of(&it.meta)));
-                mine != its || mine.is_none_or(Option::is_none)
+                let (mine, theirs) = (me.map(|it| of(&it.meta)), theirs.map(|it| of(&it.meta)));
+                mine != theirs || mine.is_none_or(Option::is_none)
             };
             (
                 is_draining,
-                entry.at.owner != self.inner.me,
+                entry.at.owner != self.store.me,
                 differs(|meta| &meta.zone),
                 differs(|meta| &meta.region),
-                its.and_then(|member| member.rtt).unwrap_or(Duration::MAX),
+                theirs.and_then(|member| member.rtt).unwrap_or(Duration::MAX),
                 entry.at.clone(),
             )
         };
@@ -230,42 +234,42 @@ impl Groups {
     /// Picks a random member of `group`, weighted by `weight`. Never picks a member of weight 0.
     #[must_use]
     pub fn pick_by(&self, group: &str, weight: impl Fn(&Entry) -> u32) -> Option<Arc<Entry>> {
-        let view = self.inner.cluster.view();
+        let view = self.store.cluster.view();
         let is_draining = |entry: &Arc<Entry>| {
             view.get(&entry.at.owner.name).is_some_and(|member| member.meta.draining)
         };
-        let (going, staying): (Vec<_>, Vec<_>) =
+        let (draining, staying): (Vec<_>, Vec<_>) =
             self.members(group).into_iter().partition(is_draining);
         let draw = |members: Vec<Arc<Entry>>| {
             let weights: Vec<u64> = members.iter().map(|entry| u64::from(weight(entry))).collect();
             let all: u64 = weights.iter().sum();
-            let mut left = self.inner.rng.lock().next_u64().checked_rem(all)?;
+            let mut left = self.store.rng.lock().next_u64().checked_rem(all)?;
             let drawn = weights.into_iter().position(|weight| {
-                let is_it = left < weight;
+                let is_drawn = left < weight;
                 left = left.saturating_sub(weight);
-                is_it
+                is_drawn
             });
             drawn.and_then(|at| members.get(at).cloned())
         };
-        draw(staying).or_else(|| draw(going))
+        draw(staying).or_else(|| draw(draining))
     }
 
     /// Returns the address of a local or remote member, for calls and casts.
     ///
     /// # Errors
-    /// [`AnotherKind`] when it is not an `S`.
-    pub fn address<S: RemoteServer>(&self, member: &Entry) -> Result<Address<S>, AnotherKind> {
-        self.inner.address(member)
+    /// [`KindMismatch`] when it is not an `S`.
+    pub fn address<S: RemoteServer>(&self, member: &Entry) -> Result<Address<S>, KindMismatch> {
+        self.store.address(member)
     }
 
     /// Casts `message` to every member of `group` that is an `S`. As with [`Address::try_cast`],
     /// delivery is at most once and never waits for a slow member.
-    pub fn publish<S, M>(&self, group: &str, message: &M) -> Published
+    pub fn publish<S, M>(&self, group: &str, message: &M) -> PublishReport
     where
         S: RemoteServer + Handle<M>,
         M: RemoteMessage + Clone,
     {
-        let mut published = Published::default();
+        let mut published = PublishReport::default();
         for member in self.members(group) {
             let Ok(address) = self.address::<S>(&member) else {
                 published.skipped += 1;
@@ -301,8 +305,8 @@ impl Groups {
         let calls = members.filter_map(|member| self.address::<S>(&member).ok()).map(|address| {
             let message = message.clone();
             async move {
-                let answer = address.call_within(message, within).await;
-                (address.pid().clone(), answer)
+                let reply = address.call_within(message, within).await;
+                (address.pid().clone(), reply)
             }
         });
         stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).collect().await
@@ -311,20 +315,24 @@ impl Groups {
     /// Returns the revision of the latest group event.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.inner.groups.last()
+        self.store.groups.last()
     }
 
     /// Watches joins and leaves in `group` after revision `after`. Pass 0 for all retained events.
     #[must_use]
     pub fn monitor(&self, group: &str, after: u64) -> Watch {
         let filter = Filter::Key(Arc::clone(&self.scope), group.into());
-        Watch::new(&self.inner.groups, filter, after)
+        Watch::new(&self.store.groups, filter, after)
     }
 
     /// Watches all groups that begin with `prefix`, like [`Groups::monitor`].
     #[must_use]
     pub fn watch(&self, prefix: &str, after: u64) -> Watch {
         let filter = Filter::Prefix(Arc::clone(&self.scope), prefix.into());
-        Watch::new(&self.inner.groups, filter, after)
+        Watch::new(&self.store.groups, filter, after)
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Published;

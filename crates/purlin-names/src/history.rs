@@ -61,8 +61,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(story: &EventLog<Event>, filter: Filter, after: u64) -> Self {
-        Self { filter, reader: story.follow(after) }
+    pub(crate) fn new(events: &EventLog<Event>, filter: Filter, after: u64) -> Self {
+        Self { filter, reader: events.follow(after) }
     }
 
     /// Waits for the next event. Never completes once the node has stopped and no events remain.

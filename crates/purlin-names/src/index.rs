@@ -27,33 +27,33 @@ use crate::{
 /// without reading the entry.
 enum Holder {
     /// A local process, visible only while it accepts messages.
-    Here(Arc<Entry>),
+    Local(Arc<Entry>),
     /// A remote process, or an entry without a process.
-    Elsewhere(Arc<Entry>),
+    Remote(Arc<Entry>),
 }
 
 impl Holder {
     fn of(entry: &Arc<Entry>) -> Self {
         let entry = Arc::clone(entry);
-        if entry.local.is_some() { Self::Here(entry) } else { Self::Elsewhere(entry) }
+        if entry.local.is_some() { Self::Local(entry) } else { Self::Remote(entry) }
     }
 
     fn live(&self) -> Option<Arc<Entry>> {
         match self {
-            Self::Here(entry) => entry.is_live().then(|| Arc::clone(entry)),
-            Self::Elsewhere(entry) => Some(Arc::clone(entry)),
+            Self::Local(entry) => entry.is_live().then(|| Arc::clone(entry)),
+            Self::Remote(entry) => Some(Arc::clone(entry)),
         }
     }
 }
 
 /// All entries of one scope of one space.
 #[derive(Default)]
-pub(crate) struct Shelf {
+pub(crate) struct ScopeIndex {
     /// The holder of each unique name.
     holders: ByKey<Holder>,
     /// The unique names, in order.
     names: SkipSet<Arc<str>>,
-    /// Entries of non-unique keys, by key and row: see [`place`].
+    /// Entries of non-unique keys, by key and row: see [`entry_key`].
     entries: SkipMap<Box<[u8]>, Arc<Entry>>,
     /// The number of entries per non-unique key.
     keys: SkipMap<Arc<str>, Arc<AtomicUsize>>,
@@ -61,20 +61,20 @@ pub(crate) struct Shelf {
     entry_count: AtomicUsize,
     /// The number of entries of non-unique keys per owning node.
     on_nodes: SkipMap<NodeId, AtomicUsize>,
-    /// The number of members per group and node, keyed by `group_on`.
-    groups_on: SkipMap<Box<[u8]>, AtomicUsize>,
+    /// The number of members per group and node, keyed by `group_node_key`.
+    group_node_counts: SkipMap<Box<[u8]>, AtomicUsize>,
     /// Whether this shelf was removed when its scope became empty. Later entries go to a new shelf.
     is_closed: AtomicBool,
 }
 
-impl std::fmt::Debug for Shelf {
+impl std::fmt::Debug for ScopeIndex {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (names, entries) = (self.names.len(), self.entries.len());
         f.debug_struct("Shelf").field("names", &names).field("entries", &entries).finish()
     }
 }
 
-impl Shelf {
+impl ScopeIndex {
     /// Returns the holder of the unique name `key`, unless it is known to have stopped.
     pub(crate) fn name(&self, key: &str) -> Option<Arc<Entry>> {
         self.holders.read(key.as_bytes(), Holder::live)?
@@ -88,7 +88,7 @@ impl Shelf {
         until: Bound<&str>,
         limit: usize,
     ) -> Vec<Arc<Entry>> {
-        let start = later(from, prefix);
+        let start = clamp_to_prefix(from, prefix);
         if is_empty_range(start, until) {
             return Vec::new();
         }
@@ -109,7 +109,7 @@ impl Shelf {
     ) -> Vec<Arc<Entry>> {
         let first = [key.as_bytes(), &[0]].concat();
         let start = match after {
-            Some(at) => Bound::Excluded(place(key, at)),
+            Some(at) => Bound::Excluded(entry_key(key, at)),
             None => Bound::Included(first.clone().into()),
         };
         self.entries
@@ -123,7 +123,7 @@ impl Shelf {
 
     /// The entries of the key `key` whose rows `node` owns.
     pub(crate) fn of_key_on(&self, key: &str, node: &NodeId) -> Vec<Arc<Entry>> {
-        let first = place(key, &RowKey { owner: node.clone(), number: 0 });
+        let first = entry_key(key, &RowKey { owner: node.clone(), number: 0 });
         let owned = &first[..first.len() - size_of::<u64>()];
         self.entries
             .range::<[u8], _>((Bound::Included(&*first), Bound::Unbounded))
@@ -140,7 +140,7 @@ impl Shelf {
         after: Option<(&str, &RowKey)>,
         limit: usize,
     ) -> Vec<Arc<Entry>> {
-        let start = match after.map(|(key, at)| place(key, at)) {
+        let start = match after.map(|(key, at)| entry_key(key, at)) {
             Some(after) if *after >= *prefix.as_bytes() => Bound::Excluded(after),
             Some(_) | None => Bound::Included(prefix.as_bytes().into()),
         };
@@ -171,7 +171,9 @@ impl Shelf {
 
     /// How many members the group `key` has on `node`.
     pub(crate) fn count_on(&self, key: &str, node: &NodeId) -> usize {
-        let found = self.groups_on.get(&*place(key, &RowKey { owner: node.clone(), number: 0 }));
+        let found = self
+            .group_node_counts
+            .get(&*entry_key(key, &RowKey { owner: node.clone(), number: 0 }));
         found.map_or(0, |count| count.value().load(Ordering::Relaxed))
     }
 
@@ -182,7 +184,7 @@ impl Shelf {
         after: Option<&str>,
         limit: usize,
     ) -> Vec<(Arc<str>, usize)> {
-        let start = later(after.map_or(Bound::Unbounded, Bound::Excluded), prefix);
+        let start = clamp_to_prefix(after.map_or(Bound::Unbounded, Bound::Excluded), prefix);
         self.keys
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(|found| found.key().starts_with(prefix))
@@ -213,19 +215,19 @@ impl Shelf {
                 self.holders.remove(before.key.as_bytes());
             }
             (before, Some(now)) => {
-                drop(self.entries.insert(place(&now.key, &now.at), Arc::clone(now)));
+                drop(self.entries.insert(entry_key(&now.key, &now.at), Arc::clone(now)));
                 if before.is_none() {
                     self.entry_count.fetch_add(1, Ordering::Relaxed);
                     let count = self.keys.get_or_insert_with(Arc::clone(&now.key), Arc::default);
                     count.value().fetch_add(1, Ordering::Relaxed);
-                    one_more(&self.on_nodes, now.at.owner.clone());
+                    increment(&self.on_nodes, now.at.owner.clone());
                     if now.space == Space::Group {
-                        one_more(&self.groups_on, group_on(now));
+                        increment(&self.group_node_counts, group_node_key(now));
                     }
                 }
             }
             (Some(before), None) => {
-                drop(self.entries.remove(&*place(&before.key, &before.at)));
+                drop(self.entries.remove(&*entry_key(&before.key, &before.at)));
                 self.entry_count.fetch_sub(1, Ordering::Relaxed);
                 let count = self.keys.get(&*before.key);
                 // There is a single writer, so no join can occur between decrement and removal.
@@ -234,9 +236,9 @@ impl Shelf {
                 {
                     count.remove();
                 }
-                one_less(&self.on_nodes, &before.at.owner);
+                decrement(&self.on_nodes, &before.at.owner);
                 if before.space == Space::Group {
-                    one_less(&self.groups_on, &group_on(before));
+                    decrement(&self.group_node_counts, &group_node_key(before));
                 }
             }
             (None, None) => {}
@@ -246,21 +248,21 @@ impl Shelf {
 
 /// Builds the index key of a non-unique entry. Keys contain no zero byte, so the entries of one key
 /// are adjacent and sort before those of any longer key with that prefix.
-fn place(key: &str, at: &RowKey) -> Box<[u8]> {
+fn entry_key(key: &str, at: &RowKey) -> Box<[u8]> {
     [key.as_bytes(), &[0], &at.to_bytes()].concat().into()
 }
 
 /// Builds the key under which a group's members on one node are counted.
-fn group_on(entry: &Entry) -> Box<[u8]> {
-    place(&entry.key, &RowKey { owner: entry.at.owner.clone(), number: 0 })
+fn group_node_key(entry: &Entry) -> Box<[u8]> {
+    entry_key(&entry.key, &RowKey { owner: entry.at.owner.clone(), number: 0 })
 }
 
-fn one_more<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: K) {
+fn increment<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: K) {
     counts.get_or_insert_with(key, AtomicUsize::default).value().fetch_add(1, Ordering::Relaxed);
 }
 
 /// Decrements a count and removes it at zero. This cannot race, because there is a single writer.
-fn one_less<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: &K) {
+fn decrement<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: &K) {
     if let Some(count) = counts.get(key)
         && count.value().fetch_sub(1, Ordering::Relaxed) == 1
     {
@@ -268,7 +270,7 @@ fn one_less<K: Ord + Send + 'static>(counts: &SkipMap<K, AtomicUsize>, key: &K) 
     }
 }
 
-fn later<'a>(from: Bound<&'a str>, prefix: &'a str) -> Bound<&'a str> {
+fn clamp_to_prefix<'a>(from: Bound<&'a str>, prefix: &'a str) -> Bound<&'a str> {
     match from {
         Bound::Included(key) | Bound::Excluded(key) if key >= prefix => from,
         Bound::Included(_) | Bound::Excluded(_) | Bound::Unbounded => Bound::Included(prefix),
@@ -295,7 +297,7 @@ pub(crate) struct Index {
 }
 
 #[derive(Default)]
-struct Scopes(SkipMap<Arc<str>, Arc<Shelf>>);
+struct Scopes(SkipMap<Arc<str>, Arc<ScopeIndex>>);
 
 impl std::fmt::Debug for Scopes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -313,7 +315,7 @@ impl Index {
     }
 
     /// Returns the shelf of `scope`, creating it if needed.
-    pub(crate) fn open(&self, space: Space, scope: &str) -> Arc<Shelf> {
+    pub(crate) fn open(&self, space: Space, scope: &str) -> Arc<ScopeIndex> {
         let scopes = &self.scopes(space).0;
         match scopes.get(scope) {
             Some(found) => Arc::clone(found.value()),
@@ -322,28 +324,28 @@ impl Index {
     }
 
     /// The shelf of `scope`, if there is one.
-    pub(crate) fn get(&self, space: Space, scope: &str) -> Option<Arc<Shelf>> {
+    pub(crate) fn get(&self, space: Space, scope: &str) -> Option<Arc<ScopeIndex>> {
         Some(Arc::clone(self.scopes(space).0.get(scope)?.value()))
     }
 
-    /// Like [`Index::get`], but caches the first shelf found in `known` to skip later lookups.
-    pub(crate) fn get_known<'a>(
+    /// Like [`Index::get`], but caches the first shelf found in `cached` to skip later lookups.
+    pub(crate) fn get_cached<'a>(
         &self,
         space: Space,
         scope: &str,
-        known: &'a OnceLock<Arc<Shelf>>,
-    ) -> Option<Cow<'a, Arc<Shelf>>> {
-        if known.get().is_none()
-            && let Some(shelf) = self.get(space, scope)
+        cached: &'a OnceLock<Arc<ScopeIndex>>,
+    ) -> Option<Cow<'a, Arc<ScopeIndex>>> {
+        if cached.get().is_none()
+            && let Some(scope_index) = self.get(space, scope)
         {
             // Another thread may have set it first. Either value works.
-            known.set(shelf).ok();
+            cached.set(scope_index).ok();
         }
-        let known = known.get()?;
-        if known.is_closed.load(Ordering::Acquire) {
+        let cached = cached.get()?;
+        if cached.is_closed.load(Ordering::Acquire) {
             return self.get(space, scope).map(Cow::Owned);
         }
-        Some(Cow::Borrowed(known))
+        Some(Cow::Borrowed(cached))
     }
 
     /// Lists up to `limit` non-empty scopes that begin with `prefix`, after `after`.
@@ -353,8 +355,8 @@ impl Index {
         prefix: &str,
         after: Option<&str>,
         limit: usize,
-    ) -> Vec<(Arc<str>, Arc<Shelf>)> {
-        let start = later(after.map_or(Bound::Unbounded, Bound::Excluded), prefix);
+    ) -> Vec<(Arc<str>, Arc<ScopeIndex>)> {
+        let start = clamp_to_prefix(after.map_or(Bound::Unbounded, Bound::Excluded), prefix);
         self.scopes(space)
             .0
             .range::<str, _>((start, Bound::Unbounded))
@@ -373,13 +375,13 @@ impl Index {
     /// Makes a change visible. Must be called by one task at a time.
     pub(crate) fn apply(&self, change: &Change) {
         let entry = change.entry();
-        let shelf = self.open(entry.space, &entry.scope);
-        shelf.apply(change);
+        let scope_index = self.open(entry.space, &entry.scope);
+        scope_index.apply(change);
         // Remove empty topics and scopes. Keep the default scope, so that the shelf cached by its
         // handles stays valid.
-        if shelf.is_empty() && *entry.scope != *DEFAULT_SCOPE {
+        if scope_index.is_empty() && *entry.scope != *DEFAULT_SCOPE {
             self.scopes(entry.space).0.remove(&entry.scope);
-            shelf.is_closed.store(true, Ordering::Release);
+            scope_index.is_closed.store(true, Ordering::Release);
         }
     }
 }

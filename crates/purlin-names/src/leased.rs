@@ -34,11 +34,11 @@ use purlin_services::{
 use crate::{
     conflict::OnConflict,
     error::{DistError, check_key, check_scope},
-    local_process::ProcessOf,
+    local_process::LocalProcess,
     registry::{RegisterOptions, Registry},
-    reservations::{Name, Reserved},
+    reservations::{Name, Reservation},
     row::{Entry, Space},
-    store::{Draft, Inner},
+    store::{NewRow, RowStore},
 };
 
 /// Prefix of the registry scopes in which the holders of leased names are published.
@@ -67,21 +67,21 @@ pub const TOKEN: &str = "purlin.token";
 /// # -> Result<(), Box<dyn std::error::Error>> {
 /// let names = registry.linearizable(Fencing { leases, ttl: Duration::from_secs(10) })?;
 /// let held = names.register("ledger", ledger, Metadata::default()).await?;
-/// println!("what {ledger:?} writes carries {}", held.token);
+/// println!("{ledger:?} has fencing token {}", held.token);
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
 pub struct LeasedNames {
-    inner: Arc<Inner>,
+    store: Arc<RowStore>,
     /// The registry scope in which holders are published.
-    said: Registry,
+    registry: Registry,
     fencing: Fencing,
 }
 
 impl fmt::Debug for LeasedNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LeasedNames")
-            .field("scope", &self.said.scope_name())
+            .field("scope", &self.registry.scope_name())
             .field("fencing", &self.fencing)
             .finish_non_exhaustive()
     }
@@ -89,14 +89,14 @@ impl fmt::Debug for LeasedNames {
 
 /// A process with a leased name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leased {
+pub struct LeasedName {
     /// The holder's registry entry. Its metadata includes the token under [`TOKEN`].
     pub entry: Arc<Entry>,
     /// The fencing token, greater than that of every earlier registration of the name.
     pub token: u64,
 }
 
-impl Leased {
+impl LeasedName {
     fn of(entry: Arc<Entry>) -> Option<Self> {
         let token = entry.metadata.get(TOKEN)?.parse().ok()?;
         Some(Self { entry, token })
@@ -171,25 +171,25 @@ impl Registry {
     /// # Errors
     /// [`DistError::Length`] if the scope's name is too long once prefixed with `leased/`.
     pub fn linearizable(&self, fencing: Fencing) -> Result<LeasedNames, DistError> {
-        LeasedNames::new(&self.inner, self.scope_name(), fencing)
+        LeasedNames::new(&self.store, self.scope_name(), fencing)
     }
 }
 
 impl LeasedNames {
-    fn new(inner: &Arc<Inner>, scope: &str, fencing: Fencing) -> Result<Self, DistError> {
+    fn new(store: &Arc<RowStore>, scope: &str, fencing: Fencing) -> Result<Self, DistError> {
         let scope = format!("{SCOPE_PREFIX}{scope}");
         check_scope("scope", &scope)?;
-        let said = Registry::new(Arc::clone(inner), &scope);
-        Ok(Self { inner: Arc::clone(inner), said, fencing: fencing.checked() })
+        let registry = Registry::new(Arc::clone(store), &scope);
+        Ok(Self { store: Arc::clone(store), registry, fencing: fencing.checked() })
     }
 
     fn name(&self, key: &str) -> Name {
-        (self.said.scope_name().into(), key.into())
+        (self.registry.scope_name().into(), key.into())
     }
 
     /// Returns the lease name for `key`.
-    fn leased_as(&self, key: &str) -> String {
-        format!("name/{}/{key}", self.said.scope_name())
+    fn lease_name(&self, key: &str) -> String {
+        format!("name/{}/{key}", self.registry.scope_name())
     }
 
     /// Registers a local process as `key` until it exits, is unregistered or loses the lease.
@@ -212,9 +212,9 @@ impl LeasedNames {
     pub async fn register<'a>(
         &self,
         key: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         options: impl Into<RegisterOptions>,
-    ) -> Result<Leased, LeaseNameError> {
+    ) -> Result<LeasedName, LeaseNameError> {
         self.register_process(key, process.into().0.into_owned(), options.into()).await
     }
 
@@ -223,53 +223,53 @@ impl LeasedNames {
         key: &str,
         process: AnyProcess,
         options: RegisterOptions,
-    ) -> Result<Leased, LeaseNameError> {
+    ) -> Result<LeasedName, LeaseNameError> {
         check_key("key", key)?;
         // Run the local checks before contacting the service.
-        self.inner.check_metadata(&options.metadata)?;
-        if process.pid().node != self.inner.me {
+        self.store.check_metadata(&options.metadata)?;
+        if process.pid().node != self.store.me {
             let node = process.pid().node.clone();
             return Err(DistError::Elsewhere { key: process.pid().to_string(), node }.into());
         }
         let taken = |by: NodeId| LeaseNameError::Taken { key: key.to_owned(), by };
-        let Some(reserved) = self.inner.leased.reserve(self.name(key)) else {
-            return Err(taken(self.inner.me.clone()));
+        let Some(reservation) = self.store.leased.reserve(self.name(key)) else {
+            return Err(taken(self.store.me.clone()));
         };
         let lease = self.lease(key).await.map_err(|error| match error {
             LeaseError::Held { by, .. } => taken(by),
             _ => LeaseNameError::Unknown { key: key.to_owned(), why: error.to_string() },
         })?;
         let token = (TOKEN.to_owned(), lease.token().to_string());
-        let said = options.metadata.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let metadata: Metadata = said.filter(|(key, _)| key != TOKEN).chain([token]).collect();
+        let pairs = options.metadata.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let metadata: Metadata = pairs.filter(|(key, _)| key != TOKEN).chain([token]).collect();
         let on_conflict = options.on_conflict;
-        let scope = Arc::clone(&reserved.name.0);
-        let draft = Draft { space: Space::Shared, scope: &scope, key, metadata, on_conflict };
-        let weak = Arc::downgrade(&self.inner);
-        let entry = match self.inner.add(&draft, &process) {
+        let scope = Arc::clone(&reservation.name.0);
+        let new_row = NewRow { space: Space::Shared, scope: &scope, key, metadata, on_conflict };
+        let weak = Arc::downgrade(&self.store);
+        let entry = match self.store.add(&new_row, &process) {
             Ok(entry) => entry,
             Err(error) => {
-                tokio::spawn(give_back(weak, lease, reserved));
+                tokio::spawn(release(weak, lease, reservation));
                 return Err(error.into());
             }
         };
-        let stop = reserved
+        let stop = reservation
             .set_holder(Some(process.id()))
             .expect("this handle keeps the reservations alive");
-        let leased = Leased { entry, token: lease.token() };
-        tokio::spawn(hold(weak, lease, reserved, process, on_conflict, stop));
+        let leased = LeasedName { entry, token: lease.token() };
+        tokio::spawn(hold(weak, lease, reservation, process, on_conflict, stop));
         Ok(leased)
     }
 
     async fn lease(&self, key: &str) -> Result<HeldLease, LeaseError> {
-        let (name, fencing, clock) = (self.leased_as(key), &self.fencing, &self.inner.clock);
-        let asked_at = clock.continuous();
-        let asked = fencing.leases.acquire(&name, &self.inner.me, fencing.ttl);
+        let (name, fencing, clock) = (self.lease_name(key), &self.fencing, &self.store.clock);
+        let requested_at = clock.continuous();
+        let request = fencing.leases.acquire(&name, &self.store.me, fencing.ttl);
         let late = || LeaseError::Unreachable("the request timed out".to_owned());
-        let lease = tokio::time::timeout(usable_for(fencing.ttl), asked)
+        let lease = tokio::time::timeout(usable_for(fencing.ttl), request)
             .await
             .map_err(|_late| late())??;
-        let held = HeldLease::new(fencing, clock, lease, asked_at);
+        let held = HeldLease::new(fencing, clock, lease, requested_at);
         if held.is_held() { Ok(held) } else { Err(late()) }
     }
 
@@ -282,7 +282,7 @@ impl LeasedNames {
     /// # Cancel safety
     /// Dropping the future does not cancel the release.
     pub async fn unregister(&self, key: &str) -> Result<(), DistError> {
-        let stopped = self.inner.leased.request_release(&self.name(key));
+        let stopped = self.store.leased.request_release(&self.name(key));
         let mut stopped = stopped.ok_or_else(|| DistError::Absent(key.to_owned()))?;
         // The sender is dropped once the name is released.
         while stopped.changed().await.is_ok() {}
@@ -295,9 +295,9 @@ impl LeasedNames {
     /// The result lags registration and removal by a round trip, and a failed node's holder stays
     /// visible until that node is down. Pass the token with every request made under the name.
     #[must_use]
-    pub fn lookup(&self, key: &str) -> Option<Leased> {
-        let said = self.said.lookup_shared(key, None, usize::MAX).into_iter();
-        said.filter_map(Leased::of).max_by_key(|leased| leased.token)
+    pub fn lookup(&self, key: &str) -> Option<LeasedName> {
+        let entries = self.registry.lookup_shared(key, None, usize::MAX).into_iter();
+        entries.filter_map(LeasedName::of).max_by_key(|leased| leased.token)
     }
 
     /// Asks the lease service which node currently holds `key`.
@@ -305,15 +305,15 @@ impl LeasedNames {
     /// # Errors
     /// [`LeaseError`].
     pub async fn holder(&self, key: &str) -> Result<Option<NodeId>, LeaseError> {
-        self.fencing.leases.holder(&self.leased_as(key)).await
+        self.fencing.leases.holder(&self.lease_name(key)).await
     }
 }
 
 /// Renews the lease while the process holds the name, then unregisters it and releases the lease.
 async fn hold(
-    inner: Weak<Inner>,
+    store: Weak<RowStore>,
     lease: HeldLease,
-    reserved: Reserved,
+    reservation: Reservation,
     process: AnyProcess,
     on_conflict: OnConflict,
     mut stop: watch::Receiver<bool>,
@@ -325,9 +325,9 @@ async fn hold(
         _stop = stop.wait_for(|stop| *stop) => None,
         _ended = process.exited() => None,
     };
-    let (scope, key) = reserved.name.clone();
-    if let Some(inner) = inner.upgrade() {
-        inner.remove(Space::Shared, &scope, &key, process.id());
+    let (scope, key) = reservation.name.clone();
+    if let Some(store) = store.upgrade() {
+        store.remove(Space::Shared, &scope, &key, process.id());
     }
     if let Some(why) = lost {
         tracing::warn!(%scope, %key, ?process, %why, "lease of a name lost");
@@ -348,18 +348,22 @@ async fn hold(
             }
         }
     }
-    reserved.set_holder(None);
-    give_back(inner, lease, reserved).await;
+    reservation.set_holder(None);
+    release(store, lease, reservation).await;
 }
 
 /// Releases a lease, and frees the name locally only after the service confirms. Otherwise the next
 /// local process could get the same lease and token.
-async fn give_back(inner: Weak<Inner>, lease: HeldLease, reserved: Reserved) {
+async fn release(store: Weak<RowStore>, lease: HeldLease, reservation: Reservation) {
     while lease.release().await.is_err() {
         tokio::time::sleep(RETRY_INTERVAL).await;
-        if inner.strong_count() == 0 {
+        if store.strong_count() == 0 {
             break;
         }
     }
-    drop(reserved);
+    drop(reservation);
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Leased;

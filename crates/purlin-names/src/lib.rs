@@ -9,18 +9,19 @@
 //! In reading order:
 //! - [`row`]: the replicated data; [`directory`]: the pure state machine that decides visibility
 //! - `index`: lock-free lookups for readers; [`history`]: change events for watchers
-//! - [`dist`]: [`Dist`], the I/O shell; `news`: batches of remote changes; `confirm`: waiting for
-//!   replication
+//! - `store`: the I/O shell, which knows none of the handles below; `conflict`, [`merge`]: handling
+//!   a lost name
 //! - [`registry`]: [`Registry`], process names; [`leased`]: [`LeasedNames`], exclusive names;
 //!   [`groups`]: [`Groups`]; [`error`]: error types
-//! - [`lease`]: leases and fencing tokens
 //! - [`presence`]: [`Presence`]; [`diffs`]: joins and leaves, debounced during a drain (pure)
 //! - [`feed`]: streams of a topic's presences or counts; [`fetch`]: batched loading of external
 //!   data
+//! - [`dist`]: [`Dist`], which starts all of these on a node
 
 mod config;
 mod conflict;
 mod cursor;
+mod deprecated;
 mod diff_stream;
 pub mod diffs;
 pub mod directory;
@@ -43,20 +44,28 @@ mod store;
 mod timer;
 
 pub use diffs::{Diff, Field, Update};
-pub use directory::{Change, Why};
-pub use dist::{Dist, DistConfig, DistStats, Ground, Lost, ROWS};
+pub use directory::{Change, ChangeReason};
+pub use dist::{Dependencies, Dist, DistConfig, DistStats, NameConflict, ROWS};
 pub use error::{DistError, SyncError};
-pub use feed::{Counted, Counts, Fed, Feed, FeedOptions, Page, TopicCount};
-pub use fetch::{FetchConfig, FetchError, Fetched, Fetcher};
-pub use groups::{Groups, Published};
+pub use feed::{CountBatch, CountFeed, Feed, FeedItem, FeedOptions, Page, TopicCount};
+pub use fetch::{FetchConfig, FetchError, FetchResult, Fetcher};
+pub use groups::{Groups, PublishReport};
 pub use history::{Event, Watch};
-pub use leased::{LeaseLost, LeaseNameError, Leased, LeasedNames};
+pub use leased::{LeaseLost, LeaseNameError, LeasedName, LeasedNames};
 pub use merge::Merge;
-pub use presence::{CALM_FOR, Handling, Presence, Tracked};
+pub use presence::{DRAIN_LEAVE_DELAY, DiffSubscription, Presence, PresenceGuard};
 #[doc(inline)]
 pub use purlin_services::lease;
 pub use registry::{
-    AnotherKind, Cursor, CursorError, NameLost, OnConflict, ProcessOf, RegisterOptions, Registry,
+    Cursor, CursorError, KindMismatch, LocalProcess, NameLost, OnConflict, RegisterOptions,
+    Registry,
 };
 pub use row::{Entry, RowKey, Space};
 pub use store::SyncTo;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use deprecated::{
+    AnotherKind, CALM_FOR, Counted, Counts, Fed, Fetched, Ground, Handling, Leased, Lost,
+    ProcessOf, Published, Tracked, Why,
+};

@@ -7,7 +7,7 @@ use tokio::{task::JoinSet, time::timeout};
 /// Timeout of one merge, after which the conflict is resolved without it.
 const MERGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// A callback for a lost conflict over a name ([`Lost`](crate::Lost)) or between copies of a child
+/// A callback for a lost conflict over a name ([`NameConflict`](crate::NameConflict)) or between copies of a child
 /// (the supervisor's `LostCopy`). Runs on the loser's node before the loser is
 /// stopped.
 ///

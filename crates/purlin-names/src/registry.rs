@@ -19,22 +19,22 @@ use purlin_process::{Address, AnyProcess, Metadata, Pid, RemoteServer};
 use crate::{
     error::{DistError, SyncError, check_scope},
     history::{Filter, Watch},
-    index::Shelf,
+    index::ScopeIndex,
     merge::Merge,
     row::{Entry, Space},
-    store::{Draft, Inner, SyncTo},
+    store::{NewRow, RowStore, SyncTo},
 };
 
 pub use crate::{
     conflict::{NameLost, OnConflict},
     cursor::{Cursor, CursorError},
-    error::AnotherKind,
-    local_process::ProcessOf,
+    error::KindMismatch,
+    local_process::LocalProcess,
 };
 
 /// A name conflict that a local process lost. The winner already holds the name.
 #[derive(Debug, Clone)]
-pub struct Lost {
+pub struct NameConflict {
     /// The losing process, which is still running.
     pub process: AnyProcess,
     /// The loser's registration.
@@ -81,7 +81,7 @@ impl From<Metadata> for RegisterOptions {
 /// # mod purlin { pub use purlin_names as dist; }
 /// use purlin::dist::Registry;
 /// # use purlin_process::{AnyProcess, Metadata};
-/// fn enlist(registry: &Registry, cart: &AnyProcess) -> Result<(), purlin::dist::DistError> {
+/// fn register_cart(registry: &Registry, cart: &AnyProcess) -> Result<(), purlin::dist::DistError> {
 ///     registry.register("cart:42", cart, Metadata::from_iter([("shop", "oslo")]))?;
 ///     let found = registry.lookup("cart:42").expect("a writer reads what it wrote");
 ///     assert_eq!(found.metadata.get("shop"), Some("oslo"));
@@ -90,10 +90,10 @@ impl From<Metadata> for RegisterOptions {
 /// ```
 #[derive(Clone)]
 pub struct Registry {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) store: Arc<RowStore>,
     scope: Arc<str>,
     /// The scope's index, cached once the scope has entries. Reads never create a scope.
-    shelf: OnceLock<Arc<Shelf>>,
+    scope_index: OnceLock<Arc<ScopeIndex>>,
 }
 
 impl fmt::Debug for Registry {
@@ -103,12 +103,12 @@ impl fmt::Debug for Registry {
 }
 
 impl Registry {
-    pub(crate) fn new(inner: Arc<Inner>, scope: &str) -> Self {
-        Self { inner, scope: scope.into(), shelf: OnceLock::new() }
+    pub(crate) fn new(store: Arc<RowStore>, scope: &str) -> Self {
+        Self { store, scope: scope.into(), scope_index: OnceLock::new() }
     }
 
-    fn shelf(&self) -> Option<Cow<'_, Arc<Shelf>>> {
-        self.inner.index.get_known(Space::Unique, &self.scope, &self.shelf)
+    fn scope_index(&self) -> Option<Cow<'_, Arc<ScopeIndex>>> {
+        self.store.index.get_cached(Space::Unique, &self.scope, &self.scope_index)
     }
 
     /// Returns the registry for `scope`. Each scope is a separate namespace.
@@ -118,7 +118,7 @@ impl Registry {
     /// the limit on scopes is checked at registration.
     pub fn scope(&self, scope: &str) -> Result<Self, DistError> {
         check_scope("scope", scope)?;
-        Ok(Self::new(Arc::clone(&self.inner), scope))
+        Ok(Self::new(Arc::clone(&self.store), scope))
     }
 
     /// Returns the scope's name.
@@ -130,7 +130,7 @@ impl Registry {
     /// Lists up to `limit` scopes that begin with `prefix`, after `after`.
     #[must_use]
     pub fn scopes(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<str>> {
-        let scopes = self.inner.index.list(Space::Unique, prefix, after, limit);
+        let scopes = self.store.index.list(Space::Unique, prefix, after, limit);
         scopes.into_iter().map(|(scope, _)| scope).collect()
     }
 
@@ -138,7 +138,7 @@ impl Registry {
     /// this node adds one. Existing entries are kept. Each node enforces only its own quota, so set
     /// it on all nodes. With `None`, the default, only the per-node limits apply.
     pub fn set_quota(&self, max: Option<usize>) {
-        self.inner.set_quota(Space::Unique, &self.scope, max);
+        self.store.set_quota(Space::Unique, &self.scope, max);
     }
 
     /// Registers a local process as `key` until it exits or is unregistered.
@@ -155,12 +155,13 @@ impl Registry {
     pub fn register<'a>(
         &self,
         key: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         options: impl Into<RegisterOptions>,
     ) -> Result<Arc<Entry>, DistError> {
         let RegisterOptions { metadata, on_conflict } = options.into();
-        let draft = Draft { space: Space::Unique, scope: &self.scope, key, metadata, on_conflict };
-        self.inner.add(&draft, &process.into().0)
+        let new_row =
+            NewRow { space: Space::Unique, scope: &self.scope, key, metadata, on_conflict };
+        self.store.add(&new_row, &process.into().0)
     }
 
     /// Unregisters the name `key`, which a local process must hold.
@@ -168,7 +169,7 @@ impl Registry {
     /// # Errors
     /// [`DistError::Absent`], or [`DistError::Elsewhere`] when another node's process has it.
     pub fn unregister(&self, key: &str) -> Result<(), DistError> {
-        self.inner.remove_name(&self.scope, key)
+        self.store.remove_name(&self.scope, key)
     }
 
     /// Registers a local process under the shared key `key` until it exits or is unregistered.
@@ -179,17 +180,17 @@ impl Registry {
     pub fn register_shared<'a>(
         &self,
         key: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         metadata: Metadata,
     ) -> Result<Arc<Entry>, DistError> {
         let (space, on_conflict) = (Space::Shared, OnConflict::Tell);
-        let draft = Draft { space, scope: &self.scope, key, metadata, on_conflict };
-        self.inner.add(&draft, &process.into().0)
+        let new_row = NewRow { space, scope: &self.scope, key, metadata, on_conflict };
+        self.store.add(&new_row, &process.into().0)
     }
 
     /// Removes a local process from the shared key `key`. Returns whether it was registered.
-    pub fn unregister_shared<'a>(&self, key: &str, process: impl Into<ProcessOf<'a>>) -> bool {
-        self.inner.remove(Space::Shared, &self.scope, key, process.into().0.id())
+    pub fn unregister_shared<'a>(&self, key: &str, process: impl Into<LocalProcess<'a>>) -> bool {
+        self.store.remove(Space::Shared, &self.scope, key, process.into().0.id())
     }
 
     /// Replaces the metadata of a local process under the shared key `key`, if its version is still
@@ -201,12 +202,12 @@ impl Registry {
     pub fn update_shared<'a>(
         &self,
         key: &str,
-        process: impl Into<ProcessOf<'a>>,
+        process: impl Into<LocalProcess<'a>>,
         expected: HlcTimestamp,
         metadata: Metadata,
     ) -> Result<Arc<Entry>, DistError> {
-        let place = (Space::Shared, &self.scope, key);
-        self.inner.update_shared(place, process.into().0.id(), expected, metadata)
+        let slot = (Space::Shared, &self.scope, key);
+        self.store.update_shared(slot, process.into().0.id(), expected, metadata)
     }
 
     /// Replaces the metadata of the locally held name `key`, if its version is still `expected`.
@@ -221,7 +222,7 @@ impl Registry {
         expected: HlcTimestamp,
         metadata: Metadata,
     ) -> Result<Arc<Entry>, DistError> {
-        self.inner.update_name(&self.scope, key, Some(expected), |_| metadata)
+        self.store.update_name(&self.scope, key, Some(expected), |_| metadata)
     }
 
     /// Atomically updates the metadata of the locally held name `key`. `change` runs under a lock,
@@ -234,13 +235,13 @@ impl Registry {
         key: &str,
         change: impl FnOnce(&Metadata) -> Metadata,
     ) -> Result<Arc<Entry>, DistError> {
-        self.inner.update_name(&self.scope, key, None, change)
+        self.store.update_name(&self.scope, key, None, change)
     }
 
     /// Returns the entry of the name `key`. Local; takes no lock.
     #[must_use]
     pub fn lookup(&self, key: &str) -> Option<Arc<Entry>> {
-        self.shelf()?.name(key)
+        self.scope_index()?.name(key)
     }
 
     /// The process with the name `key`. Local; takes no lock.
@@ -255,9 +256,9 @@ impl Registry {
     /// incarnation of its node, are rejected with that reason.
     ///
     /// # Errors
-    /// [`AnotherKind`] when it is not an `S`.
-    pub fn address<S: RemoteServer>(&self, key: &str) -> Result<Option<Address<S>>, AnotherKind> {
-        self.lookup(key).map(|entry| self.inner.address(&entry)).transpose()
+    /// [`KindMismatch`] when it is not an `S`.
+    pub fn address<S: RemoteServer>(&self, key: &str) -> Result<Option<Address<S>>, KindMismatch> {
+        self.lookup(key).map(|entry| self.store.address(&entry)).transpose()
     }
 
     /// Lists up to `limit` processes under the shared key `key`, ordered by node, after the cursor
@@ -269,14 +270,16 @@ impl Registry {
         after: Option<&Cursor>,
         limit: usize,
     ) -> Vec<Arc<Entry>> {
-        let after = after.map(|cursor| cursor.place().1);
-        self.shelf().map(|shelf| shelf.of_key(key, after, limit)).unwrap_or_default()
+        let after = after.map(|cursor| cursor.position().1);
+        self.scope_index()
+            .map(|scope_index| scope_index.of_key(key, after, limit))
+            .unwrap_or_default()
     }
 
     /// How many processes are under the shared key `key`. Costs one lookup.
     #[must_use]
     pub fn count_shared(&self, key: &str) -> usize {
-        self.shelf().map_or(0, |shelf| shelf.count(key))
+        self.scope_index().map_or(0, |scope_index| scope_index.count(key))
     }
 
     /// Lists up to `limit` names that begin with `prefix`, in order, after the name `after`. Reads
@@ -285,13 +288,17 @@ impl Registry {
     pub fn scan(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Arc<Entry>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let until = Bound::Unbounded;
-        self.shelf().map(|shelf| shelf.names(prefix, from, until, limit)).unwrap_or_default()
+        self.scope_index()
+            .map(|scope_index| scope_index.names(prefix, from, until, limit))
+            .unwrap_or_default()
     }
 
     /// Up to `limit` names from `from` to `until`, in order.
     #[must_use]
     pub fn range(&self, from: Bound<&str>, until: Bound<&str>, limit: usize) -> Vec<Arc<Entry>> {
-        self.shelf().map(|shelf| shelf.names("", from, until, limit)).unwrap_or_default()
+        self.scope_index()
+            .map(|scope_index| scope_index.names("", from, until, limit))
+            .unwrap_or_default()
     }
 
     /// Lists up to `limit` entries of shared keys that begin with `prefix`, after the cursor
@@ -303,21 +310,23 @@ impl Registry {
         after: Option<&Cursor>,
         limit: usize,
     ) -> Vec<Arc<Entry>> {
-        let after = after.map(Cursor::place);
-        self.shelf().map(|shelf| shelf.entries(prefix, after, limit)).unwrap_or_default()
+        let after = after.map(Cursor::position);
+        self.scope_index()
+            .map(|scope_index| scope_index.entries(prefix, after, limit))
+            .unwrap_or_default()
     }
 
     /// Returns each node's number of names across all scopes. The counts are maintained
     /// incrementally, so the cost is linear in the number of nodes.
     #[must_use]
     pub fn counts(&self) -> Vec<(NodeId, usize)> {
-        self.inner.counts(Space::Unique).into_iter().collect()
+        self.store.counts(Space::Unique).into_iter().collect()
     }
 
     /// Returns the revision of the latest name event. Watch from it to receive only new events.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.inner.names.last()
+        self.store.names.last()
     }
 
     /// Watches the names and shared keys that begin with `prefix`, after revision `after`. Pass 0
@@ -327,14 +336,14 @@ impl Registry {
     #[must_use]
     pub fn watch(&self, prefix: &str, after: u64) -> Watch {
         let filter = Filter::Prefix(Arc::clone(&self.scope), prefix.into());
-        Watch::new(&self.inner.names, filter, after)
+        Watch::new(&self.store.names, filter, after)
     }
 
     /// Watches the single key `key`, like [`Registry::watch`].
     #[must_use]
     pub fn watch_key(&self, key: &str, after: u64) -> Watch {
         let filter = Filter::Key(Arc::clone(&self.scope), key.into());
-        Watch::new(&self.inner.names, filter, after)
+        Watch::new(&self.store.names, filter, after)
     }
 
     /// Waits until this node's registrations, joins and presences so far are visible on other
@@ -347,24 +356,28 @@ impl Registry {
     /// # Cancel safety
     /// Safe: dropping it only stops waiting.
     pub async fn sync_to(&self, to: SyncTo, within: Duration) -> Result<Vec<NodeId>, SyncError> {
-        self.inner.sync_to(to, within).await
+        self.store.sync_to(to, within).await
     }
 
     /// Sets the callback that runs when a local process loses a name conflict in this scope.
     /// Replaces any previous callback. See [`Merge`].
-    pub fn on_conflict(&self, merge: impl Merge<Lost>) {
+    pub fn on_conflict(&self, merge: impl Merge<NameConflict>) {
         // The store owns the callback, so a strong reference would be a cycle.
-        let weak = Arc::downgrade(&self.inner);
+        let weak = Arc::downgrade(&self.store);
         let callback = move |(process, NameLost { mine, winner })| {
-            let registry = weak.upgrade().map(|inner| Self::new(inner, &mine.scope));
-            let merging =
-                registry.map(|registry| merge.merge(Lost { process, mine, winner, registry }));
+            let registry = weak.upgrade().map(|store| Self::new(store, &mine.scope));
+            let merging = registry
+                .map(|registry| merge.merge(NameConflict { process, mine, winner, registry }));
             async move {
                 if let Some(merging) = merging {
                     merging.await;
                 }
             }
         };
-        self.inner.conflicts.set_merge(&self.scope, Arc::new(callback));
+        self.store.conflicts.set_merge(&self.scope, Arc::new(callback));
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{AnotherKind, ProcessOf};

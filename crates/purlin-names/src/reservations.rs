@@ -11,13 +11,13 @@ use purlin_process::ProcessId;
 
 /// The leased names that this node holds, is acquiring or is releasing.
 #[derive(Default)]
-pub(crate) struct OwnNames(Arc<Mutex<BTreeMap<Name, Own>>>);
+pub(crate) struct Reservations(Arc<Mutex<BTreeMap<Name, Slot>>>);
 
 /// Scope and key.
 pub(crate) type Name = (Arc<str>, Arc<str>);
 
 /// The local state of one leased name.
-struct Own {
+struct Slot {
     /// The holding process, or `None` while the lease is being acquired or released.
     holder: Option<ProcessId>,
     /// Set to `true` to request a release.
@@ -25,43 +25,43 @@ struct Own {
 }
 
 /// Prevents other local callers from requesting a name, until dropped.
-pub(crate) struct Reserved {
-    all: Weak<Mutex<BTreeMap<Name, Own>>>,
+pub(crate) struct Reservation {
+    all: Weak<Mutex<BTreeMap<Name, Slot>>>,
     pub(crate) name: Name,
 }
 
-impl OwnNames {
+impl Reservations {
     /// Reserves `name`, or returns `None` if it is already reserved.
-    pub(crate) fn reserve(&self, name: Name) -> Option<Reserved> {
+    pub(crate) fn reserve(&self, name: Name) -> Option<Reservation> {
         let mut all = self.0.lock();
         if all.contains_key(&name) {
             return None;
         }
-        all.insert(name.clone(), Own { holder: None, stop: watch::Sender::new(false) });
-        Some(Reserved { all: Arc::downgrade(&self.0), name })
+        all.insert(name.clone(), Slot { holder: None, stop: watch::Sender::new(false) });
+        Some(Reservation { all: Arc::downgrade(&self.0), name })
     }
 
     /// Requests the release of `name`, if a process holds it. The receiver closes after the release.
     pub(crate) fn request_release(&self, name: &Name) -> Option<watch::Receiver<bool>> {
         let all = self.0.lock();
-        let own = all.get(name).filter(|own| own.holder.is_some())?;
-        own.stop.send_replace(true);
-        Some(own.stop.subscribe())
+        let slot = all.get(name).filter(|slot| slot.holder.is_some())?;
+        slot.stop.send_replace(true);
+        Some(slot.stop.subscribe())
     }
 }
 
-impl Reserved {
+impl Reservation {
     /// Sets or clears the holder. Returns a receiver for release requests.
     pub(crate) fn set_holder(&self, holder: Option<ProcessId>) -> Option<watch::Receiver<bool>> {
         let all = self.all.upgrade()?;
-        let mut own = all.lock();
-        let own = own.get_mut(&self.name)?;
-        own.holder = holder;
-        Some(own.stop.subscribe())
+        let mut slot = all.lock();
+        let slot = slot.get_mut(&self.name)?;
+        slot.holder = holder;
+        Some(slot.stop.subscribe())
     }
 }
 
-impl Drop for Reserved {
+impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some(all) = self.all.upgrade() {
             all.lock().remove(&self.name);

@@ -37,7 +37,7 @@ pub enum Space {
 
 /// The reason why a row's owner ended it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum End {
+pub enum EndReason {
     /// An explicit unregister, leave or untrack.
     Asked,
     /// The row's process exited normally.
@@ -51,7 +51,7 @@ pub enum End {
     Expired,
 }
 
-impl End {
+impl EndReason {
     /// Creates a `Crashed` reason from `why`, truncated to the length limit.
     pub(crate) fn crashed(why: &impl fmt::Display) -> Self {
         let mut text = why.to_string();
@@ -150,11 +150,11 @@ impl Entry {
 
 /// The decoded value of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Word {
+pub enum RowValue {
     /// The row is active.
     Held(Arc<Entry>),
     /// The owner ended the row.
-    Ended(End),
+    Ended(EndReason),
 }
 
 /// The reason why a row cannot be decoded. Such rows are counted and ignored.
@@ -180,7 +180,7 @@ pub enum RowError {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Said {
+enum WireRow {
     Held {
         space: Space,
         scope: Arc<str>,
@@ -190,13 +190,13 @@ enum Said {
         metadata: Vec<(String, String)>,
         since: [u8; 16],
     },
-    Ended(End),
+    Ended(EndReason),
 }
 
 /// Encodes an active row.
-pub(crate) fn held(entry: &Entry) -> Vec<u8> {
+pub(crate) fn encode_active(entry: &Entry) -> Vec<u8> {
     let metadata = entry.metadata.iter();
-    encode(&Said::Held {
+    encode(&WireRow::Held {
         space: entry.space,
         scope: Arc::clone(&entry.scope),
         key: Arc::clone(&entry.key),
@@ -208,30 +208,30 @@ pub(crate) fn held(entry: &Entry) -> Vec<u8> {
 }
 
 /// Encodes the tombstone of an ended row, with its reason.
-pub(crate) fn ended(end: &End) -> Vec<u8> {
-    encode(&Said::Ended(end.clone()))
+pub(crate) fn encode_ended(end: &EndReason) -> Vec<u8> {
+    encode(&WireRow::Ended(end.clone()))
 }
 
-fn encode(said: &Said) -> Vec<u8> {
-    postcard::to_extend(said, vec![VERSION]).expect("encoding plain data into a vector cannot fail")
+fn encode(row: &WireRow) -> Vec<u8> {
+    postcard::to_extend(row, vec![VERSION]).expect("encoding plain data into a vector cannot fail")
 }
 
 /// Decodes the value of the row `at`, written at `version`.
 ///
 /// # Errors
 /// [`RowError`].
-pub fn decode(at: &RowKey, version: HlcTimestamp, bytes: &[u8]) -> Result<Word, RowError> {
+pub fn decode(at: &RowKey, version: HlcTimestamp, bytes: &[u8]) -> Result<RowValue, RowError> {
     let (&format, body) = bytes.split_first().ok_or(RowError::Undecodable)?;
     if format != VERSION {
         return Err(RowError::Version(format));
     }
     // Ignore trailing bytes, so that later releases can append fields.
-    let Ok((said, _)) = postcard::take_from_bytes::<Said>(body) else {
+    let Ok((row, _)) = postcard::take_from_bytes::<WireRow>(body) else {
         return Err(RowError::Undecodable);
     };
-    match said {
-        Said::Ended(end) => Ok(Word::Ended(end)),
-        Said::Held { space, scope, key, process, kind, metadata, since } => {
+    match row {
+        WireRow::Ended(end) => Ok(RowValue::Ended(end)),
+        WireRow::Held { space, scope, key, process, kind, metadata, since } => {
             let metadata_bytes = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
             for (field, bytes, max) in [
                 ("scope", scope.len(), SCOPE_BYTES_MAX),
@@ -243,7 +243,7 @@ pub fn decode(at: &RowKey, version: HlcTimestamp, bytes: &[u8]) -> Result<Word, 
                     return Err(RowError::TooLong { field, bytes, max });
                 }
             }
-            Ok(Word::Held(Arc::new(Entry {
+            Ok(RowValue::Held(Arc::new(Entry {
                 at: at.clone(),
                 space,
                 scope,
@@ -263,6 +263,10 @@ pub fn decode(at: &RowKey, version: HlcTimestamp, bytes: &[u8]) -> Result<Word, 
 pub(crate) fn metadata_bytes(metadata: &Metadata) -> usize {
     metadata.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{End, Word};
 
 #[cfg(test)]
 mod tests {
@@ -299,7 +303,7 @@ mod tests {
                 local: None,
             };
             prop_assert_eq!(RowKey::from_bytes(&at.to_bytes()), Some(at.clone()));
-            let Ok(Word::Held(read)) = decode(&at, version, &held(&entry)) else {
+            let Ok(RowValue::Held(read)) = decode(&at, version, &encode_active(&entry)) else {
                 return Err(TestCaseError::fail("not held"));
             };
             prop_assert_eq!(
@@ -322,10 +326,10 @@ mod tests {
     fn a_row_of_a_later_release_is_refused_by_its_version() {
         let version = HlcTimestamp::from_bytes([0; 16]);
         assert_eq!(decode(&at(1), version, &[9, 0]), Err(RowError::Version(9)));
-        let end = End::crashed(&"é".repeat(300));
-        let mut bytes = ended(&end);
+        let end = EndReason::crashed(&"é".repeat(300));
+        let mut bytes = encode_ended(&end);
         assert!(bytes.len() < 300);
         bytes.extend_from_slice(b"something a later release appends");
-        assert_eq!(decode(&at(1), version, &bytes), Ok(Word::Ended(end)));
+        assert_eq!(decode(&at(1), version, &bytes), Ok(RowValue::Ended(end)));
     }
 }

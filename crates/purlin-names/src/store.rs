@@ -27,21 +27,21 @@ use purlin_replica::{
 };
 
 use crate::{
-    config::{DistConfig, Ground},
+    config::{Dependencies, DistConfig},
     conflict::{ConflictResolver, NameLost, OnConflict},
     directory::{Directory, Input, Output},
-    error::AnotherKind,
+    error::KindMismatch,
     history::Event,
     index::Index,
-    reservations::OwnNames,
-    row::{End, Entry, Space},
+    reservations::Reservations,
+    row::{EndReason, Entry, Space},
     stats::{Counters, increment},
 };
 
 pub use confirm::SyncTo;
 
 /// The rows of all nodes, as this node sees and writes them.
-pub(crate) struct Inner {
+pub(crate) struct RowStore {
     pub(crate) me: NodeId,
     pub(crate) config: DistConfig,
     pub(crate) clock: Arc<dyn Clock>,
@@ -61,22 +61,22 @@ pub(crate) struct Inner {
     pub(crate) rng: Mutex<Rng>,
     pub(crate) counts: Counters,
     /// The leased names of this node.
-    pub(crate) leased: OwnNames,
+    pub(crate) leased: Reservations,
 }
 
 struct State {
     directory: Directory,
-    bound: BTreeMap<ProcessId, Bound>,
+    bound: BTreeMap<ProcessId, ProcessRows>,
     /// Non-default conflict policies, by row number.
     on_conflict: BTreeMap<u64, OnConflict>,
     next_row: u64,
     /// Row removals that the replica set rejected and that await a retry.
-    owed: BTreeMap<u64, End>,
-    leases: BTreeMap<u64, Lease>,
+    unreplicated: BTreeMap<u64, EndReason>,
+    leases: BTreeMap<u64, SessionLease>,
     /// The leased row of each session.
     sessions: BTreeMap<Session, u64>,
     /// Lease expiry times and their row numbers, earliest first.
-    ends: BTreeSet<(Instant, u64)>,
+    expiries: BTreeSet<(Instant, u64)>,
     /// Entry limits of name scopes (keyed by [`Space::Unique`]) and of group scopes.
     quotas: BTreeMap<(Space, Arc<str>), usize>,
 }
@@ -85,19 +85,19 @@ struct State {
 type Session = (Arc<str>, Arc<str>, Arc<str>);
 
 /// The lease of a row that is not tied to a process.
-struct Lease {
+struct SessionLease {
     session: Session,
     until: Instant,
 }
 
 /// The rows of one process, which are removed when it exits.
-struct Bound {
+struct ProcessRows {
     rows: BTreeMap<(Space, Arc<str>, Arc<str>), u64>,
-    watching: Option<Unwatch>,
+    monitor: Option<Unwatch>,
 }
 
 /// The contents of a row to be written.
-pub(crate) struct Draft<'a> {
+pub(crate) struct NewRow<'a> {
     pub(crate) space: Space,
     pub(crate) scope: &'a Arc<str>,
     pub(crate) key: &'a str,
@@ -112,27 +112,27 @@ impl State {
             bound: BTreeMap::new(),
             on_conflict: BTreeMap::new(),
             next_row: 1,
-            owed: BTreeMap::new(),
+            unreplicated: BTreeMap::new(),
             leases: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            ends: BTreeSet::new(),
+            expiries: BTreeSet::new(),
             quotas: BTreeMap::new(),
         }
     }
 }
 
-impl Inner {
+impl RowStore {
     /// Loads the rows of the replica set and starts following it.
     pub(crate) fn start(
         config: DistConfig,
-        ground: Ground,
+        dependencies: Dependencies,
         rng: Rng,
     ) -> Result<Arc<Self>, ServeError> {
-        let Ground { cluster, rpc, remote, processes, rows } = ground;
+        let Dependencies { cluster, rpc, remote, processes, rows } = dependencies;
         let me = cluster.node().clone();
         rows.follow(&cluster);
         let task = FollowerTask::new(&rows, &cluster, Origins::Remote);
-        let inner = Arc::new_cyclic(|weak| Self {
+        let store = Arc::new_cyclic(|weak| Self {
             me: me.clone(),
             config,
             clock: Arc::clone(processes.clock()),
@@ -151,24 +151,24 @@ impl Inner {
             follower: task.handle(),
             rng: Mutex::new(rng),
             counts: Counters::default(),
-            leased: OwnNames::default(),
+            leased: Reservations::default(),
         });
-        confirm::serve(&inner)?;
-        task.start(&inner);
-        Ok(inner)
+        confirm::serve(&store)?;
+        task.start(&store);
+        Ok(store)
     }
 
     /// Returns the address of an entry's process.
     pub(crate) fn address<S: RemoteServer>(
         &self,
         entry: &Entry,
-    ) -> Result<Address<S>, AnotherKind> {
+    ) -> Result<Address<S>, KindMismatch> {
         let pid = entry.pid().expect("every name and group member has a process");
         if &*entry.kind == S::KIND {
             return Ok(self.remote.address(&pid));
         }
         let (key, found) = (entry.key.to_string(), entry.kind.to_string());
-        Err(AnotherKind { key, pid, found, wanted: S::KIND })
+        Err(KindMismatch { key, pid, found, wanted: S::KIND })
     }
 
     /// How many visible entries of a kind each node has.
@@ -185,15 +185,15 @@ impl Inner {
             match output {
                 Output::Changed(change) => {
                     self.index.apply(&change);
-                    let story = match change.entry().space {
+                    let events = match change.entry().space {
                         Space::Unique | Space::Shared => &self.names,
                         Space::Group => &self.groups,
                         Space::Presence => &self.presences,
                     };
                     let at = self.clock.wall();
-                    story.push(|revision| Event { revision, at, change });
+                    events.push(|revision| Event { revision, at, change });
                 }
-                Output::Lost { mine, winner } => self.lose(state, &mine, winner),
+                Output::Lost { mine, winner } => self.handle_lost_name(state, &mine, winner),
                 Output::Sweep(at) => {
                     if let Ok(was_there) = self.rows.remove(at.to_bytes()) {
                         if was_there {
@@ -215,15 +215,15 @@ impl Inner {
         }
     }
 
-    fn lose(&self, state: &mut State, mine: &Arc<Entry>, winner: Arc<Entry>) {
+    fn handle_lost_name(&self, state: &mut State, mine: &Arc<Entry>, winner: Arc<Entry>) {
         if state.directory.row(&mine.at).is_none() {
             return;
         }
         increment(&self.counts.conflicts_lost);
-        let then = state.on_conflict.get(&mine.at.number).copied().unwrap_or_default();
-        self.end(state, mine.at.number, End::Conflict);
+        let policy = state.on_conflict.get(&mine.at.number).copied().unwrap_or_default();
+        self.end(state, mine.at.number, EndReason::Conflict);
         let Some(process) = mine.local.clone() else { return };
         tracing::warn!(key = %mine.key, ?process, winner = ?winner.pid(), "name lost in a conflict");
-        self.conflicts.resolve(process, NameLost { mine: Arc::clone(mine), winner }, then);
+        self.conflicts.resolve(process, NameLost { mine: Arc::clone(mine), winner }, policy);
     }
 }

@@ -151,8 +151,8 @@ fn allow_absent(done: io::Result<()>) -> io::Result<()> {
 }
 
 fn write_line(text: &mut String, line: &Line) {
-    let goes_on = if line.is_part { "+" } else { "" };
-    text.push_str(&format!("{} {}{goes_on} ", utc(line.at), line.stream.as_str()));
+    let continuation = if line.is_part { "+" } else { "" };
+    text.push_str(&format!("{} {}{continuation} ", utc(line.at), line.stream.as_str()));
     text.push_str(&line.text);
     text.push('\n');
 }

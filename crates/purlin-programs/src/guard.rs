@@ -50,13 +50,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     os,
-    wire::{self, Ask, End, Order, Told},
+    wire::{self, ExitInfo, LaunchSpec, Report, Request},
 };
 
 /// Heartbeat timeout after which the guard kills a singleton that has no lease. The guard cannot
 /// know whether other nodes have replaced a paused node. The value is well above the 500 ms
 /// heartbeat interval, and is meant to expire before other nodes react to the pause.
-pub const SILENT_MAX: Duration = Duration::from_secs(5);
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const GUARD: &str = "__exec-guard";
 const START: &str = "__exec-start";
@@ -64,7 +64,7 @@ const START: &str = "__exec-start";
 const REFUSAL_BYTES_MAX: u64 = 4 << 10;
 
 /// Whether `main` has called [`guarded`].
-static PASSED: AtomicBool = AtomicBool::new(false);
+static IS_GUARDED: AtomicBool = AtomicBool::new(false);
 
 /// Runs the guard if this process was started as one, and returns its exit code.
 ///
@@ -76,7 +76,7 @@ static PASSED: AtomicBool = AtomicBool::new(false);
 ///     if let Some(code) = purlin::dist::exec::guarded() {
 ///         return code;
 ///     }
-///     // a node, and whatever else
+///     // Start the runtime and the node here.
 ///     std::process::ExitCode::SUCCESS
 /// }
 /// ```
@@ -88,10 +88,10 @@ pub fn guarded() -> Option<ExitCode> {
     let mut args = env::args_os().skip(1);
     let role = args.next();
     match role.as_deref().and_then(OsStr::to_str) {
-        Some(GUARD) => Some(settle(guard())),
-        Some(START) => Some(settle(start(args))),
+        Some(GUARD) => Some(exit_code(guard())),
+        Some(START) => Some(exit_code(start(args))),
         Some(_) | None => {
-            PASSED.store(true, Ordering::Relaxed);
+            IS_GUARDED.store(true, Ordering::Relaxed);
             None
         }
     }
@@ -120,7 +120,7 @@ impl GuardCommand {
     /// [`HostError::NotGuarded`] if `main` has not called [`guarded`]. Such an executable would run
     /// its normal `main` instead of the guard.
     pub fn this_program() -> Result<Self, HostError> {
-        if !PASSED.load(Ordering::Relaxed) {
+        if !IS_GUARDED.load(Ordering::Relaxed) {
             return Err(HostError::NotGuarded);
         }
         Ok(Self { program: own_program(), name: own_name() })
@@ -151,7 +151,7 @@ fn own_name() -> OsString {
     env::args_os().next().unwrap_or_else(|| "purlin".into())
 }
 
-fn settle(done: io::Result<()>) -> ExitCode {
+fn exit_code(done: io::Result<()>) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -163,7 +163,7 @@ fn settle(done: io::Result<()>) -> ExitCode {
 }
 
 /// The program's pid, cleared before the pid can be reused. Hold the lock while signalling it.
-type Running = Arc<Mutex<Option<Pid>>>;
+type SharedPid = Arc<Mutex<Option<Pid>>>;
 
 fn guard() -> io::Result<()> {
     // Signals sent to a whole service or terminal also reach the guard. If the guard died, the
@@ -171,23 +171,23 @@ fn guard() -> io::Result<()> {
     // node's exit instead.
     catch_stop_signals()?;
     let mut node = own_stdin()?;
-    let order = match wire::read(&mut node)? {
-        Ask::Run(order) => order,
+    let launch = match wire::read(&mut node)? {
+        Request::Run(launch) => launch,
         other => return Err(io::Error::other(format!("expected a launch request, got {other:?}"))),
     };
     os::adopt_orphans();
-    let told = run(&order, &node).unwrap_or_else(Told::Refused);
+    let message = run(&launch, &node).unwrap_or_else(Report::Refused);
     // The node may have exited, in which case the result is not needed.
-    wire::write(&mut node, &told).ok();
+    wire::write(&mut node, &message).ok();
     Ok(())
 }
 
 /// Runs the program until it and all its descendants have exited.
-fn run(order: &Order, node: &UnixStream) -> Result<Told, String> {
-    let limits = &order.limits;
+fn run(launch: &LaunchSpec, node: &UnixStream) -> Result<Report, String> {
+    let limits = &launch.limits;
     let base = limits.cgroup.as_deref().map(Path::new);
-    let cgroup = base.map(|base| os::Cgroup::make(base, &order.name, limits)).transpose()?;
-    let ended = start_and_wait(order, node, cgroup.as_ref());
+    let cgroup = base.map(|base| os::Cgroup::make(base, &launch.name, limits)).transpose()?;
+    let ended = start_and_wait(launch, node, cgroup.as_ref());
     if let Some(cgroup) = cgroup {
         cgroup.remove();
     }
@@ -195,29 +195,29 @@ fn run(order: &Order, node: &UnixStream) -> Result<Told, String> {
 }
 
 fn start_and_wait(
-    order: &Order,
+    launch: &LaunchSpec,
     node: &UnixStream,
     cgroup: Option<&os::Cgroup>,
-) -> Result<Told, String> {
+) -> Result<Report, String> {
     let failed = |error: io::Error| format!("cannot start a process: {error}");
     let (mut report, theirs) = UnixStream::pair().map_err(failed)?;
     let mut node = node.try_clone().map_err(failed)?;
     let listener = node.try_clone().map_err(failed)?;
-    let child = spawn(order, cgroup, theirs).map_err(failed)?;
+    let child = spawn(launch, cgroup, theirs).map_err(failed)?;
     let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid fits in an i32"));
     let running = Arc::new(Mutex::new(Some(pid)));
-    let silent_max = order.silent_max_ms.map(Duration::from_millis);
+    let heartbeat_timeout = launch.heartbeat_timeout_ms.map(Duration::from_millis);
     // Listen before any blocking wait: the start can hang, and the node can die meanwhile.
     let listening = Arc::clone(&running);
-    thread::spawn(move || listen(listener, silent_max, &listening));
+    thread::spawn(move || listen(listener, heartbeat_timeout, &listening));
     let refusal = refusal(&mut report);
     if refusal.is_none() {
-        wire::write(&mut node, &Told::Started(pid.as_raw())).ok();
+        wire::write(&mut node, &Report::Started(pid.as_raw())).ok();
     }
     let (status, left) = end(child, pid, &running).map_err(failed)?;
     Ok(match refusal {
-        Some(refusal) => Told::Refused(refusal),
-        None => Told::Ended(End {
+        Some(refusal) => Report::Refused(refusal),
+        None => Report::Ended(ExitInfo {
             status: status.code(),
             signal: status.signal(),
             dumped: status.core_dumped(),
@@ -228,21 +228,25 @@ fn start_and_wait(
     })
 }
 
-fn spawn(order: &Order, cgroup: Option<&os::Cgroup>, report: UnixStream) -> io::Result<Child> {
+fn spawn(
+    launch: &LaunchSpec,
+    cgroup: Option<&os::Cgroup>,
+    report: UnixStream,
+) -> io::Result<Child> {
     let settings = Settings {
-        cwd: order.cwd.clone(),
-        user: order.user.clone(),
+        cwd: launch.cwd.clone(),
+        user: launch.user.clone(),
         cgroup: cgroup.map(|cgroup| cgroup.dir().to_string_lossy().into_owned()),
-        address_space_max: order.limits.memory_max.filter(|_| cgroup.is_none()),
+        address_space_max: launch.limits.memory_max.filter(|_| cgroup.is_none()),
         guard: i32::try_from(std::process::id()).expect("a pid fits in an i32"),
     };
     let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
     let child = Command::new(own_program())
         .arg0(own_name())
-        .args([START, &settings.encode()?, &order.command])
-        .args(&order.args)
+        .args([START, &settings.encode()?, &launch.command])
+        .args(&launch.args)
         .env_clear()
-        .envs(order.env.iter().map(|(name, value)| (text(name), text(value))))
+        .envs(launch.env.iter().map(|(name, value)| (text(name), text(value))))
         .stdin(Stdio::from(OwnedFd::from(report)))
         .process_group(0)
         .spawn()?;
@@ -250,7 +254,7 @@ fn spawn(order: &Order, cgroup: Option<&os::Cgroup>, report: UnixStream) -> io::
 }
 
 /// Waits for the program to exit, then kills its remaining descendants.
-fn end(mut child: Child, pid: Pid, running: &Running) -> io::Result<(ExitStatus, u32)> {
+fn end(mut child: Child, pid: Pid, running: &SharedPid) -> io::Result<(ExitStatus, u32)> {
     os::wait_until_ended(pid);
     #[cfg(not(target_os = "linux"))]
     let early = child.wait()?;
@@ -262,22 +266,24 @@ fn end(mut child: Child, pid: Pid, running: &Running) -> io::Result<(ExitStatus,
 }
 
 /// Handles the node's requests until the node disconnects or times out.
-fn listen(node: UnixStream, silent_max: Option<Duration>, running: &Running) {
+fn listen(node: UnixStream, heartbeat_timeout: Option<Duration>, running: &SharedPid) {
     let signal = |signal| {
         if let Some(group) = *running.lock() {
             os::signal_group(group, signal);
         }
     };
-    let mut node = Until::new(node, silent_max);
-    while let Ok(ask) = wire::read::<Ask>(&mut node) {
-        match ask {
-            Ask::Signal(number) => {
+    let mut node = DeadlineReader::new(node, heartbeat_timeout);
+    while let Ok(request) = wire::read::<Request>(&mut node) {
+        match request {
+            Request::Signal(number) => {
                 if let Ok(known) = Signal::try_from(number) {
                     signal(known);
                 }
             }
-            Ask::Beat(silent_max_ms) => node.wait_for(Duration::from_millis(silent_max_ms)),
-            Ask::Run(_) => {}
+            Request::Heartbeat(heartbeat_timeout_ms) => {
+                node.wait_for(Duration::from_millis(heartbeat_timeout_ms))
+            }
+            Request::Run(_) => {}
         }
     }
     // The node died or timed out. Skip the grace period: another node may be starting the program.
@@ -286,26 +292,26 @@ fn listen(node: UnixStream, silent_max: Option<Duration>, running: &Running) {
 
 /// Reads from the node with a deadline that interrupted reads do not extend. Time spent suspended
 /// counts, because other nodes may have replaced this one meanwhile.
-struct Until {
+struct DeadlineReader {
     node: UnixStream,
     clock: SystemClock,
     until: Option<Instant>,
 }
 
-impl Until {
-    fn new(node: UnixStream, silent_max: Option<Duration>) -> Self {
+impl DeadlineReader {
+    fn new(node: UnixStream, heartbeat_timeout: Option<Duration>) -> Self {
         let clock = SystemClock::new();
-        let until = silent_max.map(|silence| clock.continuous() + silence);
+        let until = heartbeat_timeout.map(|timeout| clock.continuous() + timeout);
         Self { node, clock, until }
     }
 
-    /// Sets the deadline to `silence` from now.
-    fn wait_for(&mut self, silence: Duration) {
-        self.until = Some(self.clock.continuous() + silence);
+    /// Sets the deadline to `timeout` from now.
+    fn wait_for(&mut self, timeout: Duration) {
+        self.until = Some(self.clock.continuous() + timeout);
     }
 }
 
-impl io::Read for Until {
+impl io::Read for DeadlineReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         // Socket timeouts do not count suspended time, so check the clock this often.
         const SLICE: Duration = Duration::from_millis(250);
@@ -411,7 +417,7 @@ fn prepare(settings: &Settings, program: &mut Command) -> Result<(), String> {
     }
     if let Some(user) = &settings.user {
         let account = os::Account::find(user)?;
-        account.become_it()?;
+        account.switch_to()?;
         if let Some(entry) = &account.entry {
             let home = [("HOME", entry.dir.as_os_str()), ("SHELL", entry.shell.as_os_str())];
             let name = OsStr::new(&entry.name);
@@ -425,6 +431,10 @@ fn prepare(settings: &Settings, program: &mut Command) -> Result<(), String> {
     // Set this limit last, because it also applies to the launcher.
     settings.address_space_max.map_or(Ok(()), os::limit_address_space)
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::SILENT_MAX;
 
 #[cfg(test)]
 mod tests {

@@ -17,15 +17,17 @@
 //! - [`spec`]: the program specification (pure)
 //! - `lines`, [`log`]: line splitting and one bounded log (pure); [`logs`]: all logs of a node and
 //!   their files
-//! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`turn`]: singleton leases
+//! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`lease`]: singleton leases
 //! - [`programs`]: [`Programs`], the cluster-wide API
 //! - `wire`: the protocol between node and guard; [`guard`](mod@guard): the guard process
 //! - `os`: system calls
 
 #![cfg(unix)]
 
+mod deprecated;
 mod files;
 pub mod guard;
+pub mod lease;
 mod lines;
 pub mod log;
 pub mod logs;
@@ -34,13 +36,19 @@ pub mod programs;
 mod run;
 pub mod server;
 pub mod spec;
-pub mod turn;
 mod wire;
 
 pub use guard::{GuardCommand, guarded};
+pub use lease::SingletonLeases;
 pub use log::{Line, LogLimits, LogStream, Page};
 pub use logs::{LogRead, Logs, ReadFrom, ReadLog};
-pub use programs::{LogError, PROGRAMS, Program, Programs, Ran, RunError, TakePartError};
+pub use programs::{LogError, PROGRAMS, Program, Programs, RunError, RunOutcome, SetupError};
 pub use server::{Exec, ExecArgs, ExecHandle, ExecHost, HostError, ProgramStatus};
 pub use spec::{ExecRestart, ExecSpec, SpecError, StopSignal, check_name};
-pub use turn::Turns;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use deprecated::{Ran, TakePartError, Turns};
+
+#[doc(hidden)]
+pub use lease as turn;

@@ -238,7 +238,7 @@ mod tests {
         Log::new(LogLimits { memory_bytes_max, line_bytes_max: 8, ..LogLimits::default() })
     }
 
-    fn say(log: &Log, text: &str) {
+    fn append(log: &Log, text: &str) {
         log.push(WallTime::from_millis(1), LogStream::Out, false, text.to_owned());
     }
 
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn a_slow_reader_learns_how_many_lines_it_missed() {
         let log = log(4 * 72);
-        (1..=6).for_each(|n| say(&log, &n.to_string()));
+        (1..=6).for_each(|n| append(&log, &n.to_string()));
         let page = log.after(1, 1 << 20);
         assert_eq!((texts(&page), page.missed, page.next), (vec!["3", "4", "5", "6"], 1, 6));
         let page = log.after(4, 1 << 20);
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn a_page_is_bounded_but_never_empty_while_there_are_lines() {
         let log = log(1 << 20);
-        (1..=3).for_each(|n| say(&log, &n.to_string()));
+        (1..=3).for_each(|n| append(&log, &n.to_string()));
         let page = log.after(0, 1);
         assert_eq!((texts(&page), page.next), (vec!["1"], 1));
         assert_eq!(texts(&log.after(page.next, 130)), ["2", "3"]);
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn a_cursor_of_another_incarnation_reads_from_the_start() {
         let log = log(1 << 20);
-        say(&log, "new");
+        append(&log, "new");
         assert_eq!(texts(&log.after(500, 1 << 20)), ["new"]);
     }
 
@@ -284,7 +284,7 @@ mod tests {
             async move { log.wait(0).await }
         });
         tokio::task::yield_now().await;
-        say(&log, "now");
+        append(&log, "now");
         waiting.await.unwrap();
         log.wait(0).await;
     }

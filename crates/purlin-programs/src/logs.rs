@@ -37,23 +37,23 @@ struct Inner {
     limits: LogLimits,
     dir: Option<PathBuf>,
     clock: Arc<dyn Clock>,
-    names: Mutex<Names>,
+    names: Mutex<LogTable>,
 }
 
 #[derive(Default)]
-struct Names {
-    kept: BTreeMap<String, Kept>,
+struct LogTable {
+    entries: BTreeMap<String, LogEntry>,
     /// A counter incremented at each start and exit, which orders logs for eviction.
-    turn: u64,
+    sequence: u64,
     /// Whether disk writes have been stopped.
     is_closed: bool,
 }
 
-struct Kept {
+struct LogEntry {
     log: Arc<Log>,
     /// The number of running instances. Briefly two while an old instance exits.
     running: usize,
-    turn: u64,
+    sequence: u64,
     /// The task that writes the log files, if a directory is configured.
     writer: Option<FileWriter>,
 }
@@ -75,7 +75,7 @@ impl Drop for FileWriter {
 
 impl fmt::Debug for Logs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = self.inner.names.lock().kept.len();
+        let names = self.inner.names.lock().entries.len();
         f.debug_struct("Logs").field("names", &names).field("dir", &self.inner.dir).finish()
     }
 }
@@ -137,32 +137,33 @@ impl Logs {
         self.load(name, true).await;
         let log = {
             let mut names = self.inner.names.lock();
-            let (turn, is_closed) = (names.next_turn(), names.is_closed);
-            let kept = names.kept.entry(name.to_owned()).or_insert_with(|| self.fresh());
-            kept.running += 1;
-            kept.log.begin_run();
-            kept.turn = turn;
-            let writes = kept.writer.is_none() && !is_closed;
+            let (sequence, is_closed) = (names.next_sequence(), names.is_closed);
+            let entry = names.entries.entry(name.to_owned()).or_insert_with(|| self.new_entry());
+            entry.running += 1;
+            entry.log.begin_run();
+            entry.sequence = sequence;
+            let writes = entry.writer.is_none() && !is_closed;
             if let Some(dir) = self.inner.dir.as_ref().filter(|_| writes) {
                 let files = Files::of(dir, name, self.inner.limits);
                 // The lines already in the log were loaded from these files.
-                let after = kept.log.last();
-                let (tell, done) = watch::channel(after);
+                let after = entry.log.last();
+                let (progress, done) = watch::channel(after);
                 let stop = Arc::new(Notify::new());
-                let writing = write_files(Arc::clone(&kept.log), files, tell, Arc::clone(&stop));
+                let writing =
+                    write_files(Arc::clone(&entry.log), files, progress, Arc::clone(&stop));
                 let task = tokio::spawn(writing).abort_handle();
-                kept.writer = Some(FileWriter { task, stop, done });
+                entry.writer = Some(FileWriter { task, stop, done });
             }
-            Arc::clone(&kept.log)
+            Arc::clone(&entry.log)
         };
-        self.tidy().await;
+        self.evict().await;
         Writer { logs: self.clone(), name: name.to_owned(), log }
     }
 
     /// Returns this node's log of `name`, from memory or from an earlier incarnation's files.
     pub async fn get(&self, name: &str) -> Option<Arc<Log>> {
         self.load(name, false).await;
-        self.inner.names.lock().kept.get(name).map(|kept| Arc::clone(&kept.log))
+        self.inner.names.lock().entries.get(name).map(|entry| Arc::clone(&entry.log))
     }
 
     /// Waits until the disk write of every current line has completed or failed. A node calls this
@@ -173,9 +174,9 @@ impl Logs {
     pub async fn flushed(&self) {
         let waits: Vec<_> = {
             let names = self.inner.names.lock();
-            let writers = names.kept.values().filter_map(|kept| {
-                let done = kept.writer.as_ref()?.done.clone();
-                Some((kept.log.last(), done))
+            let writers = names.entries.values().filter_map(|entry| {
+                let done = entry.writer.as_ref()?.done.clone();
+                Some((entry.log.last(), done))
             });
             writers.collect()
         };
@@ -198,7 +199,7 @@ impl Logs {
         let writers: Vec<_> = {
             let mut names = self.inner.names.lock();
             names.is_closed = true;
-            let writers = names.kept.values().filter_map(|kept| kept.writer.as_ref());
+            let writers = names.entries.values().filter_map(|entry| entry.writer.as_ref());
             writers.map(|writer| (Arc::clone(&writer.stop), writer.done.clone())).collect()
         };
         for (stop, mut done) in writers {
@@ -208,15 +209,16 @@ impl Logs {
         }
     }
 
-    fn fresh(&self) -> Kept {
+    fn new_entry(&self) -> LogEntry {
         let log = Arc::new(Log::new(self.inner.limits));
-        Kept { log, running: 0, turn: 0, writer: None }
+        LogEntry { log, running: 0, sequence: 0, writer: None }
     }
 
     /// Loads the log that an earlier incarnation left on disk.
     async fn load(&self, name: &str, even_if_empty: bool) {
         let Some(dir) = &self.inner.dir else { return };
-        if crate::spec::check_name(name).is_err() || self.inner.names.lock().kept.contains_key(name)
+        if crate::spec::check_name(name).is_err()
+            || self.inner.names.lock().entries.contains_key(name)
         {
             return;
         }
@@ -225,38 +227,38 @@ impl Logs {
         if tail.is_empty() && !even_if_empty {
             return;
         }
-        let kept = self.fresh();
+        let entry = self.new_entry();
         for (at, stream, is_part, text) in tail {
-            kept.log.push(at, stream, is_part, text);
+            entry.log.push(at, stream, is_part, text);
         }
         // Another task may have loaded the log concurrently.
-        self.inner.names.lock().kept.entry(name.to_owned()).or_insert(kept);
+        self.inner.names.lock().entries.entry(name.to_owned()).or_insert(entry);
     }
 
     /// Evicts the logs of exited programs, oldest first, down to `names_max` logs.
-    async fn tidy(&self) {
-        let gone = {
+    async fn evict(&self) {
+        let evicted = {
             let mut names = self.inner.names.lock();
             if names.is_closed {
                 return;
             }
-            let mut gone = Vec::new();
-            while names.kept.len() > self.inner.limits.names_max
+            let mut evicted = Vec::new();
+            while names.entries.len() > self.inner.limits.names_max
                 && let Some(oldest) = names.ended_longest_ago()
             {
-                names.kept.remove(&oldest);
-                gone.push(oldest);
+                names.entries.remove(&oldest);
+                evicted.push(oldest);
             }
-            gone
+            evicted
         };
         let Some(dir) = &self.inner.dir else { return };
-        for name in gone {
+        for name in evicted {
             Files::of(dir, &name, self.inner.limits).remove().await;
         }
         let on_disk = files::names(dir).await;
         let too_many = on_disk.len().saturating_sub(self.inner.limits.names_max);
         for name in on_disk.into_iter().take(too_many) {
-            if !self.inner.names.lock().kept.contains_key(&name) {
+            if !self.inner.names.lock().entries.contains_key(&name) {
                 Files::of(dir, &name, self.inner.limits).remove().await;
             }
         }
@@ -265,11 +267,11 @@ impl Logs {
     /// Whether `name` is running on this node, or its output is still being collected.
     #[must_use]
     pub fn runs(&self, name: &str) -> bool {
-        self.inner.names.lock().kept.get(name).is_some_and(|kept| kept.running > 0)
+        self.inner.names.lock().entries.get(name).is_some_and(|entry| entry.running > 0)
     }
 
     /// Reads this node's log of `request.name`.
-    pub async fn read_here(&self, me: &NodeId, request: &ReadLog) -> LogRead {
+    pub async fn read_local(&self, me: &NodeId, request: &ReadLog) -> LogRead {
         let Some(log) = self.get(&request.name).await else {
             let (is_known, is_other_life, page) = (false, false, Page::default());
             return LogRead { node: me.clone(), is_known, is_other_life, page };
@@ -305,7 +307,7 @@ impl Logs {
         let logs = self.clone();
         rpc.serve(READ, move |_, request: ReadLog| {
             let (logs, me) = (logs.clone(), me.clone());
-            async move { Ok(logs.read_here(&me, &request).await) }
+            async move { Ok(logs.read_local(&me, &request).await) }
         })
     }
 }
@@ -317,7 +319,7 @@ impl Logs {
 ///
 /// # Cancel safety
 /// Safe: it changes nothing.
-pub async fn read_there(
+pub async fn read_remote(
     rpc: &MembersRpc,
     node: &NodeName,
     request: &ReadLog,
@@ -326,15 +328,15 @@ pub async fn read_there(
     rpc.call(node, READ, request, wait + Duration::from_secs(5)).await
 }
 
-impl Names {
-    fn next_turn(&mut self) -> u64 {
-        self.turn += 1;
-        self.turn
+impl LogTable {
+    fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
     }
 
     fn ended_longest_ago(&self) -> Option<String> {
-        let ended = self.kept.iter().filter(|(_, kept)| kept.running == 0);
-        ended.min_by_key(|(_, kept)| kept.turn).map(|(name, _)| name.clone())
+        let ended = self.entries.iter().filter(|(_, entry)| entry.running == 0);
+        ended.min_by_key(|(_, entry)| entry.sequence).map(|(name, _)| name.clone())
     }
 }
 
@@ -364,10 +366,10 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         let mut names = self.logs.inner.names.lock();
-        let turn = names.next_turn();
-        if let Some(kept) = names.kept.get_mut(&self.name) {
-            kept.running = kept.running.saturating_sub(1);
-            kept.turn = turn;
+        let sequence = names.next_sequence();
+        if let Some(entry) = names.entries.get_mut(&self.name) {
+            entry.running = entry.running.saturating_sub(1);
+            entry.sequence = sequence;
         }
     }
 }
@@ -394,6 +396,10 @@ async fn write_files(log: Arc<Log>, mut files: Files, done: watch::Sender<u64>, 
         }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::read_there;
 
 #[cfg(test)]
 mod tests {
@@ -426,17 +432,17 @@ mod tests {
         writer.push(LogStream::Out, false, "hello".to_owned());
         writer.note("ended: exit\nstatus 0");
         drop(writer);
-        let read = before.read_here(&me(1), &request(ReadFrom::Last(10))).await;
+        let read = before.read_local(&me(1), &request(ReadFrom::Last(10))).await;
         assert_eq!(texts(&read), ["hello", "ended: exit status 0"]);
         before.flushed().await;
         let path = dir.path().join("exec/job.log");
         assert!(std::fs::read_to_string(&path).unwrap().contains("ended"));
         // The next incarnation renumbers the lines and reports the cursor as stale.
         let after = logs(Some(dir.path().join("exec")), 8);
-        let read = after.read_here(&me(2), &request(ReadFrom::After { life: 1, seq: 1 })).await;
+        let read = after.read_local(&me(2), &request(ReadFrom::After { life: 1, seq: 1 })).await;
         assert!(read.is_known && read.is_other_life);
         assert_eq!(texts(&read), ["hello", "ended: exit status 0"]);
-        let read = after.read_here(&me(2), &request(ReadFrom::After { life: 2, seq: 1 })).await;
+        let read = after.read_local(&me(2), &request(ReadFrom::After { life: 2, seq: 1 })).await;
         assert_eq!(texts(&read), ["ended: exit status 0"]);
         // It appends to the same file without duplicating the loaded lines.
         let writer = after.open("job").await;
@@ -474,7 +480,7 @@ mod tests {
         assert!(logs.get("first").await.is_none());
         assert!(logs.get("second").await.is_some() && logs.get("runs").await.is_some());
         let request = ReadLog { name: "first".into(), ..request(ReadFrom::Last(1)) };
-        assert!(!logs.read_here(&me(1), &request).await.is_known);
+        assert!(!logs.read_local(&me(1), &request).await.is_known);
     }
 
     #[tokio::test]
@@ -482,10 +488,10 @@ mod tests {
         let logs = logs(None, 8);
         let writer = logs.open("job").await;
         let late = ReadLog { wait_ms: 1, ..request(ReadFrom::After { life: 1, seq: 0 }) };
-        assert_eq!(texts(&logs.read_here(&me(1), &late).await), Vec::<&str>::new());
+        assert_eq!(texts(&logs.read_local(&me(1), &late).await), Vec::<&str>::new());
         let me = me(1);
         let patient = ReadLog { wait_ms: 20_000, ..late };
-        let (read, ()) = tokio::join!(logs.read_here(&me, &patient), async { writer.note("now") });
+        let (read, ()) = tokio::join!(logs.read_local(&me, &patient), async { writer.note("now") });
         assert_eq!(texts(&read), ["now"]);
     }
 }

@@ -121,11 +121,11 @@ impl Account {
     /// Looks `text` up: `USER` or `USER:GROUP`, each a name or a number.
     pub(crate) fn find(text: &str) -> Result<Self, String> {
         let (user, group) = text.split_once(':').map_or((text, None), |(u, g)| (u, Some(g)));
-        let asked = |error: Errno| format!("user {user:?} cannot be looked up: {error}");
+        let lookup_failed = |error: Errno| format!("user {user:?} cannot be looked up: {error}");
         let (uid, entry) = match user.parse().map(Uid::from_raw) {
-            Ok(uid) => (uid, User::from_uid(uid).map_err(asked)?),
+            Ok(uid) => (uid, User::from_uid(uid).map_err(lookup_failed)?),
             Err(_) => {
-                let entry = User::from_name(user).map_err(asked)?;
+                let entry = User::from_name(user).map_err(lookup_failed)?;
                 let entry = entry.ok_or_else(|| format!("there is no user {user:?} here"))?;
                 (entry.uid, Some(entry))
             }
@@ -143,7 +143,7 @@ impl Account {
     }
 
     /// Switches this process to the account.
-    pub(crate) fn become_it(&self) -> Result<(), String> {
+    pub(crate) fn switch_to(&self) -> Result<(), String> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
         if (uid, gid) == (self.uid, self.gid) {
             return Ok(());
@@ -278,8 +278,8 @@ mod tests {
         let root = Account::find("root").unwrap();
         assert_eq!((root.uid.as_raw(), root.gid.as_raw()), (0, 0));
         assert_eq!(Account::find("0").unwrap().entry.unwrap().name, "root");
-        let nobody_knows = Account::find("3999999999:7").unwrap();
-        assert_eq!((nobody_knows.uid.as_raw(), nobody_knows.gid.as_raw()), (3_999_999_999, 7));
+        let unlisted = Account::find("3999999999:7").unwrap();
+        assert_eq!((unlisted.uid.as_raw(), unlisted.gid.as_raw()), (3_999_999_999, 7));
     }
 
     #[test]

@@ -7,9 +7,9 @@ use purlin_core::{Advice, Clock, NodeId, NodeName, Outcome};
 use purlin_net::rpc::ServeError;
 use purlin_process::{Backoff, ExitReason, Intensity, Restart, SpawnOptions};
 use purlin_supervisor::{
-    Birth, ChildInfo, ChildOptions, ChildStatus, Kind, KindError, StartChildError, Stopped,
-    Supervisor, SupervisorConfig, SupervisorError, Supervisors, placement::Wish,
-    split::SplitConfig,
+    ChildInfo, ChildOptions, ChildStatus, Kind, KindError, StartChildError, StartContext,
+    StopOutcome, Supervisor, SupervisorConfig, SupervisorError, Supervisors,
+    placement::Constraints, split::SplitConfig,
 };
 use serde::{Deserialize, Serialize};
 
@@ -57,14 +57,14 @@ impl Kind for ExecKind {
     // For `--restart never`: rerunning a half-finished program, such as a migration, is unsafe.
     const RUNS_ONCE: bool = true;
 
-    fn args(&self, stored: StoredSpec, birth: Birth<()>) -> Result<ExecArgs, KindError> {
+    fn args(&self, stored: StoredSpec, context: StartContext<()>) -> Result<ExecArgs, KindError> {
         let StoredSpec::V1(spec) = stored;
         let args = ExecArgs {
             host: Arc::clone(&self.0),
-            name: birth.id,
+            name: context.id,
             spec,
-            fence: birth.fence.0,
-            restarts: birth.restarts,
+            fence: context.fence.0,
+            restarts: context.restarts,
         };
         // Refuse before starting anything, so that another node can try.
         args.check().map_err(KindError::refused)?;
@@ -85,7 +85,7 @@ impl Kind for ExecKind {
 /// once the membership declares that node down. Without a split policy, both sides of a partition
 /// run it, and the copy placed later survives the heal. With a policy, the losing side stops its
 /// programs and the winning side starts them after a delay. Every start has a greater
-/// `PURLIN_FENCE`. If [`Turns`](crate::Turns) are configured, a singleton runs only on the node
+/// `PURLIN_FENCE`. If [`SingletonLeases`](crate::SingletonLeases) are configured, a singleton runs only on the node
 /// that holds its lease: at most one copy runs at a time, and none on a side that cannot reach the
 /// lease service. Programs are not rebalanced when a node joins, because they have no state to hand
 /// off and a move would only interrupt them. A drain moves all programs except run-once programs
@@ -128,7 +128,7 @@ impl From<ChildInfo> for Program {
 
 /// The result of a request to run a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ran {
+pub enum RunOutcome {
     /// This request started the program.
     Started,
     /// The program was quarantined or interrupted, and is being restarted.
@@ -198,7 +198,7 @@ impl Programs {
     /// partition runs programs, and must be the same on all nodes.
     ///
     /// # Errors
-    /// [`TakePartError`].
+    /// [`SetupError`].
     pub fn start(
         supervisors: &Supervisors,
         rpc: &MembersRpc,
@@ -206,14 +206,14 @@ impl Programs {
         clock: &Arc<dyn Clock>,
         split: SplitConfig,
         host: Option<Arc<ExecHost>>,
-    ) -> Result<Self, TakePartError> {
+    ) -> Result<Self, SetupError> {
         let supervisor = supervisors.get(PROGRAMS)?;
         supervisor.configure(SupervisorConfig { split, ..SupervisorConfig::default() })?;
         let (is_host, logs) = match host {
             Some(host) => {
                 let logs = host.logs.clone();
-                if let Some(turns) = &host.turns {
-                    turns.explain(supervisor.needs());
+                if let Some(leases) = &host.turns {
+                    leases.set_reporter(supervisor.wait_reporter());
                 }
                 supervisor.register_kind(ExecKind::new(host))?;
                 (true, logs)
@@ -243,7 +243,7 @@ impl Programs {
         &self.supervisor
     }
 
-    /// Starts `spec` as `name` on a node that satisfies `wish`, and waits until it runs. An
+    /// Starts `spec` as `name` on a node that satisfies `constraints`, and waits until it runs. An
     /// identical program keeps running, or is restarted if it was quarantined or interrupted.
     ///
     /// # Errors
@@ -251,17 +251,22 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the start.
-    pub async fn run(&self, name: &str, spec: ExecSpec, wish: Wish) -> Result<Ran, RunError> {
+    pub async fn run(
+        &self,
+        name: &str,
+        spec: ExecSpec,
+        constraints: Constraints,
+    ) -> Result<RunOutcome, RunError> {
         check_name(name)?;
         spec.check()?;
         self.wait_for_earlier_run(name).await?;
-        let options = options(&spec, wish);
+        let options = options(&spec, constraints);
         match self.supervisor.start_child::<ExecKind>(name, &StoredSpec::V1(spec), options).await {
-            Ok(_) => Ok(Ran::Started),
+            Ok(_) => Ok(RunOutcome::Started),
             Err(StartChildError::Exists { same: true, .. }) => {
                 match self.supervisor.release(name) {
-                    Ok(()) => Ok(Ran::Released),
-                    Err(_not_in_quarantine) => Ok(Ran::Already),
+                    Ok(()) => Ok(RunOutcome::Released),
+                    Err(_not_in_quarantine) => Ok(RunOutcome::Already),
                 }
             }
             Err(StartChildError::Unplaceable(_)) if self.hosts().is_empty() => {
@@ -294,7 +299,7 @@ impl Programs {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the stop.
-    pub async fn stop(&self, name: &str) -> Result<Stopped, SupervisorError> {
+    pub async fn stop(&self, name: &str) -> Result<StopOutcome, SupervisorError> {
         let grace = self.which(name).and_then(|program| program.spec).map(|spec| spec.grace);
         let within = grace.unwrap_or_default() + 2 * KILL_WITHIN;
         self.supervisor.stop_child_within(name, within).await
@@ -308,7 +313,7 @@ impl Programs {
 
     /// Returns the longest grace period among this node's programs, or zero if there are none.
     #[must_use]
-    pub fn grace_here(&self) -> Duration {
+    pub fn longest_local_grace(&self) -> Duration {
         let here = self.list("", None, usize::MAX).into_iter();
         let here = here.filter(|program| program.child.node() == Some(&self.me));
         here.filter_map(|program| Some(program.spec?.grace)).max().unwrap_or_default()
@@ -317,7 +322,7 @@ impl Programs {
     /// Asks all programs on this node to stop concurrently, so that each gets its full grace
     /// period. Call it only after the node has begun to shut down its processes. Otherwise the
     /// programs are restarted.
-    pub fn end_here(&self) {
+    pub fn stop_local(&self) {
         for process in self.supervisor.local_processes() {
             process.stop(ExitReason::Shutdown);
         }
@@ -375,7 +380,7 @@ impl Programs {
     ///
     /// # Errors
     /// [`LogError::Absent`].
-    pub async fn has_log(&self, name: &str) -> Result<NodeName, LogError> {
+    pub async fn find_log(&self, name: &str) -> Result<NodeName, LogError> {
         if let Some(child) = self.supervisor.which(name)
             && let Some(node) = child.node()
         {
@@ -383,7 +388,7 @@ impl Programs {
         }
         let from = ReadFrom::Last(1);
         let request = ReadLog { name: name.to_owned(), from, bytes_max: 1, wait_ms: 0 };
-        let mut reads = vec![self.logs.read_here(&self.me, &request).await];
+        let mut reads = vec![self.logs.read_local(&self.me, &request).await];
         let all = Selector::all();
         let others = self.rpc.multi_call(&all, logs::READ, &request, FIND_WITHIN).await;
         reads.extend(others.into_iter().filter_map(|(_, read)| read.ok()));
@@ -416,8 +421,8 @@ impl Programs {
     /// Safe: it changes nothing.
     pub async fn read_log(&self, node: &NodeName, request: &ReadLog) -> Result<LogRead, LogError> {
         let read = match *node == self.me.name {
-            true => self.logs.read_here(&self.me, request).await,
-            false => logs::read_there(&self.rpc, node, request).await?,
+            true => self.logs.read_local(&self.me, request).await,
+            false => logs::read_remote(&self.rpc, node, request).await?,
         };
         if read.is_known { Ok(read) } else { Err(LogError::Absent(request.name.clone())) }
     }
@@ -426,7 +431,7 @@ impl Programs {
 /// The reason why the programs service failed to start on a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum TakePartError {
+pub enum SetupError {
     /// The supervisor could not be created or configured.
     #[error(transparent)]
     Supervisor(#[from] SupervisorError),
@@ -435,9 +440,9 @@ pub enum TakePartError {
     Calls(#[from] ServeError),
 }
 
-fn options(spec: &ExecSpec, wish: Wish) -> ChildOptions {
+fn options(spec: &ExecSpec, constraints: Constraints) -> ChildOptions {
     ChildOptions {
-        wish,
+        wish: constraints,
         restart: match spec.restart {
             ExecRestart::Always => Restart::Permanent,
             ExecRestart::OnFailure => Restart::Transient,
@@ -451,6 +456,10 @@ fn options(spec: &ExecSpec, wish: Wish) -> ChildOptions {
         ..ChildOptions::default()
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Ran, TakePartError};
 
 #[cfg(test)]
 mod tests {

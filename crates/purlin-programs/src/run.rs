@@ -27,20 +27,20 @@ use tokio::{
 };
 
 use crate::{
-    lines::Lines,
+    lines::LineSplitter,
     log::LogStream,
     logs::Writer,
     os,
-    wire::{self, Ask, End, Order, Told},
+    wire::{self, ExitInfo, LaunchSpec, Report, Request},
 };
 
 /// Heartbeat interval. Short enough that a few missed heartbeats do not cause a timeout.
-const BEAT_EVERY: Duration = Duration::from_millis(500);
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
 /// Write timeout. A guard reads immediately unless its process has been suspended.
 const WRITE_WITHIN: Duration = Duration::from_secs(1);
 /// How long to wait for remaining output, and for the guard to exit, after the program exits. An
 /// escaped descendant could keep the pipes open forever.
-const LAST_WORDS_WITHIN: Duration = Duration::from_secs(2);
+const FINAL_OUTPUT_WITHIN: Duration = Duration::from_secs(2);
 /// Delay after which an unterminated line, such as a prompt, is logged.
 const LINE_WITHIN: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 32 << 10;
@@ -62,7 +62,7 @@ pub(crate) enum StartError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The program exited or was killed by a signal.
-    Ended(End),
+    Ended(ExitInfo),
     /// The guard died, and the program was killed with it.
     GuardLost,
 }
@@ -71,7 +71,7 @@ impl Outcome {
     /// Converts the outcome to a process exit reason.
     pub(crate) fn reason(&self) -> ExitReason {
         match self {
-            Self::Ended(End { status: Some(0), .. }) => ExitReason::Normal,
+            Self::Ended(ExitInfo { status: Some(0), .. }) => ExitReason::Normal,
             Self::Ended(_) | Self::GuardLost => ExitReason::failed(self),
         }
     }
@@ -101,13 +101,13 @@ impl std::fmt::Display for Outcome {
 
 /// A running program. Dropping this handle kills it.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningProgram {
     pub(crate) pid: i32,
     signals: mpsc::Sender<Signal>,
     ended: watch::Receiver<Option<Outcome>>,
 }
 
-impl Running {
+impl RunningProgram {
     /// Sends `signal` to the program and its group.
     pub(crate) async fn signal(&self, signal: Signal) {
         // Fails only if the program has already exited.
@@ -115,8 +115,8 @@ impl Running {
     }
 
     /// Returns a weak handle that can stop the program with `stop_signal`.
-    pub(crate) fn watched(&self, stop_signal: Signal) -> Watched {
-        Watched { signals: self.signals.downgrade(), stop_signal, ended: self.ended.clone() }
+    pub(crate) fn downgrade(&self, stop_signal: Signal) -> WeakProgram {
+        WeakProgram { signals: self.signals.downgrade(), stop_signal, ended: self.ended.clone() }
     }
 
     /// Waits up to `within` for the program to exit.
@@ -128,13 +128,13 @@ impl Running {
 
 /// A weak handle to a running program. It does not keep the program alive.
 #[derive(Debug)]
-pub(crate) struct Watched {
+pub(crate) struct WeakProgram {
     signals: mpsc::WeakSender<Signal>,
     stop_signal: Signal,
     ended: watch::Receiver<Option<Outcome>>,
 }
 
-impl Watched {
+impl WeakProgram {
     /// Waits for the program to exit.
     pub(crate) async fn ended(&mut self) {
         // An error means that the monitoring task was dropped, which kills the program.
@@ -157,39 +157,39 @@ impl Watched {
 
 /// How long a program may run without a heartbeat from its node.
 #[derive(Debug, Clone)]
-pub(crate) enum Holds {
+pub(crate) enum Watchdog {
     /// Indefinitely. The guard still detects the node's exit.
-    Always,
+    Off,
     /// For this long after each heartbeat.
-    Beating(Duration),
+    Heartbeat(Duration),
     /// Until the lease is no longer usable, plus the time allowed for stopping.
     Leased(Arc<HeldLease>),
 }
 
-impl Holds {
+impl Watchdog {
     /// Returns the time allowed from now, in milliseconds.
-    pub(crate) fn silent_max_ms(&self) -> Option<u64> {
+    pub(crate) fn heartbeat_timeout_ms(&self) -> Option<u64> {
         let left = match self {
-            Self::Always => return None,
-            Self::Beating(silent_max) => *silent_max,
+            Self::Off => return None,
+            Self::Heartbeat(heartbeat_timeout) => *heartbeat_timeout,
             Self::Leased(lease) => lease.must_stop_in(),
         };
         Some(u64::try_from(left.as_millis()).unwrap_or(u64::MAX))
     }
 }
 
-/// Spawns `guard`, sends it `order`, and returns once the program runs. `holds` sets the heartbeat
-/// timeout. `at_end` is called after the program has exited and its output and exit are logged.
+/// Spawns `guard`, sends it `launch`, and returns once the program runs. `watchdog` sets the heartbeat
+/// timeout. `on_exit` is called after the program has exited and its output and exit are logged.
 ///
 /// # Cancel safety
 /// Dropping the future kills what was started.
 pub(crate) async fn start(
     guard: std::process::Command,
-    order: Order,
-    holds: Holds,
+    launch: LaunchSpec,
+    watchdog: Watchdog,
     log: Arc<Writer>,
-    at_end: impl FnOnce(Outcome) + Send + 'static,
-) -> Result<Running, StartError> {
+    on_exit: impl FnOnce(Outcome) + Send + 'static,
+) -> Result<RunningProgram, StartError> {
     let (ours, theirs) = StdStream::pair()?;
     ours.set_nonblocking(true)?;
     let (mut reader, mut writer) = UnixStream::from_std(ours)?.into_split();
@@ -198,22 +198,23 @@ pub(crate) async fn start(
         guard.stdout.take().map(|out| tokio::spawn(read_output(out, LogStream::Out, log.clone()))),
         guard.stderr.take().map(|out| tokio::spawn(read_output(out, LogStream::Err, log.clone()))),
     ];
-    writer.write_all(&wire::encode(&Ask::Run(Box::new(order)))?).await?;
-    let pid = match read_told(&mut reader).await? {
-        Told::Started(pid) => pid,
-        Told::Refused(why) => return Err(StartError::Refused(why)),
-        Told::Ended(_) => return Err(io::Error::other("exit reported before the start").into()),
+    writer.write_all(&wire::encode(&Request::Run(Box::new(launch)))?).await?;
+    let pid = match read_report(&mut reader).await? {
+        Report::Started(pid) => pid,
+        Report::Refused(why) => return Err(StartError::Refused(why)),
+        Report::Ended(_) => return Err(io::Error::other("exit reported before the start").into()),
     };
     let (signals, to_send) = mpsc::channel(8);
     let (end, ended) = watch::channel(None);
-    let attending = Attending { pid, reader, writer: Some(writer), to_send, holds, guard, readers };
+    let connection =
+        GuardConnection { pid, reader, writer: Some(writer), to_send, watchdog, guard, readers };
     tokio::spawn(async move {
-        let outcome = attending.until_end().await;
+        let outcome = connection.until_end().await;
         log.note(format_args!("ended: {outcome}"));
         end.send_replace(Some(outcome));
-        at_end(outcome);
+        on_exit(outcome);
     });
-    Ok(Running { pid, signals, ended })
+    Ok(RunningProgram { pid, signals, ended })
 }
 
 fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
@@ -230,59 +231,59 @@ fn spawn(guard: std::process::Command, theirs: StdStream) -> io::Result<Child> {
         .spawn()
 }
 
-struct Attending {
+struct GuardConnection {
     pid: i32,
     reader: OwnedReadHalf,
     /// `None` once the program's handle is dropped. The guard then reads end-of-file.
     writer: Option<OwnedWriteHalf>,
     to_send: mpsc::Receiver<Signal>,
-    holds: Holds,
+    watchdog: Watchdog,
     guard: Child,
     readers: [Option<JoinHandle<()>>; 2],
 }
 
-impl Attending {
+impl GuardConnection {
     async fn until_end(mut self) -> Outcome {
-        let outcome = self.until_told().await;
+        let outcome = self.until_reported().await;
         if outcome == Outcome::GuardLost {
             // The kernel killed the program with its guard, but not the program's descendants.
             os::signal_group(Pid::from_raw(self.pid), Signal::SIGKILL);
         }
         for mut reader in self.readers.into_iter().flatten() {
-            if timeout(LAST_WORDS_WITHIN, &mut reader).await.is_err() {
+            if timeout(FINAL_OUTPUT_WITHIN, &mut reader).await.is_err() {
                 reader.abort();
             }
         }
         // Tokio would reap the guard eventually. Wait, so that it has exited when the outcome is
         // reported.
-        drop(timeout(LAST_WORDS_WITHIN, self.guard.wait()).await);
+        drop(timeout(FINAL_OUTPUT_WITHIN, self.guard.wait()).await);
         outcome
     }
 
-    async fn until_told(&mut self) -> Outcome {
-        let mut told = pin!(read_told(&mut self.reader));
-        let beats = self.holds.silent_max_ms().is_some();
-        let mut beat = interval(BEAT_EVERY);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn until_reported(&mut self) -> Outcome {
+        let mut message = pin!(read_report(&mut self.reader));
+        let sends_heartbeats = self.watchdog.heartbeat_timeout_ms().is_some();
+        let mut heartbeat = interval(HEARTBEAT_EVERY);
+        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let ask = tokio::select! {
+            let request = tokio::select! {
                 biased;
-                told = &mut told => return match told {
-                    Ok(Told::Ended(end)) => Outcome::Ended(end),
-                    Ok(Told::Started(_) | Told::Refused(_)) | Err(_) => Outcome::GuardLost,
+                message = &mut message => return match message {
+                    Ok(Report::Ended(end)) => Outcome::Ended(end),
+                    Ok(Report::Started(_) | Report::Refused(_)) | Err(_) => Outcome::GuardLost,
                 },
                 signal = self.to_send.recv(), if self.writer.is_some() => match signal {
-                    Some(signal) => Ask::Signal(signal as i32),
+                    Some(signal) => Request::Signal(signal as i32),
                     None => {
                         self.writer = None;
                         continue;
                     }
                 },
-                _ = beat.tick(), if beats && self.writer.is_some() => {
-                    Ask::Beat(self.holds.silent_max_ms().unwrap_or_default())
+                _ = heartbeat.tick(), if sends_heartbeats && self.writer.is_some() => {
+                    Request::Heartbeat(self.watchdog.heartbeat_timeout_ms().unwrap_or_default())
                 }
             };
-            if let (Some(writer), Ok(bytes)) = (&mut self.writer, wire::encode(&ask)) {
+            if let (Some(writer), Ok(bytes)) = (&mut self.writer, wire::encode(&request)) {
                 // The read side detects a dead guard. A suspended guard reads the message later.
                 drop(timeout(WRITE_WITHIN, writer.write_all(&bytes)).await);
             }
@@ -290,7 +291,7 @@ impl Attending {
     }
 }
 
-async fn read_told(reader: &mut OwnedReadHalf) -> io::Result<Told> {
+async fn read_report(reader: &mut OwnedReadHalf) -> io::Result<Report> {
     let mut head = [0; 4];
     reader.read_exact(&mut head).await?;
     let mut body = vec![0; wire::length(head)?];
@@ -301,9 +302,9 @@ async fn read_told(reader: &mut OwnedReadHalf) -> io::Result<Told> {
 /// Copies one output stream to the log until end-of-file, subject to the rate limit.
 async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: Arc<Writer>) {
     let limits = *log.log().limits();
-    let mut lines = Lines::new(limits.line_bytes_max);
+    let mut lines = LineSplitter::new(limits.line_bytes_max);
     let mut buffer = vec![0; READ_BYTES];
-    let mut rate = Rate::new(limits.bytes_per_second);
+    let mut rate = RateLimiter::new(limits.bytes_per_second);
     loop {
         let line_ends = async {
             match lines.is_waiting() {
@@ -315,8 +316,8 @@ async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: A
             biased;
             read = from.read(&mut buffer) => read,
             () = line_ends => {
-                if let Some(cut) = lines.rest(false) {
-                    log.push(stream, cut.is_part, cut.text);
+                if let Some(piece) = lines.rest(false) {
+                    log.push(stream, piece.is_part, piece.text);
                 }
                 continue;
             }
@@ -325,28 +326,28 @@ async fn read_output(mut from: impl AsyncRead + Unpin, stream: LogStream, log: A
             Ok(0) | Err(_) => break,
             Ok(bytes) => bytes,
         };
-        lines.push(&buffer[..bytes], |cut| log.push(stream, cut.is_part, cut.text));
-        rate.took(bytes).await;
+        lines.push(&buffer[..bytes], |piece| log.push(stream, piece.is_part, piece.text));
+        rate.consume(bytes).await;
     }
-    if let Some(cut) = lines.rest(true) {
-        log.push(stream, cut.is_part, cut.text);
+    if let Some(piece) = lines.rest(true) {
+        log.push(stream, piece.is_part, piece.text);
     }
 }
 
 /// A fixed-window rate limiter. A reader that uses up a window's bytes waits for the next window.
-struct Rate {
+struct RateLimiter {
     per_slice: usize,
     taken: usize,
     slice_ends: Instant,
 }
 
-impl Rate {
+impl RateLimiter {
     fn new(bytes_per_second: usize) -> Self {
         let per_slice = (bytes_per_second / SLICES).max(1);
         Self { per_slice, taken: 0, slice_ends: Instant::now() }
     }
 
-    async fn took(&mut self, bytes: usize) {
+    async fn consume(&mut self, bytes: usize) {
         let now = Instant::now();
         if now >= self.slice_ends {
             self.slice_ends = now + Duration::from_secs(1) / u32::try_from(SLICES).unwrap_or(1);
@@ -366,12 +367,14 @@ mod tests {
 
     #[test]
     fn an_exit_is_described_by_its_status_or_signal() {
-        let end = |status, signal| Outcome::Ended(End { status, signal, dumped: false, left: 0 });
+        let end =
+            |status, signal| Outcome::Ended(ExitInfo { status, signal, dumped: false, left: 0 });
         assert_eq!(end(Some(0), None).reason(), ExitReason::Normal);
         assert_eq!(end(Some(3), None).reason().to_string(), "failed: exit status 3");
         assert_eq!(end(None, Some(9)).reason().to_string(), "failed: killed by SIGKILL");
         assert_eq!(end(None, Some(64)).reason().to_string(), "failed: killed by signal 64");
-        let dumped = Outcome::Ended(End { status: None, signal: Some(11), dumped: true, left: 2 });
+        let dumped =
+            Outcome::Ended(ExitInfo { status: None, signal: Some(11), dumped: true, left: 2 });
         assert_eq!(
             dumped.to_string(),
             "killed by SIGSEGV, core dumped; 2 processes it had left behind were killed"

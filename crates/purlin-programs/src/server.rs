@@ -18,12 +18,12 @@ use purlin_process::{Context, ExitReason};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    guard::{GuardCommand, SILENT_MAX},
+    guard::{GuardCommand, HEARTBEAT_TIMEOUT},
+    lease::{RunLease, SingletonLeases},
     logs::{Logs, Writer},
-    run::{self, Holds, Running, StartError},
+    run::{self, RunningProgram, StartError, Watchdog},
     spec::{ExecRestart, ExecSpec, StopSignal, check_name},
-    turn::{Turn, Turns},
-    wire::{Limits, Order},
+    wire::{LaunchSpec, Limits},
 };
 
 pub use crate::guard::HostError;
@@ -36,7 +36,7 @@ pub(crate) const KILL_WITHIN: Duration = Duration::from_secs(10);
 /// contain the node's configuration or secrets.
 const INHERITED: [&str; 8] = ["PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "TZ", "TMPDIR"];
 /// User-specific variables, which are not inherited if the spec sets a user.
-const OF_A_USER: [&str; 4] = ["HOME", "USER", "LOGNAME", "SHELL"];
+const USER_VARIABLES: [&str; 4] = ["HOME", "USER", "LOGNAME", "SHELL"];
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The resources and settings with which a node runs programs.
@@ -56,7 +56,7 @@ pub struct ExecHost {
     /// The node's HTTP API, which programs find in `PURLIN_NODE`.
     pub url: Option<String>,
     /// Singleton leases. If set, a singleton runs only while this node holds its lease.
-    pub turns: Option<Turns>,
+    pub turns: Option<SingletonLeases>,
 }
 
 impl fmt::Debug for ExecHost {
@@ -127,7 +127,7 @@ pub struct ProgramStatus {
 #[derive(Debug)]
 pub struct Exec {
     args: ExecArgs,
-    running: Running,
+    running: RunningProgram,
     log: Arc<Writer>,
     started_at: WallTime,
 }
@@ -141,51 +141,51 @@ impl Exec {
     ) -> Result<Self, ExitReason> {
         check_name(&args.name).map_err(ExitReason::failed)?;
         let log = Arc::new(args.host.logs.open(&args.name).await);
-        args.check().map_err(|why| ExitReason::stopped(noted(&log, why)))?;
-        let turns = args.host.turns.as_ref().filter(|_| args.spec.singleton);
-        let turn = match turns {
-            Some(turns) => {
-                let turn = turns.take(&args.name, &args.host.node, &args.host.clock).await;
-                Some(turn.map_err(|why| ExitReason::failed(noted(&log, why)))?)
+        args.check().map_err(|why| ExitReason::stopped(log_start_error(&log, why)))?;
+        let leases = args.host.turns.as_ref().filter(|_| args.spec.singleton);
+        let lease = match leases {
+            Some(leases) => {
+                let lease = leases.acquire(&args.name, &args.host.node, &args.host.clock).await;
+                Some(lease.map_err(|why| ExitReason::failed(log_start_error(&log, why)))?)
             }
             None => None,
         };
-        let holds = match &turn {
-            Some(turn) => turn.holds(),
-            None if args.spec.singleton => Holds::Beating(SILENT_MAX),
-            None => Holds::Always,
+        let watchdog = match &lease {
+            Some(lease) => lease.watchdog(),
+            None if args.spec.singleton => Watchdog::Heartbeat(HEARTBEAT_TIMEOUT),
+            None => Watchdog::Off,
         };
-        args.fence = turn.as_ref().map_or(args.fence, Turn::token);
-        let order = args.order(&holds);
+        args.fence = lease.as_ref().map_or(args.fence, RunLease::token);
+        let launch = args.launch(&watchdog);
         let (me, guard) = (ctx.me(), args.host.guard.command(&args.name));
         let lost_lease = Arc::new(AtomicBool::new(false));
         let (was_lost, is_once) =
             (Arc::clone(&lost_lease), args.spec.restart == ExecRestart::Never);
         // Use a stop signal: unlike a message, it is delivered even if the mailbox is full.
-        let at_end = move |outcome: run::Outcome| {
+        let on_exit = move |outcome: run::Outcome| {
             let was_ended = was_lost.load(Ordering::Relaxed) || outcome == run::Outcome::GuardLost;
             // An interrupted run-once program must not count as finished.
             let is_killed = is_once && was_ended;
             me.stop(if is_killed { ExitReason::Killed } else { outcome.reason() });
         };
-        let running = run::start(guard, order, holds, Arc::clone(&log), at_end).await;
-        let running = match (running, turn) {
-            (Ok(running), Some(turn)) => {
-                let program = running.watched(signal(args.spec.stop_signal));
+        let running = run::start(guard, launch, watchdog, Arc::clone(&log), on_exit).await;
+        let running = match (running, lease) {
+            (Ok(running), Some(lease)) => {
+                let program = running.downgrade(signal(args.spec.stop_signal));
                 let log = Arc::clone(&log);
                 let lost = move |why: &str| {
                     lost_lease.store(true, Ordering::Relaxed);
                     log.note(format_args!("stopping: {why}"));
                 };
-                tokio::spawn(turn.last(program, lost));
+                tokio::spawn(lease.hold(program, lost));
                 running
             }
             (Ok(running), None) => running,
-            (Err(why), turn) => {
-                if let Some(turn) = turn {
-                    turn.give_back().await;
+            (Err(why), lease) => {
+                if let Some(lease) = lease {
+                    lease.release().await;
                 }
-                return Err(match noted(&log, why) {
+                return Err(match log_start_error(&log, why) {
                     // Another node may be able to run the program.
                     why @ StartError::Refused(_) => ExitReason::stopped(why),
                     why @ StartError::Guard(_) => ExitReason::failed(why),
@@ -237,7 +237,7 @@ impl Exec {
     }
 }
 
-fn noted<E: fmt::Display>(log: &Writer, why: E) -> E {
+fn log_start_error<E: fmt::Display>(log: &Writer, why: E) -> E {
     log.note(format_args!("cannot start: {why}"));
     why
 }
@@ -271,11 +271,11 @@ impl ExecArgs {
         Ok(())
     }
 
-    fn order(&self, holds: &Holds) -> Order {
+    fn launch(&self, watchdog: &Watchdog) -> LaunchSpec {
         let Self { host, spec, .. } = self;
         let is_limited = spec.memory_max.is_some() || spec.cpu_millis.is_some();
         let cgroup = host.cgroup.as_ref().map(|dir| dir.to_string_lossy().into_owned());
-        Order {
+        LaunchSpec {
             name: self.name.to_string(),
             command: spec.command.clone(),
             args: spec.args.clone(),
@@ -287,7 +287,7 @@ impl ExecArgs {
                 memory_max: spec.memory_max,
                 cpu_millis: spec.cpu_millis,
             },
-            silent_max_ms: holds.silent_max_ms(),
+            heartbeat_timeout_ms: watchdog.heartbeat_timeout_ms(),
         }
     }
 
@@ -302,7 +302,7 @@ impl ExecArgs {
         for (name, value) in nodes {
             let Some(text) = name.to_str() else { continue };
             let is_inherited = INHERITED.contains(&text) || text.starts_with("LC_");
-            if is_inherited && !(is_another_user && OF_A_USER.contains(&text)) {
+            if is_inherited && !(is_another_user && USER_VARIABLES.contains(&text)) {
                 all.insert(text.as_bytes().to_vec(), value.as_bytes().to_vec());
             }
         }

@@ -46,8 +46,8 @@ pub struct ExecSpec {
     /// CPU limit in thousandths of a core, 10 to 1,024,000. Requires a cgroup.
     pub cpu_millis: Option<u32>,
     /// Whether two copies must not run at once. A singleton runs only on the node that holds its
-    /// lease ([`Turns`](crate::Turns)). Without a lease service, it is killed if its node sends no
-    /// heartbeat for [`SILENT_MAX`](crate::guard::SILENT_MAX), for example while paused.
+    /// lease ([`SingletonLeases`](crate::SingletonLeases)). Without a lease service, it is killed if its node sends no
+    /// heartbeat for [`HEARTBEAT_TIMEOUT`](crate::guard::HEARTBEAT_TIMEOUT), for example while paused.
     pub singleton: bool,
 }
 

@@ -6,35 +6,35 @@ use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Maximum message size. Comfortably fits an `Order` with its environment.
+/// Maximum message size. Comfortably fits a `LaunchSpec` with its environment.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A message from the node to the guard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum Request {
     /// Start this program. Sent exactly once, as the first message.
-    Run(Box<Order>),
+    Run(Box<LaunchSpec>),
     /// Send this signal to the program's process group.
     Signal(i32),
     /// A heartbeat. The guard kills the program unless another arrives within this many
     /// milliseconds.
-    Beat(u64),
+    Heartbeat(u64),
 }
 
 /// A message from the guard to the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum Report {
     /// The program started with this pid, which is also its process group id.
     Started(i32),
     /// The program failed to start, for this reason.
     Refused(String),
     /// The program and all its descendants have exited.
-    Ended(End),
+    Ended(ExitInfo),
 }
 
 /// A program spec resolved for this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Order {
+pub(crate) struct LaunchSpec {
     pub(crate) name: String,
     pub(crate) command: String,
     pub(crate) args: Vec<String>,
@@ -45,7 +45,7 @@ pub(crate) struct Order {
     pub(crate) limits: Limits,
     /// The initial heartbeat timeout, after which the program is killed. Each heartbeat replaces
     /// it.
-    pub(crate) silent_max_ms: Option<u64>,
+    pub(crate) heartbeat_timeout_ms: Option<u64>,
 }
 
 /// Resource limits for the kernel to enforce.
@@ -59,7 +59,7 @@ pub(crate) struct Limits {
 
 /// How a program ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct End {
+pub(crate) struct ExitInfo {
     /// Its exit status, if it exited.
     pub(crate) status: Option<i32>,
     /// The signal that ended it otherwise.
@@ -119,18 +119,18 @@ mod tests {
     #[test]
     fn messages_round_trip_through_the_framing() {
         let mut bytes = Vec::new();
-        let end = End { status: Some(3), signal: None, dumped: false, left: 2 };
-        write(&mut bytes, &Told::Ended(end)).unwrap();
-        write(&mut bytes, &Told::Started(7)).unwrap();
+        let end = ExitInfo { status: Some(3), signal: None, dumped: false, left: 2 };
+        write(&mut bytes, &Report::Ended(end)).unwrap();
+        write(&mut bytes, &Report::Started(7)).unwrap();
         let mut from = &*bytes;
-        assert_eq!(read::<Told>(&mut from).unwrap(), Told::Ended(end));
-        assert_eq!(read::<Told>(&mut from).unwrap(), Told::Started(7));
-        assert_eq!(read::<Told>(&mut from).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(read::<Report>(&mut from).unwrap(), Report::Ended(end));
+        assert_eq!(read::<Report>(&mut from).unwrap(), Report::Started(7));
+        assert_eq!(read::<Report>(&mut from).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
     fn an_oversized_message_is_refused() {
-        assert!(read::<Told>(&mut &u32::MAX.to_le_bytes()[..]).is_err());
-        assert!(encode(&Told::Refused("x".repeat(MESSAGE_BYTES_MAX))).is_err());
+        assert!(read::<Report>(&mut &u32::MAX.to_le_bytes()[..]).is_err());
+        assert!(encode(&Report::Refused("x".repeat(MESSAGE_BYTES_MAX))).is_err());
     }
 }

@@ -7,8 +7,8 @@ use purlin_core::NodeId;
 use purlin_process::Pid;
 
 use crate::{
-    kind::Fence,
-    record::{Cause, ChildOptions, Place, PlaceState, Spec},
+    kind::FencingToken,
+    record::{Cause, ChildOptions, Placement, PlacementState, Spec},
 };
 
 /// A child, as this node knows it.
@@ -23,32 +23,32 @@ pub struct ChildInfo {
     /// The supervision options.
     pub options: Arc<ChildOptions>,
     /// The placement, or `None` if no node has been chosen yet.
-    pub place: Option<Place>,
+    pub place: Option<Placement>,
 }
 
 impl ChildInfo {
-    pub(crate) fn of(id: &Arc<str>, spec: &Spec, place: Option<&Place>) -> Self {
+    pub(crate) fn of(id: &Arc<str>, spec: &Spec, placement: Option<&Placement>) -> Self {
         Self {
             id: Arc::clone(id),
             kind: Arc::clone(&spec.kind),
             args: spec.args.clone(),
             options: Arc::clone(&spec.options),
-            place: place.cloned(),
+            place: placement.cloned(),
         }
     }
 
     /// Returns the node that runs the child or is assigned to start it.
     #[must_use]
     pub fn node(&self) -> Option<&NodeId> {
-        self.place.as_ref().map(|place| &place.node)
+        self.place.as_ref().map(|placement| &placement.node)
     }
 
     /// Returns the child's pid, if it is running.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
-        let place = self.place.as_ref()?;
-        let PlaceState::Running(process) = place.state else { return None };
-        Some(Pid { node: place.node.clone(), process })
+        let placement = self.place.as_ref()?;
+        let PlacementState::Running(process) = placement.state else { return None };
+        Some(Pid { node: placement.node.clone(), process })
     }
 
     /// Returns the last recorded state: `starting`, `running`, `asleep`, `quarantined`,
@@ -56,24 +56,24 @@ impl ChildInfo {
     /// accounts for the current state of the child's node.
     #[must_use]
     pub fn state(&self) -> &'static str {
-        self.place.as_ref().map_or("starting", |place| place.state.as_str())
+        self.place.as_ref().map_or("starting", |placement| placement.state.as_str())
     }
 
     /// Returns the fencing token of the latest start, or 0 before the first start.
     #[must_use]
-    pub fn fence(&self) -> Fence {
-        self.place.as_ref().map_or(Fence(0), |place| place.fence)
+    pub fn fence(&self) -> FencingToken {
+        self.place.as_ref().map_or(FencingToken(0), |placement| placement.fence)
     }
 
     /// Returns the number of restarts caused by failures of the child or its node.
     #[must_use]
     pub fn restarts(&self) -> u32 {
-        self.place.as_ref().map_or(0, |place| place.restarts)
+        self.place.as_ref().map_or(0, |placement| placement.restarts)
     }
 
     /// Returns the reason for the current placement or state.
     #[must_use]
     pub fn cause(&self) -> Option<&Cause> {
-        self.place.as_ref().map(|place| &place.cause)
+        self.place.as_ref().map(|placement| &placement.cause)
     }
 }

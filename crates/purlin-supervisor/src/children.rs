@@ -67,7 +67,7 @@ impl<C> Children<C> {
 
 impl<C: Default> Children<C> {
     /// Returns the child, inserting a default value if it is absent.
-    pub(crate) fn of(&mut self, id: &Arc<str>) -> &mut C {
+    pub(crate) fn get_or_default(&mut self, id: &Arc<str>) -> &mut C {
         // Two lookups, because the entry API would clone the id on every call.
         if !self.by_id.contains_key(id) {
             self.in_order.insert(Arc::clone(id));
@@ -109,7 +109,7 @@ mod tests {
                         model.remove(&id);
                     }
                     1 => {
-                        *children.of(&id) = value;
+                        *children.get_or_default(&id) = value;
                         model.insert(id, value);
                     }
                     _ => prop_assert_eq!(children.get(&id), model.get(&id)),

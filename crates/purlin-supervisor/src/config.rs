@@ -51,7 +51,7 @@ impl Default for SupervisorConfig {
 
 /// The services that a node's supervisors depend on.
 #[derive(Debug, Clone)]
-pub struct Footing {
+pub struct Dependencies {
     /// Cluster membership.
     pub cluster: Cluster,
     /// Calls between members.

@@ -3,7 +3,7 @@
 //!
 //! A naive supervisor asks other nodes what they run and starts whatever is missing. Concurrent
 //! queries then start a child twice, a query that races with a message loses a child, and after a
-//! partition each side stops the other's copy. Here each child's placement ([`Place`]) is
+//! partition each side stops the other's copy. Here each child's placement ([`Placement`]) is
 //! replicated to every node, with one rule: *a node runs exactly the children that are placed on
 //! it*. Placements are written by:
 //!
@@ -28,7 +28,7 @@
 //! - `failover`: placing the children of lost nodes; `choice`: node selection
 //! - `hand_off`: moving a child with its state; `drain` and `balance`: the two reasons for a move
 //! - `once`: run-once children; `conflict`: duplicate copies after a partition
-//! - `questions`: read-only queries; `status`: a child's user-facing status
+//! - `queries`: read-only queries; `status`: a child's user-facing status
 //!
 //! # Source
 //! Assignment by one planner: Helix and Kafka's group leader. Supervision of placed children:
@@ -44,7 +44,7 @@ mod lifecycle;
 mod members;
 mod memory;
 mod once;
-mod questions;
+mod queries;
 mod reconcile;
 mod records;
 mod status;
@@ -52,6 +52,10 @@ mod timers;
 
 #[cfg(test)]
 mod simulation;
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Seen, StartAnswer, StartHere, StopWhy, Then, What};
+
 #[cfg(test)]
 mod tests;
 
@@ -64,15 +68,15 @@ use std::{
 use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
 use purlin_process::ProcessId;
 
-pub(crate) use questions::Remains;
+pub(crate) use queries::RemainingWork;
 
-use purlin_names::directory::Standing;
+use purlin_names::directory::MemberStatus;
 
 use crate::{
     children::Children,
-    kind::{Fence, Handed},
+    kind::{FencingToken, HandoffState},
     placement::{self, Candidate, Placer, Strategy},
-    record::{Cause, Host, Outlook, Place, Spec},
+    record::{Cause, Host, Placement, PlacementExtras, Spec},
 };
 
 /// How long a removed child's version is kept, so that a delayed record does not restart it.
@@ -85,7 +89,7 @@ const SPECLESS_FOR: Duration = Duration::from_secs(30);
 /// How long the first quarantine of a child lasts; each further one in a row lasts twice as long.
 const QUARANTINE_FIRST: Duration = Duration::from_secs(30);
 /// How long a quarantine lasts at most.
-const QUARANTINE_MOST: Duration = Duration::from_secs(3_600);
+const QUARANTINE_MAX: Duration = Duration::from_secs(3_600);
 /// Delay after which a start in progress is published to other nodes.
 pub(crate) const SLOW_START: Duration = Duration::from_millis(500);
 /// Maximum handoff attempts per child. After that, a drain leaves the child to failover, and a
@@ -161,18 +165,18 @@ pub enum Gate {
 
 /// The core's view of a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct MemberInfo {
     /// The member's id.
     pub node: NodeId,
     /// The member's state.
-    pub standing: Standing,
+    pub standing: MemberStatus,
     /// The member's placement attributes, if it currently accepts children.
     pub candidate: Option<Candidate>,
 }
 
 /// The next step after a process has handed off its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Then {
+pub enum AfterHandoff {
     /// Start the successor on another node.
     Move {
         /// The destination node.
@@ -188,7 +192,7 @@ pub enum Then {
 
 /// Why a process is stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StopWhy {
+pub enum StopReason {
     /// The child was removed.
     Removed,
     /// The child's spec was replaced by a different one.
@@ -211,14 +215,14 @@ pub enum Output {
         /// The child's spec.
         spec: Arc<Spec>,
         /// The fencing token of this start.
-        fence: Fence,
+        fence: FencingToken,
         /// The number of restarts so far.
         restarts: u32,
         /// The state handed off by the previous process.
-        state: Option<Handed>,
+        state: Option<HandoffState>,
     },
     /// Stop a process, then call [`Core::ended`].
-    Stop(Arc<str>, ProcessId, StopWhy),
+    Stop(Arc<str>, ProcessId, StopReason),
     /// Run the user's merge callback for this losing copy, stop it, then call [`Core::ended`].
     Lose {
         /// The child's id.
@@ -226,18 +230,18 @@ pub enum Output {
         /// The local copy.
         process: ProcessId,
         /// The placement of the winning copy.
-        winner: Place,
+        winner: Placement,
     },
-    /// Take a process's state, which stops the process, then call [`Core::handed`].
+    /// Take a process's state, which stops the process, then call [`Core::handoff_finished`].
     HandOff {
         /// The child's id.
         id: Arc<str>,
         /// The process that holds the state.
         process: ProcessId,
         /// The process's fencing token.
-        fence: Fence,
+        fence: FencingToken,
         /// The step that follows the handoff.
-        then: Then,
+        then: AfterHandoff,
     },
     /// Ask a node to start the successor, then call [`Core::delivered`].
     Deliver {
@@ -246,19 +250,19 @@ pub enum Output {
         /// The destination node.
         to: NodeId,
         /// The start request, including the state.
-        ask: StartHere,
+        ask: StartRequest,
     },
-    /// Write the placement, then call [`Core::place_written`].
-    Write(Arc<str>, Place),
+    /// Write the placement, then call [`Core::placement_written`].
+    Write(Arc<str>, Placement),
     /// Remove the placement.
     Erase(Arc<str>),
     /// Remove this version of the spec, because the child has finished or was removed.
     Remove(Arc<str>, HlcTimestamp),
-    /// Reread the placement from the replica, then call [`Core::place_changed`].
+    /// Reread the placement from the replica, then call [`Core::placement_changed`].
     Look(Arc<str>),
     /// Read the process's message counters, then call [`Core::probed`].
     Probe(Arc<str>, ProcessId),
-    /// Ask a node whether this version of the child should still run, then call [`Core::knows`].
+    /// Ask a node whether this version of the child should still run, then call [`Core::spec_checked`].
     AskAbout {
         /// The child's id.
         id: Arc<str>,
@@ -284,11 +288,11 @@ pub struct Event {
     /// The child's id.
     pub id: Arc<str>,
     /// The kind of event.
-    pub what: What,
+    pub what: EventKind,
     /// The node that the event concerns.
     pub node: Option<NodeId>,
     /// The fencing token of the child's latest start.
-    pub fence: Fence,
+    pub fence: FencingToken,
     /// The cause, if it is known and not already contained in `what`.
     pub cause: Option<Cause>,
 }
@@ -298,7 +302,7 @@ impl Event {
     #[must_use]
     pub fn why(&self) -> Option<String> {
         match &self.what {
-            What::HandOffFailed(why) | What::SplitStopped(why) => Some(why.to_string()),
+            EventKind::HandOffFailed(why) | EventKind::SplitStopped(why) => Some(why.to_string()),
             _ => self.cause.as_ref().map(ToString::to_string),
         }
     }
@@ -307,7 +311,7 @@ impl Event {
 /// The kind of a child's lifecycle event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum What {
+pub enum EventKind {
     /// The child started for the first time.
     Started,
     /// The child restarted on the same node.
@@ -334,7 +338,7 @@ pub enum What {
     SplitStopped(Arc<str>),
 }
 
-impl What {
+impl EventKind {
     /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
@@ -357,28 +361,28 @@ impl What {
 
 /// A request to start a child on this node, from another node or a local caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StartHere {
+pub struct StartRequest {
     /// The version of the spec.
     pub version: HlcTimestamp,
     /// The child's spec.
     pub spec: Arc<Spec>,
     /// A fencing token greater than any that the requester knows.
-    pub fence: Fence,
+    pub fence: FencingToken,
     /// The number of restarts so far.
     pub restarts: u32,
     /// The state handed off by the previous process.
-    pub state: Option<Handed>,
+    pub state: Option<HandoffState>,
     /// The reason for the start.
     pub cause: Cause,
 }
 
-/// The response to a [`StartHere`].
+/// The response to a [`StartRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StartAnswer {
+pub enum StartResponse {
     /// The child is starting, possibly because of an earlier request.
     Starting,
     /// The child already has this placement.
-    At(Place),
+    At(Placement),
     /// This node refused the start.
     Refused(Refusal),
 }
@@ -407,19 +411,19 @@ pub enum Refusal {
 #[derive(Debug, Default)]
 struct Child {
     spec: Option<(HlcTimestamp, Arc<Spec>)>,
-    place: Option<(HlcTimestamp, Place)>,
+    placement: Option<(HlcTimestamp, Placement)>,
     /// Extra fields stored after the placement in its record.
-    outlook: Option<Box<Outlook>>,
+    extras: Option<Box<PlacementExtras>>,
     /// Until when a placement received in an RPC reply is trusted over the replica.
-    answered: Option<Instant>,
-    local: Option<Box<Local>>,
+    trust_reply_until: Option<Instant>,
+    local: Option<Box<LocalChild>>,
     /// Set if the spec arrived by RPC and is not in the local replica yet.
     provisional: Option<Box<Provisional>>,
     /// Whether a locally decided placement has yet to be written to the replica.
     unwritten: bool,
     /// Since when the child has needed the planner: a record is missing, its node is lost, or it
     /// was refused or quarantined.
-    lacking: Option<Instant>,
+    needs_planner_since: Option<Instant>,
     due: Option<Instant>,
     /// The spec and node under which the placers count this child.
     counted: Option<(Arc<Spec>, NodeId)>,
@@ -428,37 +432,37 @@ struct Child {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Provisional {
     /// The node that wrote the spec.
-    asker: NodeId,
+    requester: NodeId,
     /// When to recheck the spec if it still has not reached the replica.
     until: Instant,
 }
 
 /// The state of a child on this node, including the gaps between its processes.
 #[derive(Debug)]
-struct Local {
+struct LocalChild {
     spec: HlcTimestamp,
-    fence: Fence,
+    fence: FencingToken,
     restarts: u32,
     stage: Stage,
     cause: Cause,
     /// Whether a requester awaits this start and handles its failure.
-    asked: bool,
+    has_requester: bool,
     /// Whether the process is started only to merge its state into the winning copy.
     is_leftover: bool,
     since: Instant,
-    in_a_row: u32,
+    consecutive_failures: u32,
     failures: VecDeque<Instant>,
     handled: u64,
     hand_offs: u32,
     /// Consecutive failed handoffs for a restart with a greater fencing token.
-    kept_state: u32,
+    failed_token_handoffs: u32,
     /// Consecutive quarantines before this start. If non-zero, a single failure quarantines it
     /// again.
     quarantines: u32,
     /// What the process reports that it is waiting for.
     needs: Option<Arc<str>>,
     /// The state passed to the start in progress.
-    given: Option<Handed>,
+    handoff: Option<HandoffState>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -472,11 +476,11 @@ enum Stage {
     /// Waiting for a losing copy to be merged and to exit.
     Losing(ProcessId),
     /// Waiting for the process to hand off its state.
-    Handing(ProcessId, Then),
+    HandingOff(ProcessId, AfterHandoff),
     /// Waiting for the process to exit after a failed handoff. The child then moves without state.
     Leaving(ProcessId, NodeId, Cause),
     /// Waiting for the destination node to start the successor.
-    Delivering(NodeId, Option<Handed>),
+    Delivering(NodeId, Option<HandoffState>),
 }
 
 /// The children of one supervisor, as one node knows them. Owned by one shell.
@@ -486,8 +490,8 @@ pub struct Core {
     config: CoreConfig,
     children: Children<Child>,
     timers: BTreeSet<(Instant, Arc<str>)>,
-    members: BTreeMap<NodeName, Seen>,
-    gone_since: BTreeMap<NodeId, Instant>,
+    members: BTreeMap<NodeName, MemberInfo>,
+    departed_since: BTreeMap<NodeId, Instant>,
     unknown_since: BTreeMap<NodeId, Instant>,
     hosts: BTreeMap<NodeId, Host>,
     placers: BTreeMap<Arc<str>, Placer>,
@@ -508,12 +512,12 @@ pub struct Core {
     once: BTreeSet<Arc<str>>,
     forget_at: Instant,
     /// When to rebalance after a host joined.
-    level_at: Option<Instant>,
+    rebalance_at: Option<Instant>,
     moves: VecDeque<placement::Move>,
     moving: usize,
     next_move_at: Instant,
     /// The scan for idle children. Set only under memory pressure.
-    search: Option<memory::Search>,
+    idle_scan: Option<memory::IdleScan>,
 }
 
 impl Core {
@@ -526,7 +530,7 @@ impl Core {
             children: Children::default(),
             timers: BTreeSet::new(),
             members: BTreeMap::new(),
-            gone_since: BTreeMap::new(),
+            departed_since: BTreeMap::new(),
             unknown_since: BTreeMap::new(),
             hosts: BTreeMap::new(),
             placers: BTreeMap::new(),
@@ -541,11 +545,11 @@ impl Core {
             paused: false,
             once: BTreeSet::new(),
             forget_at: Instant::ZERO,
-            level_at: None,
+            rebalance_at: None,
             moves: VecDeque::new(),
             moving: 0,
             next_move_at: Instant::ZERO,
-            search: None,
+            idle_scan: None,
         }
     }
 
@@ -559,14 +563,14 @@ impl Core {
     }
 }
 
-impl Local {
+impl LocalChild {
     fn new(
         now: Instant,
         spec: HlcTimestamp,
-        fence: Fence,
+        fence: FencingToken,
         restarts: u32,
         cause: Cause,
-        asked: bool,
+        has_requester: bool,
     ) -> Self {
         Self {
             spec,
@@ -574,37 +578,42 @@ impl Local {
             restarts,
             stage: Stage::Starting,
             cause,
-            asked,
+            has_requester,
             is_leftover: false,
             since: now,
-            in_a_row: 0,
+            consecutive_failures: 0,
             failures: VecDeque::new(),
             handled: 0,
             hand_offs: 0,
-            kept_state: 0,
+            failed_token_handoffs: 0,
             quarantines: 0,
             needs: None,
-            given: None,
+            handoff: None,
         }
     }
 
     /// Begins a state handoff of the process of the child `id`.
-    fn hand_off(&mut self, id: &Arc<str>, process: ProcessId, then: Then) -> Output {
-        self.stage = Stage::Handing(process, then.clone());
+    fn hand_off(&mut self, id: &Arc<str>, process: ProcessId, then: AfterHandoff) -> Output {
+        self.stage = Stage::HandingOff(process, then.clone());
         Output::HandOff { id: Arc::clone(id), process, fence: self.fence, then }
     }
 }
 
-fn event(id: &Arc<str>, what: What, place: Option<&Place>, cause: Option<Cause>) -> Output {
+fn event(
+    id: &Arc<str>,
+    what: EventKind,
+    placement: Option<&Placement>,
+    cause: Option<Cause>,
+) -> Output {
     Output::Event(Event {
         id: Arc::clone(id),
         what,
-        node: place.map(|place| place.node.clone()),
-        fence: place.map_or(Fence(0), |place| place.fence),
+        node: placement.map(|placement| placement.node.clone()),
+        fence: placement.map_or(FencingToken(0), |placement| placement.fence),
         cause,
     })
 }
 
-fn event_here(me: &NodeId, id: &Arc<str>, what: What, fence: Fence) -> Output {
+fn event_here(me: &NodeId, id: &Arc<str>, what: EventKind, fence: FencingToken) -> Output {
     Output::Event(Event { id: Arc::clone(id), what, node: Some(me.clone()), fence, cause: None })
 }

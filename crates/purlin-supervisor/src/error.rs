@@ -7,7 +7,7 @@ use purlin_replica::StateError;
 use crate::{
     config::SUPERVISORS_MAX,
     kind::{KIND_BYTES_MAX, KindError},
-    placement::{Unplaceable, WishError},
+    placement::{ConstraintError, Unplaceable},
     record::ARGS_BYTES_MAX,
     split::SplitError,
 };
@@ -56,7 +56,7 @@ pub enum StartChildError {
     Id(DistError),
     /// The placement constraints exceed a limit. Nothing was started.
     #[error(transparent)]
-    Wish(#[from] WishError),
+    Wish(#[from] ConstraintError),
     /// A child with this id exists. Nothing was started.
     #[error("child {id:?} exists{}", if *.same { "" } else { ", with other arguments or options" })]
     Exists {

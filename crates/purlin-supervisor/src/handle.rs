@@ -8,24 +8,24 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use purlin_core::NodeId;
-use purlin_names::registry::AnotherKind;
+use purlin_names::registry::KindMismatch;
 use purlin_process::{AnyProcess, RemoteServer};
 
 use crate::{
     config::SupervisorConfig,
     events::Events,
-    kind::{self, AnyKind, Boxed, KIND_BYTES_MAX, Kind},
-    record::{ChildOptions, Place, PlaceState, Spec},
+    kind::{self, AnyKind, BoxFuture, KIND_BYTES_MAX, Kind},
+    record::{ChildOptions, Placement, PlacementState, Spec},
     route::Child,
-    shell::{By, GoesOn, Hub, Needs, Room},
-    status::{ChildStatus, Listed},
+    shell::{DetachOnDrop, NodeChoice, Service, Shell, WaitReporter},
+    status::{ChildStatus, ListedChild},
 };
 
 pub use self::{partitions::LostCopy, supervisors::Supervisors};
 pub use crate::{
     child_info::ChildInfo,
     error::{StartChildError, SupervisorError},
-    shell::Stopped,
+    shell::StopOutcome,
 };
 
 /// How long another node may take to stop a child's process before that counts as unknown.
@@ -42,7 +42,7 @@ pub const ACTOR_IDLE_FOR: Duration = Duration::from_secs(300);
 /// heal. With a [split policy](crate::split), one side stops its children before the other takes
 /// over. Node restarted: it counts as a new host. All nodes restarted: children whose records were
 /// stored on disk are restarted. Two copies may run at once, so protect external writes with the
-/// child's fencing token ([`Birth::fence`](crate::Birth)).
+/// child's fencing token ([`StartContext::fence`](crate::StartContext)).
 ///
 /// ```no_run
 /// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
@@ -57,31 +57,31 @@ pub const ACTOR_IDLE_FOR: Duration = Duration::from_secs(300);
 /// ```
 #[derive(Clone)]
 pub struct Supervisor {
-    hub: Arc<Hub>,
-    room: Arc<Room>,
+    service: Arc<Service>,
+    shell: Arc<Shell>,
 }
 
 impl fmt::Debug for Supervisor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Supervisor").field("name", &self.room.name).finish_non_exhaustive()
+        f.debug_struct("Supervisor").field("name", &self.shell.name).finish_non_exhaustive()
     }
 }
 
 impl Supervisor {
-    fn new(hub: Arc<Hub>, room: Arc<Room>) -> Self {
-        Self { hub, room }
+    fn new(service: Arc<Service>, shell: Arc<Shell>) -> Self {
+        Self { service, shell }
     }
 
     /// Returns a handle through which local children report what they are waiting for.
     #[must_use]
-    pub fn needs(&self) -> Needs {
-        Needs::new(&self.room)
+    pub fn wait_reporter(&self) -> WaitReporter {
+        WaitReporter::new(&self.shell)
     }
 
     /// Returns the supervisor's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.room.name
+        &self.shell.name
     }
 
     /// Replaces the configuration on this node. Use the same configuration on all nodes.
@@ -89,11 +89,11 @@ impl Supervisor {
     /// # Errors
     /// [`SupervisorError::Split`]; nothing was changed.
     pub fn configure(&self, config: SupervisorConfig) -> Result<(), SupervisorError> {
-        self.room.judge_by(config.split.clone())?;
+        self.shell.configure_split(config.split.clone())?;
         let core = config.core.clone();
-        *self.room.config.write() = config;
-        self.room.step(&self.hub, |it, now, _| it.configure(now, core));
-        self.room.judge(&self.hub);
+        *self.shell.config.write() = config;
+        self.shell.step(&self.service, |it, now, _| it.configure(now, core));
+        self.shell.evaluate_split(&self.service);
         Ok(())
     }
 
@@ -115,19 +115,19 @@ impl Supervisor {
     ) -> Result<(), SupervisorError> {
         let runs_once = kind.runs_once();
         {
-            let mut kinds = self.room.kinds.write();
+            let mut kinds = self.shell.kinds.write();
             if kinds.contains_key(&name) {
                 return Err(SupervisorError::KindTaken(name.to_string()));
             }
             kinds.insert(Arc::clone(&name), kind);
         }
-        let mut state = self.room.state.lock();
+        let mut state = self.shell.state.lock();
         if runs_once {
             state.core.set_runs_once(&name);
         }
-        let announced = self.room.announce(&self.hub, &mut state);
+        let announced = self.shell.announce(&self.service, &mut state);
         if announced.is_err() {
-            self.room.kinds.write().remove(&name);
+            self.shell.kinds.write().remove(&name);
         }
         Ok(announced?)
     }
@@ -143,13 +143,13 @@ impl Supervisor {
     /// # Errors
     /// [`SupervisorError::State`]. The previous cost stays in effect.
     pub fn set_cost(&self, cost: u64) -> Result<(), SupervisorError> {
-        let mut state = self.room.state.lock();
+        let mut state = self.shell.state.lock();
         let before = state.cost.replace(cost);
         // A node that is not a host yet publishes the cost when it registers a kind.
         if before == Some(cost) || state.host.is_none() {
             return Ok(());
         }
-        let announced = self.room.announce(&self.hub, &mut state);
+        let announced = self.shell.announce(&self.service, &mut state);
         if announced.is_err() {
             state.cost = before;
         }
@@ -181,7 +181,7 @@ impl Supervisor {
         let args = kind::encode_args::<K>(args)?;
         let id: Arc<str> = id.into();
         let spec = Spec { kind: K::NAME.into(), args, options: Arc::new(options) };
-        self.start_spec(&id, Arc::new(spec), By::Strategy).await?;
+        self.start_spec(&id, Arc::new(spec), NodeChoice::Strategy).await?;
         Ok(self.child_of(id, None))
     }
 
@@ -223,8 +223,8 @@ impl Supervisor {
         let id: Arc<str> = id.into();
         let spec = Spec { kind: kind.into(), args, options: Arc::new(options) };
         let spec = Arc::new(spec);
-        let place = self.start_spec(&id, Arc::clone(&spec), By::Strategy).await?;
-        Ok(ChildInfo::of(&id, &spec, Some(&place)))
+        let placement = self.start_spec(&id, Arc::clone(&spec), NodeChoice::Strategy).await?;
+        Ok(ChildInfo::of(&id, &spec, Some(&placement)))
     }
 
     /// Starts a child on the oldest host that fits.
@@ -234,7 +234,7 @@ impl Supervisor {
         options: ChildOptions,
     ) -> Result<(), StartChildError> {
         let spec = Spec { kind: Arc::clone(id), args: Bytes::new(), options: Arc::new(options) };
-        self.start_spec(id, Arc::new(spec), By::Age).await.map(drop)
+        self.start_spec(id, Arc::new(spec), NodeChoice::Age).await.map(drop)
     }
 
     /// Returns the address of the child `id`, which need not be running. A mismatch with `S` is
@@ -271,13 +271,13 @@ impl Supervisor {
         &'a self,
         id: &'a Arc<str>,
         spec: Arc<Spec>,
-        by: By,
-    ) -> Boxed<'a, Result<Place, StartChildError>> {
-        Box::pin(self.room.start_child(&self.hub, id, spec, by))
+        by: NodeChoice,
+    ) -> BoxFuture<'a, Result<Placement, StartChildError>> {
+        Box::pin(self.shell.start_child(&self.service, id, spec, by))
     }
 
     fn child_of<S: RemoteServer>(&self, id: Arc<str>, actor: Option<Arc<Spec>>) -> Child<S> {
-        Child::new(Arc::clone(&self.hub), Arc::clone(&self.room), id, actor)
+        Child::new(Arc::clone(&self.service), Arc::clone(&self.shell), id, actor)
     }
 
     /// Removes the child `id` and waits for its process to handle its queued messages and exit.
@@ -288,11 +288,11 @@ impl Supervisor {
     /// # Guarantees
     /// The child is not restarted on any node, even if several nodes just started it and their
     /// records have not arrived here. Partitioned: the other side stops it when the partition
-    /// heals. After a failover, [`Stopped::Ended`] does not cover a copy on the lost node.
+    /// heals. After a failover, [`StopOutcome::Ended`] does not cover a copy on the lost node.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the removal. A repeated call waits for the same exit.
-    pub async fn stop_child(&self, id: &str) -> Result<Stopped, SupervisorError> {
+    pub async fn stop_child(&self, id: &str) -> Result<StopOutcome, SupervisorError> {
         self.stop_child_within(id, STOP_WITHIN).await
     }
 
@@ -304,36 +304,37 @@ impl Supervisor {
         &self,
         id: &str,
         within: Duration,
-    ) -> Result<Stopped, SupervisorError> {
-        let (hub, room, id) = (Arc::clone(&self.hub), Arc::clone(&self.room), Arc::from(id));
-        GoesOn::new(async move { room.stop_everywhere(&hub, &id, within).await }).await
+    ) -> Result<StopOutcome, SupervisorError> {
+        let (service, shell, id) =
+            (Arc::clone(&self.service), Arc::clone(&self.shell), Arc::from(id));
+        DetachOnDrop::new(async move { shell.stop_everywhere(&service, &id, within).await }).await
     }
 
     /// Looks up the child `id` in local state.
     #[must_use]
     pub fn which(&self, id: &str) -> Option<ChildInfo> {
-        let state = self.room.state.lock();
-        let (spec, place) = state.core.child(id)?;
-        Some(ChildInfo::of(&id.into(), spec, place))
+        let state = self.shell.state.lock();
+        let (spec, placement) = state.core.child(id)?;
+        Some(ChildInfo::of(&id.into(), spec, placement))
     }
 
     /// Returns the status of the child `id` and its reason, from local state. `None` if there is no
     /// such child.
     #[must_use]
     pub fn status(&self, id: &str) -> Option<ChildStatus> {
-        let (now, wall) = (self.hub.clock.now(), self.hub.clock.wall());
-        self.room.state.lock().core.status(now, wall, id)
+        let (now, wall) = (self.service.clock.now(), self.service.clock.wall());
+        self.shell.state.lock().core.status(now, wall, id)
     }
 
     /// As [`Supervisor::children`], each with its status.
     #[must_use]
-    pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<Listed> {
-        let (now, wall) = (self.hub.clock.now(), self.hub.clock.wall());
-        let state = self.room.state.lock();
+    pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ListedChild> {
+        let (now, wall) = (self.service.clock.now(), self.service.clock.wall());
+        let state = self.shell.state.lock();
         let listed =
-            state.core.children(prefix, after).take(limit).filter_map(|(id, spec, place)| {
+            state.core.children(prefix, after).take(limit).filter_map(|(id, spec, placement)| {
                 let status = state.core.status(now, wall, id)?;
-                Some(Listed { child: ChildInfo::of(id, spec, place), status })
+                Some(ListedChild { child: ChildInfo::of(id, spec, placement), status })
             });
         listed.collect()
     }
@@ -342,40 +343,41 @@ impl Supervisor {
     /// Reads local state, which may change between pages.
     #[must_use]
     pub fn children(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ChildInfo> {
-        let state = self.room.state.lock();
+        let state = self.shell.state.lock();
         let children = state.core.children(prefix, after).take(limit);
-        children.map(|(id, spec, place)| ChildInfo::of(id, spec, place)).collect()
+        children.map(|(id, spec, placement)| ChildInfo::of(id, spec, placement)).collect()
     }
 
     /// Returns the processes of all children that run on this node.
     #[must_use]
     pub fn local_processes(&self) -> Vec<AnyProcess> {
-        let state = self.room.state.lock();
-        let here = state.core.children("", None).filter_map(|(_, _, place)| match place?.state {
-            PlaceState::Running(process) if place?.node == self.hub.me => {
-                self.hub.processes.get(process)
-            }
-            _ => None,
-        });
+        let state = self.shell.state.lock();
+        let here =
+            state.core.children("", None).filter_map(|(_, _, placement)| match placement?.state {
+                PlacementState::Running(process) if placement?.node == self.service.me => {
+                    self.service.processes.get(process)
+                }
+                _ => None,
+            });
         here.collect()
     }
 
     /// How many children there are.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.room.state.lock().core.count()
+        self.shell.state.lock().core.count()
     }
 
     /// Returns the number of running or assigned children on each node.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<NodeId, usize> {
-        self.room.state.lock().core.counts().clone()
+        self.shell.state.lock().core.counts().clone()
     }
 
     /// Returns the nodes that have registered `kind`, including nodes that are down.
     #[must_use]
     pub fn hosts(&self, kind: &str) -> Vec<NodeId> {
-        let state = self.room.state.lock();
+        let state = self.shell.state.lock();
         let hosts = state.core.hosts().iter();
         hosts.filter(|(_, host)| host.kinds.contains(kind)).map(|(node, _)| node.clone()).collect()
     }
@@ -383,19 +385,19 @@ impl Supervisor {
     /// The node that places children whose node is lost.
     #[must_use]
     pub fn planner(&self) -> Option<NodeId> {
-        self.room.state.lock().core.planner().cloned()
+        self.shell.state.lock().core.planner().cloned()
     }
 
     /// Streams future child events.
     #[must_use]
     pub fn events(&self) -> Events {
-        self.events_after(self.room.story.last())
+        self.events_after(self.shell.events.last())
     }
 
     /// Streams the child events after revision `after`. Pass 0 for all retained events.
     #[must_use]
     pub fn events_after(&self, after: u64) -> Events {
-        self.room.story.follow(after)
+        self.shell.events.follow(after)
     }
 
     /// Restarts the quarantined or interrupted child `id` and resets its failure count.
@@ -408,25 +410,29 @@ impl Supervisor {
         if self.which(&id).is_none() {
             return Err(SupervisorError::Absent(id.to_string()));
         }
-        let released = self.room.step(&self.hub, |core, now, out| core.release(now, &id, out));
+        let released = self.shell.step(&self.service, |core, now, out| core.release(now, &id, out));
         if released { Ok(()) } else { Err(SupervisorError::NotReleased(id.to_string())) }
     }
 
     /// The typed process of the child `id`, if it runs on this node.
     ///
     /// # Errors
-    /// [`AnotherKind`] when it is not an `S`.
+    /// [`KindMismatch`] when it is not an `S`.
     pub fn local<S: RemoteServer>(
         &self,
         id: &str,
-    ) -> Result<Option<purlin_process::ProcessRef<S>>, AnotherKind> {
+    ) -> Result<Option<purlin_process::ProcessRef<S>>, KindMismatch> {
         let Some(pid) = self.which(id).and_then(|info| info.pid()) else { return Ok(None) };
-        if pid.node != self.hub.me {
+        if pid.node != self.service.me {
             return Ok(None);
         }
-        let Some(process) = self.hub.processes.get(pid.process) else { return Ok(None) };
+        let Some(process) = self.service.processes.get(pid.process) else { return Ok(None) };
         let found = process.kind().to_owned();
         let (key, wanted) = (id.to_owned(), S::KIND);
-        process.downcast().map(Some).ok_or(AnotherKind { key, pid, found, wanted })
+        process.downcast().map(Some).ok_or(KindMismatch { key, pid, found, wanted })
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Stopped;

@@ -30,9 +30,9 @@ pub const KIND_BYTES_MAX: usize = 255;
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-pub struct Fence(pub u64);
+pub struct FencingToken(pub u64);
 
-impl fmt::Display for Fence {
+impl fmt::Display for FencingToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -40,13 +40,13 @@ impl fmt::Display for Fence {
 
 /// The context passed to a child when it starts.
 #[derive(Debug, Clone)]
-pub struct Birth<T> {
+pub struct StartContext<T> {
     /// The name of the child's supervisor.
     pub supervisor: Arc<str>,
     /// The child's id.
     pub id: Arc<str>,
     /// The fencing token of this start.
-    pub fence: Fence,
+    pub fence: FencingToken,
     /// The number of restarts caused by failures of the child or its node.
     pub restarts: u32,
     /// The state that the previous process handed off when it moved or went to sleep. `None` on the
@@ -59,36 +59,36 @@ pub struct Birth<T> {
 /// ```
 /// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
 /// # use purlin_process::{Context, Envelope, ExitReason, Inbound, MessageKind, RemoteServer, Server, Undelivered};
-/// use purlin::dist::supervisor::{Birth, Kind, KindError};
+/// use purlin::dist::supervisor::{StartContext, Kind, KindError};
 ///
-/// struct Room { seats: u32, taken: u32 }
-/// # impl Server for Room {
-/// #     const KIND: &'static str = "Room";
+/// struct Table { seats: u32, taken: u32 }
+/// # impl Server for Table {
+/// #     const KIND: &'static str = "Table";
 /// #     type Args = (u32, u32);
 /// #     async fn init((seats, taken): (u32, u32), _: &mut Context<Self>) -> Result<Self, ExitReason> {
-/// #         Ok(Room { seats, taken })
+/// #         Ok(Table { seats, taken })
 /// #     }
 /// # }
-/// # impl RemoteServer for Room {
+/// # impl RemoteServer for Table {
 /// #     fn receive(kind: MessageKind, _: &[u8], inbound: Inbound) -> Result<Envelope<Self>, Undelivered> {
 /// #         Err(inbound.unknown::<Self>(kind))
 /// #     }
 /// # }
 ///
-/// struct Rooms;
+/// struct Tables;
 ///
-/// impl Kind for Rooms {
-///     const NAME: &'static str = "room";
-///     type Server = Room;
+/// impl Kind for Tables {
+///     const NAME: &'static str = "table";
+///     type Server = Table;
 ///     type Args = u32;
 ///     type State = u32;
 ///
-///     fn args(&self, seats: u32, birth: Birth<u32>) -> Result<(u32, u32), KindError> {
+///     fn args(&self, seats: u32, birth: StartContext<u32>) -> Result<(u32, u32), KindError> {
 ///         Ok((seats, birth.state.unwrap_or(0)))
 ///     }
 ///
-///     fn hand_off(&self, room: &mut Room) -> Option<u32> {
-///         Some(room.taken)
+///     fn hand_off(&self, table: &mut Table) -> Option<u32> {
+///         Some(table.taken)
 ///     }
 /// }
 /// ```
@@ -129,7 +129,7 @@ pub trait Kind: Send + Sync + 'static {
     fn args(
         &self,
         args: Self::Args,
-        birth: Birth<Self::State>,
+        context: StartContext<Self::State>,
     ) -> Result<<Self::Server as Server>::Args, KindError>;
 
     /// Exports the state for the successor. Runs in the process after its last message, and later
@@ -226,7 +226,7 @@ impl KindError {
 
     /// Whether the same start may succeed on the same node later.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Start(_) => true,
             Self::Unknown(_)
@@ -241,7 +241,7 @@ impl KindError {
     /// Returns whether the failed start may have had side effects.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        if self.is_passing() { Outcome::Unknown } else { Outcome::NotDone }
+        if self.is_transient() { Outcome::Unknown } else { Outcome::NotDone }
     }
 
     /// Returns the recommended next action.
@@ -270,20 +270,20 @@ impl From<SpawnError> for KindError {
 
 /// A failed start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NoStart {
+pub(crate) struct StartFailure {
     pub(crate) error: KindError,
     /// Whether the failure counts towards quarantine. A panic does. A returned error does not,
     /// because it reports a missing dependency.
     pub(crate) is_fault: bool,
 }
 
-impl From<KindError> for NoStart {
+impl From<KindError> for StartFailure {
     fn from(error: KindError) -> Self {
         Self { error, is_fault: false }
     }
 }
 
-impl From<SpawnError> for NoStart {
+impl From<SpawnError> for StartFailure {
     fn from(error: SpawnError) -> Self {
         let is_fault = matches!(error, SpawnError::Init(ExitReason::Panicked(_)));
         Self { error: error.into(), is_fault }
@@ -292,7 +292,7 @@ impl From<SpawnError> for NoStart {
 
 /// Encoded state handed off from one process to the next.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Handed {
+pub struct HandoffState {
     /// The version of the state's format.
     pub version: u32,
     /// The encoded state.
@@ -318,11 +318,11 @@ pub(crate) enum HandOffError {
     Encode(String),
     /// The process is of another kind.
     #[error("not a process of this kind")]
-    AnotherKind,
+    KindMismatch,
 }
 
 /// A boxed future, as returned by trait methods.
-pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A type-erased kind.
 pub(crate) trait AnyKind: Send + Sync {
@@ -331,8 +331,8 @@ pub(crate) trait AnyKind: Send + Sync {
         &'a self,
         processes: &'a Processes,
         args: &'a [u8],
-        birth: Birth<Handed>,
-    ) -> Boxed<'a, Result<AnyProcess, NoStart>>;
+        context: StartContext<HandoffState>,
+    ) -> BoxFuture<'a, Result<AnyProcess, StartFailure>>;
 
     /// Whether the arguments can be decoded here.
     fn check(&self, args: &[u8]) -> Result<(), KindError>;
@@ -352,7 +352,7 @@ pub(crate) trait AnyKind: Send + Sync {
         process: AnyProcess,
         bytes_max: usize,
         within: Duration,
-    ) -> Boxed<'static, Result<Option<Handed>, HandOffError>>;
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>>;
 }
 
 impl fmt::Debug for dyn AnyKind {
@@ -369,19 +369,23 @@ impl<K: Kind> AnyKind for K {
         &'a self,
         processes: &'a Processes,
         args: &'a [u8],
-        birth: Birth<Handed>,
-    ) -> Boxed<'a, Result<AnyProcess, NoStart>> {
+        context: StartContext<HandoffState>,
+    ) -> BoxFuture<'a, Result<AnyProcess, StartFailure>> {
         let args = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            let Birth { supervisor, id, fence, restarts, state } = birth;
+            let StartContext { supervisor, id, fence, restarts, state } = context;
             let state = state.map(|it| self.state(it.version, &it.bytes)).transpose()?;
-            Kind::args(self, decode::<K>(args)?, Birth { supervisor, id, fence, restarts, state })
+            Kind::args(
+                self,
+                decode::<K>(args)?,
+                StartContext { supervisor, id, fence, restarts, state },
+            )
         }));
         Box::pin(async move {
             let args = args.map_err(|panic| {
                 let text = panic.downcast_ref::<&'static str>().map(|text| (*text).to_owned());
                 let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
                 let error = KindError::Start(format!("panicked: {}", text.unwrap_or_default()));
-                NoStart { error, is_fault: true }
+                StartFailure { error, is_fault: true }
             })??;
             let options = SpawnOptions { name: None, ..self.options() };
             let process = processes.spawn_remote::<K::Server>(args, options).await?;
@@ -406,58 +410,58 @@ impl<K: Kind> AnyKind for K {
         process: AnyProcess,
         bytes_max: usize,
         within: Duration,
-    ) -> Boxed<'static, Result<Option<Handed>, HandOffError>> {
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>> {
         Box::pin(async move {
-            let process = process.downcast::<K::Server>().ok_or(HandOffError::AnotherKind)?;
-            let (give, mut given) = oneshot::channel();
-            let asked = process.visit(
+            let process = process.downcast::<K::Server>().ok_or(HandOffError::KindMismatch)?;
+            let (sender, mut receiver) = oneshot::channel();
+            let visited = process.visit(
                 move |server, ctx| {
-                    if give.is_closed() {
+                    if sender.is_closed() {
                         return;
                     }
                     let state = Kind::hand_off(&*self, server);
                     let bytes = state.map(|state| encode_state(&state, bytes_max)).transpose();
-                    let is_good = bytes.is_ok();
+                    let is_encoded = bytes.is_ok();
                     // If the send fails, the caller has timed out and expects the process to
                     // continue.
-                    if give.send(bytes).is_ok() && is_good {
+                    if sender.send(bytes).is_ok() && is_encoded {
                         // Queued messages go to the successor.
                         ctx.stop(ExitReason::stopped(MOVED));
                     }
                 },
                 within,
             );
-            let asked = asked.await;
+            let visited = visited.await;
             // Closing decides the race: either the state was already sent, or the process
             // continues.
-            given.close();
-            let bytes = match given.try_recv() {
+            receiver.close();
+            let bytes = match receiver.try_recv() {
                 Ok(bytes) => bytes?,
                 Err(_) => {
-                    return Err(asked.expect_err("a completed visit has sent the state").into());
+                    return Err(visited.expect_err("a completed visit has sent the state").into());
                 }
             };
-            Ok(bytes.map(|bytes| Handed { version: K::STATE_VERSION, bytes }))
+            Ok(bytes.map(|bytes| HandoffState { version: K::STATE_VERSION, bytes }))
         })
     }
 }
 
 /// Encodes handed-off state without ever buffering more than `max` bytes.
 fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandOffError> {
-    let bounded = Bounded { kept: Vec::new(), bytes: 0, max };
-    let Bounded { kept, bytes, max } = postcard::serialize_with_flavor(state, bounded)
+    let bounded = BoundedBuffer { buffer: Vec::new(), bytes: 0, max };
+    let BoundedBuffer { buffer, bytes, max } = postcard::serialize_with_flavor(state, bounded)
         .map_err(|error| HandOffError::Encode(error.to_string()))?;
-    if bytes > max { Err(HandOffError::TooLarge { bytes, max }) } else { Ok(kept.into()) }
+    if bytes > max { Err(HandOffError::TooLarge { bytes, max }) } else { Ok(buffer.into()) }
 }
 
 /// An encoder output that buffers up to `max` bytes and only counts beyond that.
-struct Bounded {
-    kept: Vec<u8>,
+struct BoundedBuffer {
+    buffer: Vec<u8>,
     bytes: usize,
     max: usize,
 }
 
-impl Flavor for Bounded {
+impl Flavor for BoundedBuffer {
     type Output = Self;
 
     fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
@@ -467,9 +471,9 @@ impl Flavor for Bounded {
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
         self.bytes += bytes.len();
         if self.bytes <= self.max {
-            self.kept.extend_from_slice(bytes);
+            self.buffer.extend_from_slice(bytes);
         } else {
-            self.kept = Vec::new();
+            self.buffer = Vec::new();
         }
         Ok(())
     }
@@ -497,6 +501,13 @@ pub(crate) fn encode_args<K: Kind>(args: &K::Args) -> Result<Bytes, KindError> {
         .map_err(|error| KindError::Args { kind: K::NAME.to_owned(), reason: error.to_string() })
 }
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Birth, Handed};
+
+#[doc(hidden)]
+pub use FencingToken as Fence;
+
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
@@ -506,17 +517,17 @@ mod tests {
 
     use super::*;
 
-    struct Room;
+    struct Table;
 
-    impl Server for Room {
-        const KIND: &'static str = "Room";
+    impl Server for Table {
+        const KIND: &'static str = "Table";
         type Args = ();
         async fn init((): (), _: &mut Context<Self>) -> Result<Self, ExitReason> {
             Ok(Self)
         }
     }
 
-    impl RemoteServer for Room {
+    impl RemoteServer for Table {
         fn receive(
             kind: MessageKind,
             _: &[u8],
@@ -531,15 +542,15 @@ mod tests {
 
     impl Kind for Slow {
         const NAME: &'static str = "slow";
-        type Server = Room;
+        type Server = Table;
         type Args = ();
         type State = Vec<u8>;
 
-        fn args(&self, (): (), _: Birth<Vec<u8>>) -> Result<(), KindError> {
+        fn args(&self, (): (), _: StartContext<Vec<u8>>) -> Result<(), KindError> {
             Ok(())
         }
 
-        fn hand_off(&self, _: &mut Room) -> Option<Vec<u8>> {
+        fn hand_off(&self, _: &mut Table) -> Option<Vec<u8>> {
             self.0.lock().recv().ok();
             Some(vec![7; 100])
         }
@@ -550,15 +561,15 @@ mod tests {
         let error = |reason| KindError::from(SpawnError::Init(reason));
         let refused = error(ExitReason::stopped("there is no user \"web\" here"));
         assert_eq!(refused, KindError::refused("there is no user \"web\" here"));
-        assert!(error(ExitReason::failed("no luck")).is_passing());
+        assert!(error(ExitReason::failed("no luck")).is_transient());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_process_keeps_running_if_its_handoff_is_too_slow_or_too_large() {
-        let (go, waits) = mpsc::channel();
+        let (proceed, waits) = mpsc::channel();
         let kind = Arc::new(Slow(Mutex::new(waits)));
         let processes = Processes::for_tests();
-        let process = processes.spawn_remote::<Room>((), SpawnOptions::default()).await.unwrap();
+        let process = processes.spawn_remote::<Table>((), SpawnOptions::default()).await.unwrap();
         let hand_off = |bytes_max, within| {
             AnyKind::hand_off(Arc::clone(&kind), process.untyped(), bytes_max, within)
         };
@@ -566,19 +577,19 @@ mod tests {
             match hand_off(1_000, Duration::from_millis(50)).await {
                 // The request expired before the handoff began, so retry.
                 Err(HandOffError::Call(CallError::Expired(_))) => {}
-                given => break given,
+                receiver => break receiver,
             }
         };
         assert!(matches!(late, Err(HandOffError::Call(CallError::NoReply(_)))), "{late:?}");
         let patience = Duration::from_secs(60);
-        go.send(()).unwrap();
+        proceed.send(()).unwrap();
         assert_eq!(process.visit(|_, _| "still running", patience).await, Ok("still running"));
-        go.send(()).unwrap();
+        proceed.send(()).unwrap();
         let large = hand_off(100, patience).await;
         assert_eq!(large, Err(HandOffError::TooLarge { bytes: 101, max: 100 }));
-        go.send(()).unwrap();
-        let (reason, given) = tokio::join!(process.exited(), hand_off(101, patience));
-        let state = given.unwrap().unwrap();
+        proceed.send(()).unwrap();
+        let (reason, receiver) = tokio::join!(process.exited(), hand_off(101, patience));
+        let state = receiver.unwrap().unwrap();
         assert_eq!(kind.state(state.version, &state.bytes), Ok(vec![7; 100]));
         assert_eq!(reason, ExitReason::stopped(MOVED));
     }

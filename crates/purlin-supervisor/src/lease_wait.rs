@@ -22,7 +22,7 @@ impl fmt::Debug for ReportingLeases {
 /// Wraps the service of `fencing` so that each acquire attempt calls `report` with the reason for
 /// waiting, such as `a lease: held by n1`, or with `None` on success.
 ///
-/// Pass the reason to [`Needs::set`](crate::Needs::set) to show it in a child's status.
+/// Pass the reason to [`WaitReporter::set`](crate::WaitReporter::set) to show it in a child's status.
 pub fn report_lease_waits(
     fencing: Fencing,
     report: impl Fn(Option<&str>) + Send + Sync + 'static,
@@ -39,15 +39,15 @@ impl Leases for ReportingLeases {
         ttl: Duration,
     ) -> LeaseFuture<'a, Lease> {
         Box::pin(async move {
-            let answer = self.leases.acquire(name, holder, ttl).await;
-            let missing = match &answer {
+            let result = self.leases.acquire(name, holder, ttl).await;
+            let missing = match &result {
                 Ok(_) => None,
                 Err(LeaseError::Held { by, .. }) => Some(format!("a lease: held by {}", by.name)),
                 Err(LeaseError::Unreachable(why)) => Some(format!("a lease: {why}")),
                 Err(error) => Some(format!("a lease: {error}")),
             };
             (self.report)(missing.as_deref());
-            answer
+            result
         })
     }
 

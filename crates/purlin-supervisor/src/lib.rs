@@ -15,6 +15,7 @@
 //! - [`handle`]: [`Supervisors`], [`Supervisor`]; [`route`]: [`Child`], a location-independent
 //!   address
 //! - `status`: [`ChildStatus`], a child's status and its reason
+//! - [`singleton`]: work that runs on one node at a time
 //!
 //! `core` and `shell` each begin with a list of their submodules. `children` is the map of children
 //! by id, and `waiters` tracks the tasks that wait for a child to change.
@@ -23,6 +24,7 @@ mod child_info;
 mod children;
 mod config;
 pub mod core;
+mod deprecated;
 mod error;
 pub mod events;
 pub mod handle;
@@ -37,15 +39,22 @@ pub mod split;
 mod status;
 mod waiters;
 
-pub use config::{CHILDREN, Footing, SUPERVISORS_MAX, SupervisorConfig};
+pub use config::{CHILDREN, Dependencies, SUPERVISORS_MAX, SupervisorConfig};
 pub use error::TooManySupervisors;
 pub use handle::{
-    ACTOR_IDLE_FOR, ChildInfo, LostCopy, StartChildError, Stopped, Supervisor, SupervisorError,
+    ACTOR_IDLE_FOR, ChildInfo, LostCopy, StartChildError, StopOutcome, Supervisor, SupervisorError,
     Supervisors,
 };
-pub use kind::{Birth, Fence, Handed, Kind, KindError};
+pub use kind::{FencingToken, HandoffState, Kind, KindError, StartContext};
 pub use lease_wait::report_lease_waits;
-pub use record::{Cause, ChildOptions, Place, PlaceState, Spec};
+pub use record::{Cause, ChildOptions, Placement, PlacementState, Spec};
 pub use route::Child;
-pub use shell::Needs;
-pub use status::{Absence, ChildStatus, Listed};
+pub use shell::WaitReporter;
+pub use status::{Absence, ChildStatus, ListedChild};
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use deprecated::{Birth, Footing, Handed, Listed, Needs, Place, PlaceState, Stopped};
+
+#[doc(hidden)]
+pub use kind::Fence;

@@ -27,8 +27,8 @@ use purlin_core::{NodeId, NodeName};
 use purlin_ring::{Bucket, Ring, key_hash, rank, ring};
 use serde::{Deserialize, Serialize};
 
-pub use constraints::{PINS_MAX, WISH_TEXT_BYTES_MAX, Wish, WishError};
-pub use plan::{Move, Placed, SLACK_PERCENT_DEFAULT, Why};
+pub use constraints::{CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, ConstraintError, Constraints};
+pub use plan::{Move, MoveReason, PlacedChild, SLACK_PERCENT_DEFAULT};
 
 /// Maximum weight of a [`Candidate`]. Greater weights are clamped.
 pub const WEIGHT_MAX: u32 = 128;
@@ -92,13 +92,13 @@ impl Candidate {
         }
     }
 
-    /// Whether the node has the zone, region, roles and labels that `wish` requires.
+    /// Whether the node has the zone, region, roles and labels that `constraints` requires.
     #[must_use]
-    pub fn fits(&self, wish: &Wish) -> bool {
-        (wish.zone.is_none() || wish.zone == self.zone)
-            && (wish.region.is_none() || wish.region == self.region)
-            && wish.roles.is_subset(&self.roles)
-            && wish.labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
+    pub fn fits(&self, constraints: &Constraints) -> bool {
+        (constraints.zone.is_none() || constraints.zone == self.zone)
+            && (constraints.region.is_none() || constraints.region == self.region)
+            && constraints.roles.is_subset(&self.roles)
+            && constraints.labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
     }
 }
 
@@ -115,7 +115,7 @@ pub enum Strategy {
         load_bound_percent: u32,
     },
     /// Rendezvous (highest random weight) hashing. Spreads children by weight, and
-    /// [`apart`](Wish::apart) children over zones.
+    /// [`apart`](Constraints::apart) children over zones.
     ///
     /// Costs one hash per node and ignores load.
     Rendezvous,
@@ -166,17 +166,17 @@ pub struct TooManyCandidates {
 /// [`remove`](Self::remove) when it is unassigned. [`place`](Self::place) does not change them. The
 /// caller also supplies the live nodes.
 ///
-/// Uses a small, fixed amount of memory per node and per [`apart`](Wish::apart) tag on a node, and
+/// Uses a small, fixed amount of memory per node and per [`apart`](Constraints::apart) tag on a node, and
 /// none per child.
 ///
 /// ```
 /// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
 /// # use purlin_core::NodeId;
-/// use purlin::dist::supervisor::placement::{Candidate, Placer, Strategy, Wish};
+/// use purlin::dist::supervisor::placement::{Candidate, Placer, Strategy, Constraints};
 /// let mut placer = Placer::new(Strategy::default());
 /// let nodes = ["n1@1", "n2@1", "n3@1"].map(|id| Candidate::new(id.parse().unwrap()));
 /// placer.set_candidates(nodes.to_vec())?;
-/// let wish = Wish::default();
+/// let wish = Constraints::default();
 /// let node = placer.place("room-7", &wish, |_| None)?;
 /// placer.add(&node, &wish);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -187,10 +187,10 @@ pub struct Placer {
     /// The candidates with non-zero weight, sorted by name.
     nodes: Vec<Node>,
     /// The same nodes, in the same order, for hashing.
-    buckets: Arc<[Bucket<Spot>]>,
-    ring: Arc<Ring<Spot>>,
+    buckets: Arc<[Bucket<RingNode>]>,
+    ring: Arc<Ring<RingNode>>,
     /// The load of nodes that are not candidates now. They may return before their children move.
-    elsewhere: BTreeMap<NodeId, Load>,
+    former_candidates: BTreeMap<NodeId, Load>,
     /// The mean cost of a child, or 1 when children are counted instead.
     unit: u128,
 }
@@ -213,12 +213,12 @@ struct Load {
 
 /// A ring entry: a node's name and its index in `nodes`.
 #[derive(Debug, Clone)]
-struct Spot {
+struct RingNode {
     name: NodeName,
     at: usize,
 }
 
-impl AsRef<str> for Spot {
+impl AsRef<str> for RingNode {
     fn as_ref(&self) -> &str {
         self.name.as_str()
     }
@@ -233,7 +233,7 @@ impl Placer {
             nodes: Vec::new(),
             buckets: Arc::from([]),
             ring: Arc::new(Ring::new(Vec::new()).expect("no node is listed twice")),
-            elsewhere: BTreeMap::new(),
+            former_candidates: BTreeMap::new(),
             unit: 1,
         }
     }
@@ -257,41 +257,41 @@ impl Placer {
         }
         for node in self.nodes.drain(..) {
             if node.load != Load::default() {
-                self.elsewhere.insert(node.candidate.node, node.load);
+                self.former_candidates.insert(node.candidate.node, node.load);
             }
         }
         for candidate in latest.into_values().filter(|candidate| candidate.weight > 0) {
-            let load = self.elsewhere.remove(&candidate.node).unwrap_or_default();
+            let load = self.former_candidates.remove(&candidate.node).unwrap_or_default();
             self.nodes.push(Node { candidate, load, cost: 0, costed: 0 });
         }
         self.rehash();
-        self.recost();
+        self.update_costs();
         Ok(())
     }
 
-    /// Counts a child with `wish` on `node`, which need not be a candidate.
-    pub fn add(&mut self, node: &NodeId, wish: &Wish) {
+    /// Counts a child with `constraints` on `node`, which need not be a candidate.
+    pub fn add(&mut self, node: &NodeId, constraints: &Constraints) {
         let load = match self.find(node) {
             Some(at) => &mut self.nodes[at].load,
-            None => self.elsewhere.entry(node.clone()).or_default(),
+            None => self.former_candidates.entry(node.clone()).or_default(),
         };
         load.children += 1;
-        if let Some(tag) = &wish.apart {
+        if let Some(tag) = &constraints.apart {
             *load.apart.entry(tag.clone()).or_default() += 1;
         }
     }
 
-    /// Removes a child with `wish` from the count of `node`. Does nothing if the count is zero.
-    pub fn remove(&mut self, node: &NodeId, wish: &Wish) {
+    /// Removes a child with `constraints` from the count of `node`. Does nothing if the count is zero.
+    pub fn remove(&mut self, node: &NodeId, constraints: &Constraints) {
         let load = match self.find(node) {
             Some(at) => &mut self.nodes[at].load,
-            None => match self.elsewhere.get_mut(node) {
+            None => match self.former_candidates.get_mut(node) {
                 Some(load) => load,
                 None => return,
             },
         };
         load.children = load.children.saturating_sub(1);
-        if let Some(tag) = &wish.apart
+        if let Some(tag) = &constraints.apart
             && let Some(count) = load.apart.get_mut(tag)
         {
             *count -= 1;
@@ -299,8 +299,8 @@ impl Placer {
                 load.apart.remove(tag);
             }
         }
-        if self.elsewhere.get(node) == Some(&Load::default()) {
-            self.elsewhere.remove(node);
+        if self.former_candidates.get(node) == Some(&Load::default()) {
+            self.former_candidates.remove(node);
         }
     }
 
@@ -324,11 +324,11 @@ impl Placer {
     pub fn place(
         &self,
         id: &str,
-        wish: &Wish,
+        constraints: &Constraints,
         where_is: impl FnOnce(&str) -> Option<NodeId>,
     ) -> Result<NodeId, Unplaceable> {
-        let with = wish.with.as_deref().and_then(where_is).and_then(|node| self.find(&node));
-        Ok(self.nodes[self.choose(id, wish, with)?].candidate.node.clone())
+        let with = constraints.with.as_deref().and_then(where_is).and_then(|node| self.find(&node));
+        Ok(self.nodes[self.choose(id, constraints, with)?].candidate.node.clone())
     }
 
     fn find(&self, node: &NodeId) -> Option<usize> {
@@ -340,7 +340,7 @@ impl Placer {
     fn rehash(&mut self) {
         let weight: u32 = self.nodes.iter().map(|node| node.candidate.weight).sum();
         let buckets: Vec<_> = self.nodes.iter().enumerate().map(bucket).collect();
-        let same = |(a, b): (&Bucket<Spot>, &Bucket<Spot>)| {
+        let same = |(a, b): (&Bucket<RingNode>, &Bucket<RingNode>)| {
             (&a.node.name, a.weight, &a.zone) == (&b.node.name, b.weight, &b.zone)
         };
         if buckets.len() == self.buckets.len() && buckets.iter().zip(&*self.buckets).all(same) {
@@ -357,7 +357,7 @@ impl Placer {
     }
 
     /// Uses the reported costs if the strategy needs them and every node has reported one.
-    fn recost(&mut self) {
+    fn update_costs(&mut self) {
         let costs: Option<Vec<u64>> = match self.strategy {
             Strategy::LeastLoaded => self.nodes.iter().map(|node| node.candidate.cost).collect(),
             Strategy::Ring { .. } | Strategy::Rendezvous => None,
@@ -378,7 +378,7 @@ impl Placer {
     }
 
     /// Returns the node's estimated load, where each child adds one [`unit`](Self::unit).
-    fn burden(&self, at: usize) -> u128 {
+    fn estimated_load(&self, at: usize) -> u128 {
         let node = &self.nodes[at];
         let since = |more: u64, less: u64| u128::from(more.saturating_sub(less)) * self.unit;
         (node.cost + since(node.load.children, node.costed))
@@ -386,32 +386,40 @@ impl Placer {
     }
 
     /// Compares the load per weight of two nodes after adding `more` children to each.
-    fn by_burden(&self, a: usize, b: usize, more: u128) -> Ordering {
+    fn compare_load(&self, a: usize, b: usize, more: u128) -> Ordering {
         let weight = |at: usize| u128::from(self.nodes[at].candidate.weight);
-        let burden = |at: usize| self.burden(at) + more * self.unit;
-        (burden(a) * weight(b)).cmp(&(burden(b) * weight(a)))
+        let estimated_load = |at: usize| self.estimated_load(at) + more * self.unit;
+        (estimated_load(a) * weight(b)).cmp(&(estimated_load(b) * weight(a)))
     }
 
-    fn fitting(&self, wish: &Wish) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|&at| self.nodes[at].candidate.fits(wish)).collect()
+    fn fitting(&self, constraints: &Constraints) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|&at| self.nodes[at].candidate.fits(constraints)).collect()
     }
 
-    fn choose(&self, id: &str, wish: &Wish, with: Option<usize>) -> Result<usize, Unplaceable> {
+    fn choose(
+        &self,
+        id: &str,
+        constraints: &Constraints,
+        with: Option<usize>,
+    ) -> Result<usize, Unplaceable> {
         if self.nodes.is_empty() {
             return Err(Unplaceable::NoNode);
         }
-        let mut among = self.fitting(wish);
+        let mut among = self.fitting(constraints);
         if among.is_empty() {
-            return Err(Unplaceable::NoneFits { nodes: self.nodes.len(), pins: wish.to_string() });
+            return Err(Unplaceable::NoneFits {
+                nodes: self.nodes.len(),
+                pins: constraints.to_string(),
+            });
         }
         if let Some(with) = with
             && among.contains(&with)
         {
             return Ok(with);
         }
-        if let Some(tag) = &wish.apart {
-            let least = among.iter().map(|&at| self.crowd(tag, at)).min();
-            among.retain(|&at| Some(self.crowd(tag, at)) == least);
+        if let Some(tag) = &constraints.apart {
+            let least = among.iter().map(|&at| self.tag_counts(tag, at)).min();
+            among.retain(|&at| Some(self.tag_counts(tag, at)) == least);
         }
         Ok(match self.strategy {
             Strategy::Ring { load_bound_percent } => self.on_ring(id, &among, load_bound_percent),
@@ -419,16 +427,16 @@ impl Placer {
             Strategy::LeastLoaded => {
                 let least = *among
                     .iter()
-                    .min_by(|&&a, &&b| self.by_burden(a, b, 1))
+                    .min_by(|&&a, &&b| self.compare_load(a, b, 1))
                     .expect("checked above that a node is eligible");
-                among.retain(|&at| self.by_burden(at, least, 1).is_eq());
+                among.retain(|&at| self.compare_load(at, least, 1).is_eq());
                 self.ranked(id, &among)
             }
         })
     }
 
     /// Returns the number of children with this tag on the node and in its zone. Lower is better.
-    fn crowd(&self, tag: &str, at: usize) -> (u64, u64) {
+    fn tag_counts(&self, tag: &str, at: usize) -> (u64, u64) {
         let count = |node: &Node| node.load.apart.get(tag).copied().unwrap_or(0);
         let here = &self.nodes[at];
         let zone = match &here.candidate.zone {
@@ -449,7 +457,7 @@ impl Placer {
         let percent = 100 + u128::from(load_bound_percent);
         self.ring
             .walk(key_hash(id.as_bytes()))
-            .map(|spot| spot.node.at)
+            .map(|point| point.node.at)
             .filter(|at| among.binary_search(at).is_ok())
             .find(|&at| children(at) < (total * weight(at) * percent).div_ceil(weights * 100))
             .expect("the bounds sum to more than there are children, so a node is below its own")
@@ -457,7 +465,7 @@ impl Placer {
 
     fn ranked(&self, id: &str, among: &[usize]) -> usize {
         let key = key_hash(id.as_bytes());
-        let first = |best: Vec<&Bucket<Spot>>| best.first().map(|bucket| bucket.node.at);
+        let first = |best: Vec<&Bucket<RingNode>>| best.first().map(|bucket| bucket.node.at);
         let best = if among.len() == self.nodes.len() {
             first(rank(key, &self.buckets, 1))
         } else {
@@ -469,14 +477,15 @@ impl Placer {
 
     /// Returns the child's home: the node that the strategy would choose if load were ignored.
     /// `None` for `LeastLoaded`.
-    fn home(&self, id: &str, wish: &Wish) -> Option<usize> {
-        let fits = |at: &usize| wish.is_free() || self.nodes[*at].candidate.fits(wish);
+    fn home(&self, id: &str, constraints: &Constraints) -> Option<usize> {
+        let fits =
+            |at: &usize| constraints.is_empty() || self.nodes[*at].candidate.fits(constraints);
         match self.strategy {
             Strategy::Ring { .. } => {
-                self.ring.walk(key_hash(id.as_bytes())).map(|spot| spot.node.at).find(fits)
+                self.ring.walk(key_hash(id.as_bytes())).map(|point| point.node.at).find(fits)
             }
             Strategy::Rendezvous => {
-                let among = self.fitting(wish);
+                let among = self.fitting(constraints);
                 (!among.is_empty()).then(|| self.ranked(id, &among))
             }
             Strategy::LeastLoaded => None,
@@ -484,14 +493,20 @@ impl Placer {
     }
 }
 
-fn bucket((at, node): (usize, &Node)) -> Bucket<Spot> {
+fn bucket((at, node): (usize, &Node)) -> Bucket<RingNode> {
     let candidate = &node.candidate;
     Bucket {
-        node: Spot { name: candidate.node.name.clone(), at },
+        node: RingNode { name: candidate.node.name.clone(), at },
         weight: candidate.weight,
         zone: candidate.zone.clone(),
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::placement::{
+    PINS_MAX, Placed, WISH_TEXT_BYTES_MAX, Why, Wish, WishError,
+};
 
 #[cfg(test)]
 mod tests;

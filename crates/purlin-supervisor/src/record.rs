@@ -5,7 +5,7 @@
 //!
 //! - its [`Spec`], written when the child is started and removed when it is stopped. While the spec
 //!   exists, the child should run on some node;
-//! - its [`Place`], written by the node that runs it, or by the planner when that node is lost.
+//! - its [`Placement`], written by the node that runs it, or by the planner when that node is lost.
 //!
 //! If two writes of one record conflict, the later by hybrid logical time wins on all nodes.
 
@@ -24,14 +24,14 @@ use purlin_replica::VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    kind::{Fence, Handed, KIND_BYTES_MAX},
-    placement::Wish,
+    kind::{FencingToken, HandoffState, KIND_BYTES_MAX},
+    placement::Constraints,
 };
 
 /// Maximum size of a child's encoded arguments, in bytes.
 pub const ARGS_BYTES_MAX: usize = 64 << 10;
 /// Maximum state size of a sleeping child: the replica set's value limit, minus space for the rest
-/// of the [`Place`].
+/// of the [`Placement`].
 pub(crate) const ASLEEP_BYTES_MAX: usize = VALUE_BYTES_MAX - 1_024;
 /// Maximum length of a replicated reason, in bytes.
 const CAUSE_BYTES_MAX: usize = 256;
@@ -48,7 +48,7 @@ pub struct ChildOptions {
     /// [`Restart::Permanent`].
     pub restart: Restart,
     /// Placement constraints. Default none.
-    pub wish: Wish,
+    pub wish: Constraints,
     /// The delay before a restart after a failure. Default 50 ms, doubling up to 30 s.
     pub backoff: Backoff,
     /// The tolerated failure rate. Default 5 in 60 s. One more failure quarantines the child for 30
@@ -70,7 +70,7 @@ impl Default for ChildOptions {
     fn default() -> Self {
         Self {
             restart: Restart::Permanent,
-            wish: Wish::default(),
+            wish: Constraints::default(),
             backoff: Backoff { first: Duration::from_millis(50), most: Duration::from_secs(30) },
             quarantine: Intensity { restarts_max: 5, within: Duration::from_secs(60) },
             stays: false,
@@ -92,39 +92,39 @@ pub struct Spec {
 
 /// A child's placement: its node and its state there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Placement {
     /// The version of the [`Spec`] that was placed. For any other version, only `fence` applies.
     pub spec: HlcTimestamp,
     /// The child's current or last node.
     pub node: NodeId,
     /// The fencing token of the latest start.
-    pub fence: Fence,
+    pub fence: FencingToken,
     /// The number of restarts caused by failures of the child or its node.
     pub restarts: u32,
     /// The child's state on that node.
-    pub state: PlaceState,
+    pub state: PlacementState,
     /// The reason for this placement.
     pub cause: Cause,
 }
 
-/// Extra fields stored after a [`Place`] in its record. Earlier releases neither write nor read
+/// Extra fields stored after a [`Placement`] in its record. Earlier releases neither write nor read
 /// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outlook {
+pub(crate) struct PlacementExtras {
     /// The backoff or quarantine duration, counted from when the record was written.
     pub(crate) pause: Option<Duration>,
     /// The number of consecutive quarantines.
     pub(crate) quarantines: u32,
     /// What the child's process is waiting for.
     pub(crate) needs: Option<Arc<str>>,
-    /// Set only in encoded records: [`PlaceState::Quarantined`] stands for [`PlaceState::Interrupted`].
+    /// Set only in encoded records: [`PlacementState::Quarantined`] stands for [`PlacementState::Interrupted`].
     pub(crate) is_interrupted: bool,
 }
 
 /// A child's state on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum PlaceState {
+pub enum PlacementState {
     /// The child is assigned to the node, which must start it.
     Assigned {
         /// Nodes that could not start the child and are not tried again.
@@ -138,7 +138,7 @@ pub enum PlaceState {
         refused: Vec<NodeName>,
     },
     /// The child was stopped for being idle. The next call through its address wakes it.
-    Asleep(Option<Box<Handed>>),
+    Asleep(Option<Box<HandoffState>>),
     /// The child failed too often, or every node refused it. It does not run until the quarantine
     /// expires or it is released.
     Quarantined,
@@ -147,7 +147,7 @@ pub enum PlaceState {
     Interrupted,
 }
 
-impl PlaceState {
+impl PlacementState {
     /// Returns the keyword used in HTTP bodies, logs and metrics.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
@@ -225,7 +225,7 @@ impl Cause {
         }
     }
 
-    pub(crate) fn words(text: &impl fmt::Display) -> Arc<str> {
+    pub(crate) fn truncated(text: &impl fmt::Display) -> Arc<str> {
         let mut text = text.to_string();
         text.truncate(text.floor_char_boundary(CAUSE_BYTES_MAX));
         text.into()
@@ -354,17 +354,17 @@ pub enum RecordError {
 
 /// The part of a spec that many children have in common.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct SpecHeader {
     kind: Arc<str>,
     restart: u8,
-    wish: Option<Wish>,
+    wish: Option<Constraints>,
     backoff: (Duration, Duration),
     quarantine: (u32, Duration),
     stays: bool,
     idle_for: Option<Duration>,
 }
 
-impl Head {
+impl SpecHeader {
     fn of(spec: &Spec) -> Self {
         let options = &*spec.options;
         Self {
@@ -374,7 +374,7 @@ impl Head {
                 Restart::Transient => 1,
                 Restart::Temporary => 2,
             },
-            wish: (options.wish != Wish::default()).then(|| options.wish.clone()),
+            wish: (options.wish != Constraints::default()).then(|| options.wish.clone()),
             backoff: (options.backoff.first, options.backoff.most),
             quarantine: (options.quarantine.restarts_max, options.quarantine.within),
             stays: options.stays,
@@ -386,8 +386,8 @@ impl Head {
         // Ignore trailing bytes, so that later releases can append fields.
         let (head, _) =
             postcard::take_from_bytes::<Self>(bytes).map_err(|_why| RecordError::Undecodable)?;
-        let wish = head.wish.unwrap_or_default();
-        if head.kind.len() > KIND_BYTES_MAX || wish.check().is_err() {
+        let constraints = head.wish.unwrap_or_default();
+        if head.kind.len() > KIND_BYTES_MAX || constraints.check().is_err() {
             return Err(RecordError::Undecodable);
         }
         let options = ChildOptions {
@@ -397,7 +397,7 @@ impl Head {
                 2 => Restart::Temporary,
                 _ => return Err(RecordError::Undecodable),
             },
-            wish,
+            wish: constraints,
             backoff: Backoff { first: head.backoff.0, most: head.backoff.1 },
             quarantine: Intensity { restarts_max: head.quarantine.0, within: head.quarantine.1 },
             stays: head.stays,
@@ -434,7 +434,7 @@ impl SpecReader {
         if let Some((kind, options)) = self.heads.get(head) {
             return Ok(Spec { kind: Arc::clone(kind), args, options: Arc::clone(options) });
         }
-        let (kind, options) = Head::read(head)?;
+        let (kind, options) = SpecHeader::read(head)?;
         if self.heads.len() >= INTERNED_MAX {
             self.heads.retain(|_, (_, options)| Arc::strong_count(options) > 1);
         }
@@ -451,65 +451,68 @@ impl Spec {
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION, 0, 0, 0, 0];
-        bytes = postcard::to_extend(&Head::of(self), bytes)
+        bytes = postcard::to_extend(&SpecHeader::of(self), bytes)
             .expect("encoding plain data into a vector cannot fail");
         let len = u32::try_from(bytes.len() - 5).expect("constraints and kind are bounded");
         bytes[1..5].copy_from_slice(&len.to_le_bytes());
         bytes.extend_from_slice(&self.args);
-        exactly(bytes)
+        shrink(bytes)
     }
 }
 
 /// Encodes a placement and its extra fields.
-pub(crate) fn encode_place(place: &Place, outlook: Option<&Outlook>) -> Bytes {
-    if place.state == PlaceState::Interrupted {
+pub(crate) fn encode_placement(placement: &Placement, extras: Option<&PlacementExtras>) -> Bytes {
+    if placement.state == PlacementState::Interrupted {
         // Earlier releases cannot decode this state or cause. Encode it as quarantined, which they
         // do not restart.
-        let (state, cause) = (PlaceState::Quarantined, Cause::Ended(place.cause.reason()));
-        let outlook = Outlook { is_interrupted: true, ..outlook.cloned().unwrap_or_default() };
-        return encode_with(&Place { state, cause, ..place.clone() }, &outlook);
+        let (state, cause) = (PlacementState::Quarantined, Cause::Ended(placement.cause.reason()));
+        let extras =
+            PlacementExtras { is_interrupted: true, ..extras.cloned().unwrap_or_default() };
+        return encode_with(&Placement { state, cause, ..placement.clone() }, &extras);
     }
-    match outlook {
-        Some(outlook) => encode_with(place, outlook),
-        None => encode(place),
+    match extras {
+        Some(extras) => encode_with(placement, extras),
+        None => encode(placement),
     }
 }
 
-fn encode_with(place: &Place, outlook: &Outlook) -> Bytes {
-    let bytes = encode(place);
-    let bytes = postcard::to_extend(outlook, bytes.to_vec());
-    exactly(bytes.expect("encoding plain data into a vector cannot fail"))
+fn encode_with(placement: &Placement, extras: &PlacementExtras) -> Bytes {
+    let bytes = encode(placement);
+    let bytes = postcard::to_extend(extras, bytes.to_vec());
+    shrink(bytes.expect("encoding plain data into a vector cannot fail"))
 }
 
-/// Reads what [`encode_place`] wrote, in this release or an earlier one.
+/// Reads what [`encode_placement`] wrote, in this release or an earlier one.
 ///
 /// # Errors
 /// [`RecordError`] if the placement cannot be decoded.
-pub(crate) fn decode_place(value: &[u8]) -> Result<(Place, Option<Box<Outlook>>), RecordError> {
+pub(crate) fn decode_placement(
+    value: &[u8],
+) -> Result<(Placement, Option<Box<PlacementExtras>>), RecordError> {
     let (&version, body) = value.split_first().ok_or(RecordError::Undecodable)?;
     if version != VERSION {
         return Err(RecordError::Version(version));
     }
-    let read = postcard::take_from_bytes::<Place>(body);
-    let (mut place, rest) = read.map_err(|_why| RecordError::Undecodable)?;
-    let Ok((mut outlook, _)) = postcard::take_from_bytes::<Outlook>(rest) else {
-        return Ok((place, None));
+    let read = postcard::take_from_bytes::<Placement>(body);
+    let (mut placement, rest) = read.map_err(|_why| RecordError::Undecodable)?;
+    let Ok((mut extras, _)) = postcard::take_from_bytes::<PlacementExtras>(rest) else {
+        return Ok((placement, None));
     };
-    if std::mem::take(&mut outlook.is_interrupted) {
-        place.cause = Cause::Interrupted(place.cause.reason());
-        place.state = PlaceState::Interrupted;
+    if std::mem::take(&mut extras.is_interrupted) {
+        placement.cause = Cause::Interrupted(placement.cause.reason());
+        placement.state = PlacementState::Interrupted;
     }
-    Ok((place, Some(Box::new(outlook))))
+    Ok((placement, Some(Box::new(extras))))
 }
 
 /// Encodes a placement, host or control record.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
     let bytes = postcard::to_extend(record, vec![VERSION]);
-    exactly(bytes.expect("encoding plain data into a vector cannot fail"))
+    shrink(bytes.expect("encoding plain data into a vector cannot fail"))
 }
 
 /// Drops spare capacity, because records are long-lived and stored on every node.
-fn exactly(bytes: Vec<u8>) -> Bytes {
+fn shrink(bytes: Vec<u8>) -> Bytes {
     Bytes::from(bytes.into_boxed_slice())
 }
 
@@ -528,6 +531,10 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Recor
     }
 }
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::{Place, PlaceState};
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -541,7 +548,7 @@ mod tests {
         let at = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
         let options = ChildOptions {
             restart: Restart::Transient,
-            wish: Wish { zone: Some("a".into()), ..Wish::default() },
+            wish: Constraints { zone: Some("a".into()), ..Constraints::default() },
             idle_for: Some(Duration::from_secs(3)),
             stays: true,
             ..ChildOptions::default()
@@ -555,27 +562,28 @@ mod tests {
         let (one, two) = (reader.read(&spec.to_bytes()), reader.read(&spec.to_bytes()));
         assert_eq!(one.as_ref(), Ok(&spec));
         assert!(Arc::ptr_eq(&one.unwrap().options, &two.unwrap().options));
-        let handed = Handed { version: 3, bytes: Bytes::from_static(b"state") };
+        let handed = HandoffState { version: 3, bytes: Bytes::from_static(b"state") };
         for state in [
-            PlaceState::Running(ProcessId(9)),
-            PlaceState::Asleep(Some(Box::new(handed))),
-            PlaceState::Refused { refused: vec![node.name.clone()] },
+            PlacementState::Running(ProcessId(9)),
+            PlacementState::Asleep(Some(Box::new(handed))),
+            PlacementState::Refused { refused: vec![node.name.clone()] },
         ] {
             let cause = Cause::NodeLost(node.clone());
             let node = node.clone();
-            let place = Place { spec: at, node, fence: Fence(7), restarts: 2, state, cause };
-            assert_eq!(decode::<Place>(&encode(&place)), Ok(place.clone()));
-            let outlook = Outlook { quarantines: 3, ..Outlook::default() };
-            let bytes = encode_place(&place, Some(&outlook));
+            let placement =
+                Placement { spec: at, node, fence: FencingToken(7), restarts: 2, state, cause };
+            assert_eq!(decode::<Placement>(&encode(&placement)), Ok(placement.clone()));
+            let extras = PlacementExtras { quarantines: 3, ..PlacementExtras::default() };
+            let bytes = encode_placement(&placement, Some(&extras));
             assert_eq!(
-                decode::<Place>(&bytes),
-                Ok(place.clone()),
+                decode::<Placement>(&bytes),
+                Ok(placement.clone()),
                 "as an earlier release reads it"
             );
-            assert_eq!(decode_place(&bytes), Ok((place.clone(), Some(Box::new(outlook)))));
+            assert_eq!(decode_placement(&bytes), Ok((placement.clone(), Some(Box::new(extras)))));
             assert_eq!(
-                decode_place(&encode(&place)),
-                Ok((place, None)),
+                decode_placement(&encode(&placement)),
+                Ok((placement, None)),
                 "as an earlier one wrote it"
             );
         }
@@ -593,12 +601,12 @@ mod tests {
     fn earlier_releases_read_an_interrupted_child_as_quarantined() {
         let node: NodeId = "n1@7".parse().unwrap();
         let spec = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
-        let (state, cause) = (PlaceState::Interrupted, Cause::Interrupted("n1 is down".into()));
-        let place = Place { spec, node, fence: Fence(7), restarts: 0, state, cause };
-        let bytes = encode_place(&place, None);
-        assert_eq!(decode_place(&bytes).unwrap().0, place);
-        let earlier = decode::<Place>(&bytes).unwrap();
-        assert_eq!(earlier.state, PlaceState::Quarantined);
+        let (state, cause) = (PlacementState::Interrupted, Cause::Interrupted("n1 is down".into()));
+        let placement = Placement { spec, node, fence: FencingToken(7), restarts: 0, state, cause };
+        let bytes = encode_placement(&placement, None);
+        assert_eq!(decode_placement(&bytes).unwrap().0, placement);
+        let earlier = decode::<Placement>(&bytes).unwrap();
+        assert_eq!(earlier.state, PlacementState::Quarantined);
         assert_eq!(earlier.cause, Cause::Ended("n1 is down".into()));
     }
 
@@ -619,11 +627,11 @@ mod tests {
         let name = NodeName::parse(&"n".repeat(NAME_BYTES_MAX)).unwrap();
         let node = NodeId::new(name, Incarnation(u64::MAX));
         let spec = Hlc::new(&node).now(WallTime::from_millis(5)).unwrap();
-        let handed = Handed { version: u32::MAX, bytes: vec![0; ASLEEP_BYTES_MAX].into() };
-        let state = PlaceState::Asleep(Some(Box::new(handed)));
-        let (fence, restarts, cause) = (Fence(u64::MAX), u32::MAX, Cause::Idle);
-        let place = Place { spec, node, fence, restarts, state, cause };
-        assert!(encode(&place).len() <= VALUE_BYTES_MAX);
+        let handed = HandoffState { version: u32::MAX, bytes: vec![0; ASLEEP_BYTES_MAX].into() };
+        let state = PlacementState::Asleep(Some(Box::new(handed)));
+        let (fence, restarts, cause) = (FencingToken(u64::MAX), u32::MAX, Cause::Idle);
+        let placement = Placement { spec, node, fence, restarts, state, cause };
+        assert!(encode(&placement).len() <= VALUE_BYTES_MAX);
     }
 
     proptest! {
@@ -633,7 +641,7 @@ mod tests {
             let framed: Bytes = [VERSION].into_iter().chain(bytes.iter().copied()).collect();
             for bytes in [Bytes::from(bytes), framed] {
                 drop(SpecReader::default().read(&bytes));
-                drop(decode_place(&bytes));
+                drop(decode_placement(&bytes));
                 drop(Host::read(&bytes));
             }
         }

@@ -29,8 +29,8 @@ use purlin_process::{
 use tokio::{sync::OwnedSemaphorePermit, task::AbortHandle};
 
 use crate::{
-    record::{PlaceState, Spec},
-    shell::{GoesOn, Hub, Room, State},
+    record::{PlacementState, Spec},
+    shell::{DetachOnDrop, Service, Shell, State},
     status::ChildStatus,
     waiters::Waiter,
 };
@@ -41,25 +41,25 @@ pub use child::Child;
 pub const HOPS_MAX: u8 = 2;
 
 /// The result of locating a child.
-enum Found {
+enum Location {
     At(Pid),
     /// The child is starting or moving.
     Wait,
     /// The child must first be woken or created.
     Activate,
-    Nowhere,
+    NotFound,
 }
 
 pub(crate) struct Route {
     weak: Weak<Self>,
-    hub: Arc<Hub>,
-    room: Arc<Room>,
+    service: Arc<Service>,
+    shell: Arc<Shell>,
     id: Arc<str>,
     /// For an actor, the spec to start if it does not exist.
     actor: Option<Arc<Spec>>,
-    nowhere: Pid,
+    placeholder_pid: Pid,
     /// The cached pid of the last destination. Cleared when a message is rejected there.
-    known: Mutex<Option<Pid>>,
+    cached_pid: Mutex<Option<Pid>>,
     /// The error of the last failed activation through this route.
     refusal: Mutex<Option<String>>,
     calls: Mutex<Calls>,
@@ -68,14 +68,14 @@ pub(crate) struct Route {
 
 #[derive(Default)]
 struct Calls {
-    pending: BTreeMap<u64, Arc<Routed>>,
+    pending: BTreeMap<u64, Arc<RoutedCall>>,
     /// Whether the route is registered for deadline checks.
     is_watched: bool,
 }
 
 impl fmt::Debug for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.room.name, self.id)
+        write!(f, "{}/{}", self.shell.name, self.id)
     }
 }
 
@@ -90,7 +90,7 @@ impl Encode for Encoded<'_> {
 }
 
 /// A pending call.
-struct Routed {
+struct RoutedCall {
     route: Weak<Route>,
     number: u64,
     kind: MessageKind,
@@ -105,17 +105,17 @@ struct Routed {
 #[derive(Default)]
 struct Progress {
     hops: u8,
-    is_over: bool,
+    is_complete: bool,
     /// The remote target and request id, for cancellation.
     sent: Option<(Arc<dyn RemoteTarget>, u64)>,
     /// The process that the call was sent to.
     at: Option<Pid>,
     /// The task that waits for the child.
-    waits: Option<AbortHandle>,
+    wait_task: Option<AbortHandle>,
 }
 
 /// Whether the call was not processed and the child may be at another location.
-fn is_elsewhere(error: &CallError) -> bool {
+fn may_have_moved(error: &CallError) -> bool {
     matches!(
         error,
         CallError::NoProcess(_)
@@ -128,20 +128,20 @@ fn is_elsewhere(error: &CallError) -> bool {
 
 impl State {
     /// Locates the child in the local records.
-    fn find(&self, id: &str, is_actor: bool) -> Found {
+    fn find(&self, id: &str, is_actor: bool) -> Location {
         match self.core.child(id) {
             // A node that just joined may not have received the actor's records yet.
-            None if is_actor && !self.core.is_complete() => Found::Wait,
-            None if is_actor => Found::Activate,
-            None => Found::Nowhere,
-            Some((_, None)) => Found::Wait,
-            Some((_, Some(place))) => match &place.state {
-                PlaceState::Running(process) => {
-                    Found::At(Pid { node: place.node.clone(), process: *process })
+            None if is_actor && !self.core.is_complete() => Location::Wait,
+            None if is_actor => Location::Activate,
+            None => Location::NotFound,
+            Some((_, None)) => Location::Wait,
+            Some((_, Some(placement))) => match &placement.state {
+                PlacementState::Running(process) => {
+                    Location::At(Pid { node: placement.node.clone(), process: *process })
                 }
-                PlaceState::Assigned { .. } | PlaceState::Refused { .. } => Found::Wait,
-                PlaceState::Asleep(_) => Found::Activate,
-                PlaceState::Quarantined | PlaceState::Interrupted => Found::Nowhere,
+                PlacementState::Assigned { .. } | PlacementState::Refused { .. } => Location::Wait,
+                PlacementState::Asleep(_) => Location::Activate,
+                PlacementState::Quarantined | PlacementState::Interrupted => Location::NotFound,
             },
         }
     }
@@ -153,89 +153,93 @@ impl State {
         id: &Arc<str>,
         is_actor: bool,
         failed: Option<&Pid>,
-    ) -> Result<Found, Waiter<()>> {
+    ) -> Result<Location, Waiter<()>> {
         match self.find(id, is_actor) {
-            Found::At(pid) if Some(&pid) == failed => Err(self.elsewhere.wait(id)),
-            Found::Wait => Err(self.elsewhere.wait(id)),
+            Location::At(pid) if Some(&pid) == failed => Err(self.changes.wait(id)),
+            Location::Wait => Err(self.changes.wait(id)),
             found => Ok(found),
         }
     }
 }
 
 impl Route {
-    fn find(&self) -> Found {
-        self.room.state.lock().find(&self.id, self.actor.is_some())
+    fn find(&self) -> Location {
+        self.shell.state.lock().find(&self.id, self.actor.is_some())
     }
 
-    fn find_or_wait(&self, failed: Option<&Pid>) -> Result<Found, Waiter<()>> {
-        self.room.state.lock().find_or_wait(&self.id, self.actor.is_some(), failed)
+    fn find_or_wait(&self, failed: Option<&Pid>) -> Result<Location, Waiter<()>> {
+        self.shell.state.lock().find_or_wait(&self.id, self.actor.is_some(), failed)
     }
 
     fn callee(&self) -> Callee {
         Callee::Name(Box::from(&*self.id))
     }
 
-    fn no_such(&self) -> CallError {
+    fn no_process(&self) -> CallError {
         CallError::NoProcess(self.callee())
     }
 
     fn status(&self) -> Option<ChildStatus> {
-        let (now, wall) = (self.hub.clock.now(), self.hub.clock.wall());
-        self.room.state.lock().core.status(now, wall, &self.id)
+        let (now, wall) = (self.service.clock.now(), self.service.clock.wall());
+        self.shell.state.lock().core.status(now, wall, &self.id)
     }
 
     /// Builds the error for a call with timeout `within` that reached no process.
-    fn explain(&self, unsettled: Unsettled, within: Duration) -> CallError {
+    fn explain(&self, error: ResolveError, within: Duration) -> CallError {
         let refusal = self.refusal.lock().clone();
-        let why = match (unsettled, self.status(), refusal) {
-            (Unsettled::Left, ..) => return CallError::Draining,
-            (Unsettled::Nowhere, None, _) => return self.no_such(),
-            (Unsettled::Late, Some(ChildStatus::Running(_)), _) | (Unsettled::Late, None, None) => {
+        let why = match (error, self.status(), refusal) {
+            (ResolveError::Left, ..) => return CallError::Draining,
+            (ResolveError::NotFound, None, _) => return self.no_process(),
+            (ResolveError::TimedOut, Some(ChildStatus::Running(_)), _)
+            | (ResolveError::TimedOut, None, None) => {
                 return CallError::Expired(within);
             }
-            (Unsettled::Late, None | Some(ChildStatus::Asleep(_)), Some(why)) => why,
-            (Unsettled::Nowhere | Unsettled::Late, Some(status), _) => status.to_string(),
+            (ResolveError::TimedOut, None | Some(ChildStatus::Asleep(_)), Some(why)) => why,
+            (ResolveError::NotFound | ResolveError::TimedOut, Some(status), _) => {
+                status.to_string()
+            }
         };
         CallError::NotRunning { callee: self.callee(), why: why.into() }
     }
 
     /// Whether the child's next restart is more than `left` away.
-    fn is_out_of_reach(&self, left: Duration) -> bool {
+    fn restarts_later_than(&self, left: Duration) -> bool {
         matches!(self.status(), Some(ChildStatus::Restarting { after, .. }) if after > left)
     }
 
     /// Returns the polling interval. It is short while records are still arriving, because their
     /// completion triggers no notification.
-    fn patience(&self) -> Duration {
-        if self.room.state.lock().core.is_complete() { LOOK_AGAIN } else { ACTIVATE_AGAIN }
+    fn poll_interval(&self) -> Duration {
+        if self.shell.state.lock().core.is_complete() { POLL_INTERVAL } else { ACTIVATE_RETRY }
     }
 
     /// Waits until the child runs as a process other than `failed`, activating it if needed.
     /// `permit` accounts for the waiting message.
-    async fn settle(
+    async fn resolve(
         self: &Arc<Self>,
         failed: Option<&Pid>,
         deadline: Instant,
         permit: OwnedSemaphorePermit,
-    ) -> Result<Pid, Unsettled> {
+    ) -> Result<Pid, ResolveError> {
         let permit = Arc::new(permit);
-        let mut again = ACTIVATE_AGAIN;
+        let mut backoff = ACTIVATE_RETRY;
         loop {
-            if self.hub.has_left() {
-                return Err(Unsettled::Left);
+            if self.service.has_left() {
+                return Err(ResolveError::Left);
             }
-            let left = deadline.saturating_since(self.hub.clock.now());
+            let left = deadline.saturating_since(self.service.clock.now());
             if left.is_zero() {
-                return Err(Unsettled::Late);
+                return Err(ResolveError::TimedOut);
             }
             match self.find_or_wait(failed) {
-                Ok(Found::At(pid)) => return Ok(pid),
-                Ok(Found::Activate) => {
+                Ok(Location::At(pid)) => return Ok(pid),
+                Ok(Location::Activate) => {
                     let (me, permit) = (Arc::clone(self), Arc::clone(&permit));
                     // Finish even if the caller stops waiting: a recorded but unstarted child would
                     // delay the next caller.
-                    let activated = GoesOn::new(async move {
-                        let activated = me.room.activate(&me.hub, &me.id, me.actor.as_ref()).await;
+                    let activated = DetachOnDrop::new(async move {
+                        let activated =
+                            me.shell.activate(&me.service, &me.id, me.actor.as_ref()).await;
                         drop(permit);
                         activated
                     });
@@ -244,20 +248,20 @@ impl Route {
                         // Back off and retry. Another caller may also activate the child meanwhile.
                         Ok(Err(why)) => {
                             *self.refusal.lock() = Some(why);
-                            tokio::time::sleep(left.min(again)).await;
-                            again = (again * 2).min(LOOK_AGAIN);
+                            tokio::time::sleep(left.min(backoff)).await;
+                            backoff = (backoff * 2).min(POLL_INTERVAL);
                         }
-                        Err(_) => return Err(Unsettled::Late),
+                        Err(_) => return Err(ResolveError::TimedOut),
                     }
                 }
-                Ok(Found::Nowhere | Found::Wait) => return Err(Unsettled::Nowhere),
-                Err(_) if self.is_out_of_reach(left) => return Err(Unsettled::Late),
+                Ok(Location::NotFound | Location::Wait) => return Err(ResolveError::NotFound),
+                Err(_) if self.restarts_later_than(left) => return Err(ResolveError::TimedOut),
                 // Also poll, because not every change triggers a notification.
-                Err(told) => tokio::select! {
+                Err(changed) => tokio::select! {
                     biased;
-                    _told = told => {}
-                    () = self.hub.left() => {}
-                    () = tokio::time::sleep(left.min(self.patience())) => {}
+                    _changed = changed => {}
+                    () = self.service.left() => {}
+                    () = tokio::time::sleep(left.min(self.poll_interval())) => {}
                 },
             }
         }
@@ -265,51 +269,55 @@ impl Route {
 }
 
 /// How long to wait before a child that could not be woken is tried again.
-const ACTIVATE_AGAIN: Duration = Duration::from_millis(50);
+const ACTIVATE_RETRY: Duration = Duration::from_millis(50);
 /// Polling interval of a waiting message.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a message found no process.
 #[derive(Debug, Clone, Copy)]
-enum Unsettled {
+enum ResolveError {
     /// The deadline passed or cannot be met.
-    Late,
+    TimedOut,
     /// The child does not exist, or is quarantined or interrupted.
-    Nowhere,
+    NotFound,
     /// This node has left the cluster.
     Left,
 }
 
-impl Routed {
+impl RoutedCall {
     /// Sends the call to the process `pid`.
     fn send(self: &Arc<Self>, route: &Route, pid: Pid) {
-        let now = route.hub.clock.now();
+        let now = route.service.clock.now();
         let left = self.deadline.saturating_since(now);
         let hops = {
             let mut state = self.state.lock();
-            if state.is_over {
+            if state.is_complete {
                 return;
             }
             (state.at, state.sent) = (Some(pid.clone()), None);
             state.hops
         };
-        if pid.node == route.hub.me {
+        if pid.node == route.service.me {
             let reply = ReplyTo::new(Arc::clone(self) as Arc<dyn ReplyRoute>, self.number);
             let (deadline, trace) = (Some(self.deadline), self.trace);
             let inbound = Inbound { reply: Some(reply), consumed: None, deadline, trace };
             let target = Target::Id(pid.process);
-            let life = pid.node.incarnation;
+            let incarnation = pid.node.incarnation;
             // `deliver` also reports any error through the reply.
-            route.hub.processes.deliver(life, target, self.kind, &self.bytes, inbound).ok();
+            route
+                .service
+                .processes
+                .deliver(incarnation, target, self.kind, &self.bytes, inbound)
+                .ok();
             return;
         }
-        let target = route.hub.remote.target(&pid);
+        let target = route.service.remote.target(&pid);
         let bytes = Encoded(&self.bytes);
         let message = Outbound { kind: self.kind, message: &bytes, trace: self.trace.as_ref() };
         let slot = Arc::new(Hop { call: Arc::clone(self), at: pid }) as Arc<dyn ReplySlot>;
         match target.call(message, left, slot) {
             Ok(request) => self.was_sent(hops, target, request),
-            Err(error) => self.settle(Err(error)),
+            Err(error) => self.handle_reply(Err(error)),
         }
     }
 
@@ -317,7 +325,7 @@ impl Routed {
     /// during the send, because nothing else would.
     fn was_sent(&self, hops: u8, target: Arc<dyn RemoteTarget>, request: u64) {
         let mut state = self.state.lock();
-        if state.is_over || state.hops != hops {
+        if state.is_complete || state.hops != hops {
             drop(state);
             target.cancel(request);
         } else {
@@ -325,37 +333,37 @@ impl Routed {
         }
     }
 
-    /// Completes the call with `answer`, or reroutes it if the child may have moved.
-    fn settle(self: &Arc<Self>, answer: Result<&[u8], CallError>) {
+    /// Completes the call with `result`, or reroutes it if the child may have moved.
+    fn handle_reply(self: &Arc<Self>, result: Result<&[u8], CallError>) {
         let Some(route) = self.route.upgrade() else {
-            self.complete(None, answer);
+            self.complete(None, result);
             return;
         };
-        match answer {
-            Err(error) if is_elsewhere(&error) => {
+        match result {
+            Err(error) if may_have_moved(&error) => {
                 let failed = {
                     let mut state = self.state.lock();
-                    if state.is_over {
+                    if state.is_complete {
                         return;
                     }
                     state.hops += 1;
                     (state.hops <= HOPS_MAX).then(|| state.at.take())
                 };
-                *route.known.lock() = None;
+                *route.cached_pid.lock() = None;
                 match failed {
                     Some(failed) => self.wait(&route, failed, error),
                     None => self.complete(Some(&route), Err(error)),
                 }
             }
-            answer => self.complete(Some(&route), answer),
+            result => self.complete(Some(&route), result),
         }
     }
 
-    fn complete(&self, route: Option<&Route>, answer: Result<&[u8], CallError>) {
-        if std::mem::replace(&mut self.state.lock().is_over, true) {
+    fn complete(&self, route: Option<&Route>, result: Result<&[u8], CallError>) {
+        if std::mem::replace(&mut self.state.lock().is_complete, true) {
             return;
         }
-        self.slot.complete(answer);
+        self.slot.complete(result);
         if let Some(route) = route {
             route.calls.lock().pending.remove(&self.number);
         }
@@ -369,9 +377,9 @@ impl Routed {
         };
         let (call, route) = (Arc::clone(self), Arc::clone(route));
         let waiting = async move {
-            match route.settle(failed.as_ref(), call.deadline, permit).await {
+            match route.resolve(failed.as_ref(), call.deadline, permit).await {
                 Ok(pid) => {
-                    *route.known.lock() = Some(pid.clone());
+                    *route.cached_pid.lock() = Some(pid.clone());
                     call.send(&route, pid);
                 }
                 Err(why) => {
@@ -383,8 +391,8 @@ impl Routed {
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => {
                 let mut state = self.state.lock();
-                if !state.is_over {
-                    state.waits = Some(runtime.spawn(waiting).abort_handle());
+                if !state.is_complete {
+                    state.wait_task = Some(runtime.spawn(waiting).abort_handle());
                 }
             }
             // The runtime is shutting down.
@@ -396,48 +404,48 @@ impl Routed {
 impl Route {
     fn permit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let kib = u32::try_from(bytes / 1_024 + 1).ok()?;
-        Arc::clone(&self.room.waiting_calls).try_acquire_many_owned(kib).ok()
+        Arc::clone(&self.shell.waiting_calls).try_acquire_many_owned(kib).ok()
     }
 
-    fn known(&self) -> Option<Pid> {
-        let mut known = self.known.lock();
-        if known.is_none()
-            && let Found::At(pid) = self.find()
+    fn cached_pid(&self) -> Option<Pid> {
+        let mut cached_pid = self.cached_pid.lock();
+        if cached_pid.is_none()
+            && let Location::At(pid) = self.find()
         {
-            *known = Some(pid);
+            *cached_pid = Some(pid);
         }
-        known.clone()
+        cached_pid.clone()
     }
 }
 
 /// The reply slot of one attempt of a call.
 struct Hop {
-    call: Arc<Routed>,
+    call: Arc<RoutedCall>,
     at: Pid,
 }
 
 impl ReplySlot for Hop {
-    fn complete(&self, answer: Result<&[u8], CallError>) {
+    fn complete(&self, result: Result<&[u8], CallError>) {
         // Ignore replies from an earlier destination.
         if self.call.state.lock().at.as_ref() == Some(&self.at) {
-            self.call.settle(answer);
+            self.call.handle_reply(result);
         }
     }
 }
 
-impl ReplyRoute for Routed {
-    fn answer(&self, _request: u64, answer: Answer<'_>) {
+impl ReplyRoute for RoutedCall {
+    fn answer(&self, _request: u64, result: Answer<'_>) {
         let Some(route) = self.route.upgrade() else { return };
         let Some(call) = route.calls.lock().pending.get(&self.number).cloned() else { return };
-        match answer {
+        match result {
             Answer::Reply(value) => {
                 let mut bytes = Vec::new();
                 match value.encode(&mut bytes) {
-                    Ok(()) => call.settle(Ok(&bytes)),
-                    Err(error) => call.settle(Err(CallError::ReplyUndecodable(error.0))),
+                    Ok(()) => call.handle_reply(Ok(&bytes)),
+                    Err(error) => call.handle_reply(Err(CallError::ReplyUndecodable(error.0))),
                 }
             }
-            Answer::Failed(error) => call.settle(Err(error.clone())),
+            Answer::Failed(error) => call.handle_reply(Err(error.clone())),
         }
     }
 }
@@ -455,7 +463,7 @@ impl Swept for Route {
             let error = if was_sent {
                 CallError::NoReply(call.within)
             } else {
-                self.explain(Unsettled::Late, call.within)
+                self.explain(ResolveError::TimedOut, call.within)
             };
             call.complete(Some(self), Err(error));
         }
@@ -467,7 +475,7 @@ impl Swept for Route {
 
 impl RemoteTarget for Route {
     fn pid(&self) -> &Pid {
-        &self.nowhere
+        &self.placeholder_pid
     }
 
     fn call(
@@ -476,18 +484,18 @@ impl RemoteTarget for Route {
         within: Duration,
         slot: Arc<dyn ReplySlot>,
     ) -> Result<u64, CallError> {
-        let Some(me) = self.weak.upgrade() else { return Err(self.no_such()) };
+        let Some(me) = self.weak.upgrade() else { return Err(self.no_process()) };
         let mut bytes = Vec::new();
         message.message.encode(&mut bytes).map_err(|error| CallError::Unencodable(error.0))?;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let call = Arc::new(Routed {
+        let call = Arc::new(RoutedCall {
             route: Weak::clone(&self.weak),
             number,
             kind: message.kind,
             bytes,
             trace: message.trace.copied(),
             within,
-            deadline: self.hub.clock.now() + within,
+            deadline: self.service.clock.now() + within,
             slot,
             state: Mutex::default(),
         });
@@ -497,24 +505,24 @@ impl RemoteTarget for Route {
             std::mem::replace(&mut calls.is_watched, true)
         };
         if !was_watched {
-            self.hub.processes.watch_deadlines(Arc::clone(&me) as Arc<dyn Swept>);
+            self.service.processes.watch_deadlines(Arc::clone(&me) as Arc<dyn Swept>);
         }
-        match self.known() {
+        match self.cached_pid() {
             Some(pid) => call.send(self, pid),
-            None => call.wait(&me, None, CallError::Full(self.hub.me.clone())),
+            None => call.wait(&me, None, CallError::Full(self.service.me.clone())),
         }
         Ok(number)
     }
 
     fn cancel(&self, request: u64) {
         let Some(call) = self.calls.lock().pending.remove(&request) else { return };
-        let (sent, waits) = {
+        let (sent, wait_task) = {
             let mut state = call.state.lock();
-            state.is_over = true;
-            (state.sent.take(), state.waits.take())
+            state.is_complete = true;
+            (state.sent.take(), state.wait_task.take())
         };
-        if let Some(waits) = waits {
-            waits.abort();
+        if let Some(wait_task) = wait_task {
+            wait_task.abort();
         }
         if let Some((target, request)) = sent {
             target.cancel(request);
@@ -525,14 +533,14 @@ impl RemoteTarget for Route {
         let mut bytes = Vec::new();
         message.message.encode(&mut bytes).map_err(|error| CastError::Unencodable(error.0))?;
         let trace = message.trace.copied();
-        if let Some(pid) = self.known() {
+        if let Some(pid) = self.cached_pid() {
             match self.cast_to(&pid, message.kind, &bytes, trace) {
                 Err(
                     CastError::NoProcess(_)
                     | CastError::Stale { .. }
                     | CastError::Unreachable(_)
                     | CastError::Draining,
-                ) => *self.known.lock() = None,
+                ) => *self.cached_pid.lock() = None,
                 settled => return settled,
             }
             return self.cast_later(Some(pid), message.kind, bytes, trace);
@@ -542,9 +550,9 @@ impl RemoteTarget for Route {
 
     fn room(&self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
         Box::pin(async move {
-            match self.known() {
-                Some(pid) if pid.node != self.hub.me => {
-                    self.hub.remote.target(&pid).room().await;
+            match self.cached_pid() {
+                Some(pid) if pid.node != self.service.me => {
+                    self.service.remote.target(&pid).room().await;
                 }
                 // There is no notification of space in a local mailbox, so poll.
                 _ => tokio::time::sleep(Duration::from_millis(1)).await,
@@ -553,15 +561,15 @@ impl RemoteTarget for Route {
     }
 
     fn watch(&self, monitor: MonitorId, sink: Arc<dyn DownSink>) -> Unwatch {
-        match self.known() {
-            Some(pid) if pid.node == self.hub.me => {
-                if let Some(process) = self.hub.processes.get(pid.process) {
+        match self.cached_pid() {
+            Some(pid) if pid.node == self.service.me => {
+                if let Some(process) = self.service.processes.get(pid.process) {
                     return process.watch(monitor, sink);
                 }
                 sink.down(monitor, &pid, &ExitReason::NoProcess);
             }
-            Some(pid) => return self.hub.remote.target(&pid).watch(monitor, sink),
-            None => sink.down(monitor, &self.nowhere, &ExitReason::NoProcess),
+            Some(pid) => return self.service.remote.target(&pid).watch(monitor, sink),
+            None => sink.down(monitor, &self.placeholder_pid, &ExitReason::NoProcess),
         }
         Unwatch::new(|| {})
     }
@@ -578,16 +586,16 @@ impl Route {
         bytes: &[u8],
         trace: Option<TraceContext>,
     ) -> Result<(), CastError> {
-        if pid.node != self.hub.me {
+        if pid.node != self.service.me {
             let message = Outbound { kind, message: &Encoded(bytes), trace: trace.as_ref() };
-            return self.hub.remote.target(pid).cast(message);
+            return self.service.remote.target(pid).cast(message);
         }
         let inbound = Inbound { trace, ..Inbound::default() };
         let target = Target::Id(pid.process);
         let delivered =
-            self.hub.processes.deliver(pid.node.incarnation, target, kind, bytes, inbound);
+            self.service.processes.deliver(pid.node.incarnation, target, kind, bytes, inbound);
         delivered.map_err(|error| match error {
-            CallError::Overloaded { .. } => CastError::Full(self.hub.me.clone()),
+            CallError::Overloaded { .. } => CastError::Full(self.service.me.clone()),
             CallError::Draining => CastError::Draining,
             _ => CastError::NoProcess(Callee::Id(pid.process)),
         })
@@ -600,25 +608,25 @@ impl Route {
         bytes: Vec<u8>,
         trace: Option<TraceContext>,
     ) -> Result<(), CastError> {
-        let no_such = || CastError::NoProcess(self.callee());
-        if self.hub.has_left() {
+        let no_process = || CastError::NoProcess(self.callee());
+        if self.service.has_left() {
             return Err(CastError::Draining);
         }
-        if matches!(self.find(), Found::Nowhere) || self.is_out_of_reach(CAST_WITHIN) {
+        if matches!(self.find(), Location::NotFound) || self.restarts_later_than(CAST_WITHIN) {
             return Err(match self.status() {
                 Some(status) => {
                     CastError::NotRunning { callee: self.callee(), why: status.to_string().into() }
                 }
-                None => no_such(),
+                None => no_process(),
             });
         }
-        let me = self.weak.upgrade().ok_or_else(no_such)?;
-        let full = || CastError::Full(self.hub.me.clone());
+        let me = self.weak.upgrade().ok_or_else(no_process)?;
+        let full = || CastError::Full(self.service.me.clone());
         let permit = self.permit(bytes.len()).ok_or_else(full)?;
-        let runtime = tokio::runtime::Handle::try_current().map_err(|_ending| no_such())?;
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_ending| no_process())?;
         runtime.spawn(async move {
-            let deadline = me.hub.clock.now() + CAST_WITHIN;
-            if let Ok(pid) = me.settle(failed.as_ref(), deadline, permit).await {
+            let deadline = me.service.clock.now() + CAST_WITHIN;
+            if let Ok(pid) = me.resolve(failed.as_ref(), deadline, permit).await {
                 let sent = me.cast_to(&pid, kind, &bytes, trace);
                 if let Err(error) = sent {
                     tracing::debug!(child = ?me, %error, "cast lost while its child moved");

@@ -6,28 +6,28 @@
 //! One background task handles remote writes, membership changes and timers.
 //!
 //! This file holds the per-node and per-supervisor state and runs the core. The submodules are:
-//! - `follow`: the background task; `arrivals`: whether all members' records have arrived
+//! - `follow`: the background task; `sync_progress`: whether all members' records have arrived
 //! - `records`: replica reads and writes; `wire`: RPCs between nodes
 //! - `start`, `stop`: creating and removing a child, on whichever node it runs
 //! - `processes`: local starts, stops and exits; `tasks`: work that outlives its caller
 //! - `hand_off`: moving a child with its state; `drain`: moving all children
 //! - `memory`: detecting memory pressure
-//! - `needs`: reporting what a process is waiting for
-//! - `cut`: applying the split policy; `merge`: merging duplicate copies
+//! - `wait_reporter`: reporting what a process is waiting for
+//! - `split_policy`: applying the split policy; `merge`: merging duplicate copies
 
-mod arrivals;
-mod cut;
 mod drain;
 mod follow;
 mod hand_off;
 mod memory;
 mod merge;
-mod needs;
 mod processes;
 mod records;
+mod split_policy;
 mod start;
 mod stop;
+mod sync_progress;
 mod tasks;
+mod wait_reporter;
 mod wire;
 
 use std::{
@@ -54,41 +54,41 @@ use purlin_replica::{
 use tokio::sync::Semaphore;
 
 use self::{
-    arrivals::{Arrivals, remembers_others},
-    cut::Judge,
-    drain::HandOver,
-    follow::seen,
-    processes::{EndsHere, stop_process},
+    drain::HandoffHook,
+    follow::member_infos,
+    processes::{ExitMonitor, stop_process},
+    split_policy::SplitState,
+    sync_progress::{SyncProgress, lists_other_hosts},
     tasks::spawn,
-    wire::Started,
+    wire::StartResult,
 };
 use crate::{
-    config::{CHILDREN, Footing, SUPERVISORS_MAX, SupervisorConfig},
+    config::{CHILDREN, Dependencies, SUPERVISORS_MAX, SupervisorConfig},
     core::{Core, Output},
     error::TooManySupervisors,
-    events::Happened,
+    events::RecordedEvent,
     kind::AnyKind,
     placement,
-    record::{Host, Place, RecordKey, SpecReader},
+    record::{Host, Placement, RecordKey, SpecReader},
     waiters::Waiters,
 };
 
 pub(crate) use merge::Conflict;
-pub use needs::Needs;
-pub(crate) use start::By;
-pub use stop::Stopped;
-pub(crate) use tasks::GoesOn;
+pub(crate) use start::NodeChoice;
+pub use stop::StopOutcome;
+pub(crate) use tasks::DetachOnDrop;
+pub use wait_reporter::WaitReporter;
 
 /// How many events of a supervisor are remembered.
 const EVENTS_MAX: usize = 16_384;
 /// How long records are batched for a node that was just sent some. The delay is harmless, because
 /// a start's requester gets the placement in the reply.
-const GATHER_FOR: Duration = Duration::from_millis(4);
+const BATCH_DELAY: Duration = Duration::from_millis(4);
 /// Limit on messages waiting for unavailable children, in KiB. Each counts as at least 1 KiB.
 const WAITING_CALLS_MAX: usize = 64 << 10;
 /// How long a restarted node whose stored records list other hosts waits for another member before
 /// it acts on those possibly stale records. Longer than joining takes.
-const ALONE_FOR: Duration = Duration::from_secs(3);
+const DISCOVERY_WAIT: Duration = Duration::from_secs(3);
 /// How long a process has to handle queued messages and terminate before it is killed. Raised to
 /// the longest terminate timeout of the registered kinds.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
@@ -97,10 +97,10 @@ const HAND_OFFS_AT_ONCE: usize = 64;
 /// Timeout of a request to another node to move a child.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 
-type Veto = dyn Fn(&Arc<Hub>, &Arc<Room>, &placement::Move) -> bool + Send + Sync;
+type Veto = dyn Fn(&Arc<Service>, &Arc<Shell>, &placement::Move) -> bool + Send + Sync;
 
 /// The state shared by all supervisors of a node.
-pub(crate) struct Hub {
+pub(crate) struct Service {
     pub(crate) me: NodeId,
     pub(crate) clock: Arc<dyn Clock>,
     weak: Weak<Self>,
@@ -109,29 +109,29 @@ pub(crate) struct Hub {
     pub(crate) remote: Remote,
     pub(crate) processes: Processes,
     pub(crate) records: ReplicaSet,
-    pub(crate) rooms: RwLock<BTreeMap<Arc<str>, Arc<Room>>>,
-    handing: Arc<Semaphore>,
+    pub(crate) shells: RwLock<BTreeMap<Arc<str>, Arc<Shell>>>,
+    handoff_permits: Arc<Semaphore>,
     follower: FollowerHandle,
-    arrivals: Mutex<Arrivals>,
+    sync_progress: Mutex<SyncProgress>,
     /// Until this time, having no other members may only mean that discovery has not finished.
-    alone_until: Instant,
+    discovery_until: Instant,
     pub(crate) malformed: AtomicU64,
     /// Whether this node is above its memory limit.
-    is_short: AtomicBool,
+    is_low_on_memory: AtomicBool,
 }
 
 /// One supervisor on this node.
-pub(crate) struct Room {
+pub(crate) struct Shell {
     pub(crate) name: Arc<str>,
-    hub: Weak<Hub>,
+    service: Weak<Service>,
     weak: Weak<Self>,
     /// Receives the exits of all local child processes.
-    ends: Arc<EndsHere>,
+    exit_monitor: Arc<ExitMonitor>,
     pub(crate) state: Mutex<State>,
     pub(crate) kinds: RwLock<BTreeMap<Arc<str>, Arc<dyn AnyKind>>>,
     pub(crate) config: RwLock<SupervisorConfig>,
-    pub(crate) story: EventLog<Happened>,
-    pub(crate) judge: Mutex<Judge>,
+    pub(crate) events: EventLog<RecordedEvent>,
+    pub(crate) split_state: Mutex<SplitState>,
     pub(crate) merge: RwLock<Option<Arc<dyn Merge<Conflict>>>>,
     pub(crate) veto: RwLock<Option<Arc<Veto>>>,
     /// Limits the bytes of messages that wait for unavailable children.
@@ -142,43 +142,46 @@ pub(crate) struct State {
     pub(crate) core: Core,
     pub(crate) reader: SpecReader,
     /// Tasks waiting for the result of a local start.
-    starting: Waiters<Started>,
+    starting: Waiters<StartResult>,
     /// Tasks waiting for a child's placement or state to change.
-    pub(crate) elsewhere: Waiters<()>,
+    pub(crate) changes: Waiters<()>,
     /// The child id of each monitored process.
     watched: BTreeMap<ProcessId, Arc<str>>,
     /// Placement writes that the replica set rejected and that await a retry.
-    owed: BTreeMap<Arc<str>, Place>,
+    unwritten: BTreeMap<Arc<str>, Placement>,
     /// This node's published host record.
     pub(crate) host: Option<Host>,
     /// The total cost of this node's children, as last reported by the user.
     pub(crate) cost: Option<u64>,
 }
 
-impl fmt::Debug for Room {
+impl fmt::Debug for Shell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Room").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Hub {
+impl Service {
     /// Returns the configuration of the replica set.
     pub(crate) fn replica() -> ReplicaConfig {
         let mut config = ReplicaConfig::new(CHILDREN, "children");
         // `children_max` already limits the records per supervisor.
         config.keys_max = usize::MAX;
-        config.sync.gather_for = GATHER_FOR;
+        config.sync.gather_for = BATCH_DELAY;
         config
     }
 
-    pub(crate) fn start(footing: Footing) -> Result<Arc<Self>, ServeError> {
-        let Footing { cluster, rpc, remote, processes, records } = footing;
+    pub(crate) fn start(dependencies: Dependencies) -> Result<Arc<Self>, ServeError> {
+        let Dependencies { cluster, rpc, remote, processes, records } = dependencies;
         records.follow(&cluster);
         let task = FollowerTask::new(&records, &cluster, Origins::Remote);
         let begun = processes.clock().now();
-        let alone_until =
-            if remembers_others(&records, cluster.node()) { begun + ALONE_FOR } else { begun };
-        let hub = Arc::new_cyclic(|weak| Self {
+        let discovery_until = if lists_other_hosts(&records, cluster.node()) {
+            begun + DISCOVERY_WAIT
+        } else {
+            begun
+        };
+        let service = Arc::new_cyclic(|weak| Self {
             me: cluster.node().clone(),
             clock: Arc::clone(processes.clock()),
             weak: Weak::clone(weak),
@@ -187,56 +190,56 @@ impl Hub {
             remote,
             processes,
             records,
-            rooms: RwLock::default(),
-            handing: Arc::new(Semaphore::new(HAND_OFFS_AT_ONCE)),
+            shells: RwLock::default(),
+            handoff_permits: Arc::new(Semaphore::new(HAND_OFFS_AT_ONCE)),
             follower: task.handle(),
-            arrivals: Mutex::default(),
-            alone_until,
+            sync_progress: Mutex::default(),
+            discovery_until,
             malformed: AtomicU64::new(0),
-            is_short: AtomicBool::new(false),
+            is_low_on_memory: AtomicBool::new(false),
         });
-        hub.serve()?;
-        task.start(&hub);
-        hub.cluster.on_drain(Arc::new(HandOver(Arc::downgrade(&hub))));
-        Ok(hub)
+        service.serve()?;
+        task.start(&service);
+        service.cluster.on_drain(Arc::new(HandoffHook(Arc::downgrade(&service))));
+        Ok(service)
     }
 
     /// Returns the supervisor `name`, creating its local state if needed.
-    pub(crate) fn room(&self, name: &str) -> Result<Arc<Room>, TooManySupervisors> {
-        if let Some(room) = self.rooms.read().get(name) {
-            return Ok(Arc::clone(room));
+    pub(crate) fn shell(&self, name: &str) -> Result<Arc<Shell>, TooManySupervisors> {
+        if let Some(shell) = self.shells.read().get(name) {
+            return Ok(Arc::clone(shell));
         }
-        let mut rooms = self.rooms.write();
-        if let Some(room) = rooms.get(name) {
-            return Ok(Arc::clone(room));
+        let mut shells = self.shells.write();
+        if let Some(shell) = shells.get(name) {
+            return Ok(Arc::clone(shell));
         }
-        if rooms.len() >= SUPERVISORS_MAX {
+        if shells.len() >= SUPERVISORS_MAX {
             return Err(TooManySupervisors);
         }
         let config = SupervisorConfig::default();
         let name: Arc<str> = name.into();
-        let room = Arc::new_cyclic(|weak| Room {
+        let shell = Arc::new_cyclic(|weak| Shell {
             name: Arc::clone(&name),
-            hub: Weak::clone(&self.weak),
+            service: Weak::clone(&self.weak),
             weak: Weak::clone(weak),
-            ends: Arc::new(EndsHere { room: Weak::clone(weak) }),
+            exit_monitor: Arc::new(ExitMonitor { shell: Weak::clone(weak) }),
             state: Mutex::new(State::new(Core::new(self.me.clone(), config.core.clone()))),
             kinds: RwLock::default(),
-            story: EventLog::new(EVENTS_MAX),
+            events: EventLog::new(EVENTS_MAX),
             config: RwLock::new(config),
-            judge: Mutex::default(),
+            split_state: Mutex::default(),
             merge: RwLock::default(),
             veto: RwLock::default(),
             waiting_calls: Arc::new(Semaphore::new(WAITING_CALLS_MAX)),
         });
-        rooms.insert(name, Arc::clone(&room));
-        drop(rooms);
-        let is_complete = self.arrivals.lock().is_complete;
-        room.step(self, |core, now, out| core.records_complete(now, is_complete, out));
-        let members = seen(&self.cluster.view());
-        room.step(self, |core, now, out| core.members_changed(now, members, out));
-        room.take_memory(self);
-        Ok(room)
+        shells.insert(name, Arc::clone(&shell));
+        drop(shells);
+        let is_complete = self.sync_progress.lock().is_complete;
+        shell.step(self, |core, now, out| core.records_complete(now, is_complete, out));
+        let members = member_infos(&self.cluster.view());
+        shell.step(self, |core, now, out| core.members_changed(now, members, out));
+        shell.apply_memory_pressure(self);
+        Ok(shell)
     }
 
     /// Whether this node has left or is shutting down, and so can no longer reach other nodes.
@@ -252,43 +255,45 @@ impl Hub {
         progress.wait_for(|progress| progress.phase >= Phase::Leaving).await.ok();
     }
 
-    pub(crate) fn all(&self) -> Vec<Arc<Room>> {
-        self.rooms.read().values().cloned().collect()
+    pub(crate) fn all(&self) -> Vec<Arc<Shell>> {
+        self.shells.read().values().cloned().collect()
     }
 }
 
-impl Room {
+impl Shell {
     /// Steps the core once and performs its outputs.
     pub(crate) fn step<T>(
         &self,
-        hub: &Hub,
+        service: &Service,
         step: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
     ) -> T {
         let mut state = self.state.lock();
-        self.step_in(hub, &mut state, step)
+        self.step_locked(service, &mut state, step)
     }
 
-    pub(crate) fn step_in<T>(
+    pub(crate) fn step_locked<T>(
         &self,
-        hub: &Hub,
+        service: &Service,
         state: &mut State,
         step: impl FnOnce(&mut Core, Instant, &mut Vec<Output>) -> T,
     ) -> T {
         let mut out = Vec::new();
-        let answer = step(&mut state.core, hub.clock.now(), &mut out);
-        self.carry_out(hub, state, out);
-        hub.wake_by(state.core.wake_at());
-        answer
+        let result = step(&mut state.core, service.clock.now(), &mut out);
+        self.perform(service, state, out);
+        service.wake_by(state.core.wake_at());
+        result
     }
 
-    fn carry_out(&self, hub: &Hub, state: &mut State, out: Vec<Output>) {
+    fn perform(&self, service: &Service, state: &mut State, out: Vec<Output>) {
         let mut todo: VecDeque<Output> = out.into();
         while let Some(output) = todo.pop_front() {
             match output {
-                Output::Write(id, place) => todo.extend(self.write(hub, state, &id, place)),
+                Output::Write(id, placement) => {
+                    todo.extend(self.write(service, state, &id, placement))
+                }
                 Output::Erase(id) => {
                     let key = RecordKey::Place(Arc::clone(&self.name), id).to_bytes();
-                    if let Err(error) = hub.records.remove(key) {
+                    if let Err(error) = service.records.remove(key) {
                         // The planner eventually removes a placement that has no spec.
                         tracing::debug!(%error, "cannot remove a placement");
                     }
@@ -296,83 +301,85 @@ impl Room {
                 Output::Remove(id, version) => {
                     let key = RecordKey::Spec(Arc::clone(&self.name), id).to_bytes();
                     // If the spec was overwritten, it belongs to a new child and must stay.
-                    hub.records.remove_if(key, version).ok();
+                    service.records.remove_if(key, version).ok();
                 }
                 Output::Start { id, spec, fence, restarts, state } => {
-                    let birth = self.birth(id, fence, restarts, state);
-                    self.with(hub, |hub, room| async move { room.start(hub, spec, birth).await });
+                    let context = self.context(id, fence, restarts, state);
+                    self.spawn_with(service, |service, shell| async move {
+                        shell.start(service, spec, context).await
+                    });
                 }
                 Output::Stop(_, process, why) => {
-                    if let Some(process) = hub.processes.get(process) {
+                    if let Some(process) = service.processes.get(process) {
                         spawn(stop_process(process, why, self.stop_within()));
                     }
                 }
                 Output::Lose { id, process, winner } => {
-                    self.with(hub, move |hub, room| async move {
-                        if let Some(process) = hub.processes.get(process) {
-                            room.lose(hub, id, process, winner.node).await;
+                    self.spawn_with(service, move |service, shell| async move {
+                        if let Some(process) = service.processes.get(process) {
+                            shell.lose(service, id, process, winner.node).await;
                         }
                     });
                 }
                 Output::HandOff { id, process, fence, then } => {
-                    self.with(hub, move |hub, room| async move {
-                        room.hand_off(&hub, id, process, fence, &then).await;
+                    self.spawn_with(service, move |service, shell| async move {
+                        shell.hand_off(&service, id, process, fence, &then).await;
                     });
                 }
-                Output::Deliver { id, to, ask } => {
-                    self.with(hub, move |hub, room| async move {
-                        room.deliver(&hub, id, to, ask).await;
+                Output::Deliver { id, to, ask: request } => {
+                    self.spawn_with(service, move |service, shell| async move {
+                        shell.deliver(&service, id, to, request).await;
                     });
                 }
                 Output::Look(id) => {
                     let record = RecordKey::Place(Arc::clone(&self.name), id);
-                    if let Err(error) = self.hear_in(hub, state, &record) {
+                    if let Err(error) = self.reload_locked(service, state, &record) {
                         tracing::debug!(supervisor = %self.name, ?record, %error, "cannot decode a placement");
                     }
                 }
                 Output::Probe(id, process) => {
-                    if let Some(process) = hub.processes.get(process) {
+                    if let Some(process) = service.processes.get(process) {
                         let info = process.info();
                         let mut more = Vec::new();
                         let (handled, waiting) = (info.handled, info.mailbox_messages);
                         let waiting = waiting + usize::from(info.handling.is_some());
-                        let now = hub.clock.now();
+                        let now = service.clock.now();
                         state.core.probed(now, &id, handled, waiting, &mut more);
                         todo.extend(more);
                     }
                 }
-                Output::AskAbout { id, version, asker } => {
-                    self.with(hub, move |hub, room| async move {
-                        room.ask_about(&hub, id, version, asker).await;
+                Output::AskAbout { id, version, asker: requester } => {
+                    self.spawn_with(service, move |service, shell| async move {
+                        shell.check_spec(&service, id, version, requester).await;
                     });
                 }
-                Output::Adopt(id, version, spec) => self.adopt(hub, state, &id, version, &spec),
+                Output::Adopt(id, version, spec) => self.adopt(service, state, &id, version, &spec),
                 Output::RequestMove(plan) => {
-                    self.with(hub, move |hub, room| async move {
-                        room.request_move(&hub, plan).await;
+                    self.spawn_with(service, move |service, shell| async move {
+                        shell.request_move(&service, plan).await;
                     });
                 }
                 Output::Forget(node) => {
                     let key = RecordKey::Host(Arc::clone(&self.name), node).to_bytes();
-                    hub.records.remove(key).ok();
+                    service.records.remove(key).ok();
                 }
                 Output::Event(event) => {
-                    state.elsewhere.tell(&event.id, &());
-                    let at = hub.clock.wall();
-                    self.story.push(|revision| Happened { revision, at, event });
+                    state.changes.notify(&event.id, &());
+                    let at = service.clock.wall();
+                    self.events.push(|revision| RecordedEvent { revision, at, event });
                 }
             }
         }
     }
 
     /// Spawns `work`, unless the node or the supervisor has been dropped.
-    fn with<F, Fut>(&self, hub: &Hub, work: F)
+    fn spawn_with<F, Fut>(&self, service: &Service, work: F)
     where
-        F: FnOnce(Arc<Hub>, Arc<Self>) -> Fut,
+        F: FnOnce(Arc<Service>, Arc<Self>) -> Fut,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        if let (Some(hub), Some(room)) = (hub.weak.upgrade(), self.weak.upgrade()) {
-            spawn(work(hub, room));
+        if let (Some(service), Some(shell)) = (service.weak.upgrade(), self.weak.upgrade()) {
+            spawn(work(service, shell));
         }
     }
 }
@@ -383,9 +390,9 @@ impl State {
             core,
             reader: SpecReader::default(),
             starting: Waiters::default(),
-            elsewhere: Waiters::default(),
+            changes: Waiters::default(),
             watched: BTreeMap::new(),
-            owed: BTreeMap::new(),
+            unwritten: BTreeMap::new(),
             host: None,
             cost: None,
         }

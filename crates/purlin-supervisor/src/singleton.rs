@@ -21,9 +21,9 @@ use purlin_services::lease::HeldLease;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use crate::{
-    Birth, ChildInfo, ChildOptions, ChildStatus, Handed, KindError, Needs, StartChildError,
-    Stopped, Supervisor, SupervisorError, Supervisors,
-    kind::{AnyKind, Boxed, HandOffError, NoStart},
+    ChildInfo, ChildOptions, ChildStatus, HandoffState, KindError, StartChildError, StartContext,
+    StopOutcome, Supervisor, SupervisorError, Supervisors, WaitReporter,
+    kind::{AnyKind, BoxFuture, HandOffError, StartFailure},
     lease_wait::report_lease_waits,
 };
 
@@ -37,7 +37,7 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Describes one run of a singleton. Passed to the work when it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Turn {
+pub struct SingletonRun {
     /// The singleton's name.
     pub name: Arc<str>,
     /// The fencing token. For a fenced singleton it exceeds every earlier token. For an eventual
@@ -45,18 +45,18 @@ pub struct Turn {
     pub token: u64,
 }
 
-type Work = dyn Fn(Turn) -> Boxed<'static, Result<(), String>> + Send + Sync;
+type Work = dyn Fn(SingletonRun) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
 /// A singleton: see the [module](self). Cheap to clone.
 ///
 /// ```no_run
 /// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
-/// use purlin::dist::{singleton::{Singleton, Turn}, supervisor::Supervisors};
+/// use purlin::dist::{singleton::{Singleton, SingletonRun}, supervisor::Supervisors};
 /// # async fn example(supervisors: &Supervisors) -> Result<(), Box<dyn std::error::Error>> {
 /// let billing = Singleton::new(supervisors, "billing")?;
 /// billing
-///     .run(|turn: Turn| async move {
-///         println!("my token is {}", turn.token);
+///     .run(|run: SingletonRun| async move {
+///         println!("my token is {}", run.token);
 ///         std::future::pending::<Result<(), String>>().await
 ///     })
 ///     .await?;
@@ -104,20 +104,21 @@ impl Singleton {
     /// Dropping the future does not withdraw the offer.
     pub async fn run<F, Fut, E>(&self, work: F) -> Result<(), RunError>
     where
-        F: Fn(Turn) -> Fut + Send + Sync + 'static,
+        F: Fn(SingletonRun) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        let work: Arc<Work> = Arc::new(move |turn| {
-            let work = work(turn);
+        let work: Arc<Work> = Arc::new(move |run_info| {
+            let work = work(run_info);
             Box::pin(async move { work.await.map_err(|error| error.to_string()) })
         });
-        let (name, needs) = (Arc::clone(&self.name), self.supervisor.needs());
+        let (name, reporter) = (Arc::clone(&self.name), self.supervisor.wait_reporter());
         let fencing = self.fencing.clone().map(|fencing| {
-            let (name, needs) = (Arc::clone(&name), needs.clone());
-            report_lease_waits(fencing, move |missing| needs.set(&name, missing))
+            let (name, reporter) = (Arc::clone(&name), reporter.clone());
+            report_lease_waits(fencing, move |missing| reporter.set(&name, missing))
         });
-        let offer = Offer { name, work, fencing, turns: Turns::default(), needs };
+        let offer =
+            SingletonKind { name, work, fencing, last_token: LastToken::default(), reporter };
         self.supervisor.register(Arc::clone(&self.name), Arc::new(offer))?;
         let options = ChildOptions {
             restart: Restart::Transient,
@@ -154,7 +155,7 @@ impl Singleton {
     ///
     /// # Cancel safety
     /// As [`Supervisor::stop_child`].
-    pub async fn stop(&self) -> Result<Stopped, SupervisorError> {
+    pub async fn stop(&self) -> Result<StopOutcome, SupervisorError> {
         self.supervisor.stop_child(&self.name).await
     }
 }
@@ -172,29 +173,29 @@ pub enum RunError {
 }
 
 /// The work as a kind of child.
-struct Offer {
+struct SingletonKind {
     name: Arc<str>,
     work: Arc<Work>,
     fencing: Option<Fencing>,
-    turns: Turns,
-    needs: Needs,
+    last_token: LastToken,
+    reporter: WaitReporter,
 }
 
-impl AnyKind for Offer {
+impl AnyKind for SingletonKind {
     fn start<'a>(
         &'a self,
         processes: &'a Processes,
         _args: &'a [u8],
-        birth: Birth<Handed>,
-    ) -> Boxed<'a, Result<AnyProcess, NoStart>> {
+        context: StartContext<HandoffState>,
+    ) -> BoxFuture<'a, Result<AnyProcess, StartFailure>> {
         if self.fencing.is_some() {
-            self.needs.set(&self.name, Some("a lease"));
+            self.reporter.set(&self.name, Some("a lease"));
         }
         let args = (
             Arc::clone(&self.work),
-            Turn { name: Arc::clone(&self.name), token: birth.fence.0 },
+            SingletonRun { name: Arc::clone(&self.name), token: context.fence.0 },
             self.fencing.clone(),
-            Arc::clone(&self.turns),
+            Arc::clone(&self.last_token),
         );
         Box::pin(async move {
             let process = processes.spawn::<Worker>(args, SpawnOptions::default()).await?;
@@ -215,7 +216,7 @@ impl AnyKind for Offer {
         process: AnyProcess,
         _bytes_max: usize,
         within: Duration,
-    ) -> Boxed<'static, Result<Option<Handed>, HandOffError>> {
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>> {
         Box::pin(async move {
             process.stop(ExitReason::stopped(crate::kind::MOVED));
             // The next run must not start until this one has exited.
@@ -236,57 +237,59 @@ struct Worker {
 }
 
 /// The result of the finished work.
-struct Over(Result<(), String>);
+struct WorkResult(Result<(), String>);
 
 /// Sends the work's result to the worker when dropped, including after a panic.
-struct Tell {
+struct ResultSender {
     worker: AnyProcess,
-    over: Option<Over>,
+    result: Option<WorkResult>,
 }
 
-impl Drop for Tell {
+impl Drop for ResultSender {
     fn drop(&mut self) {
-        let over =
-            self.over.take().unwrap_or_else(|| Over(Err("the singleton panicked".to_owned())));
+        let result = self
+            .result
+            .take()
+            .unwrap_or_else(|| WorkResult(Err("the singleton panicked".to_owned())));
         // A worker that is already exiting does not need the result.
-        self.worker.send_info(over).ok();
+        self.worker.send_info(result).ok();
     }
 }
 
 /// The token of the last fenced run on this node. A run holds the lock, which excludes other local
 /// runs.
-type Turns = Arc<tokio::sync::Mutex<u64>>;
+type LastToken = Arc<tokio::sync::Mutex<u64>>;
 
 impl Server for Worker {
     const KIND: &'static str = "Singleton";
-    type Args = (Arc<Work>, Turn, Option<Fencing>, Turns);
+    type Args = (Arc<Work>, SingletonRun, Option<Fencing>, LastToken);
 
     async fn init(
-        (work, turn, fencing, turns): Self::Args,
+        (work, run_info, fencing, last_token): Self::Args,
         ctx: &mut Context<Self>,
     ) -> Result<Self, ExitReason> {
         let (worker, holder) = (ctx.me().untyped(), ctx.pid().node.clone());
         let clock = Arc::clone(ctx.processes().clock());
         let (stop, stopped) = oneshot::channel::<()>();
         let running = async move {
-            let mut tell = Tell { worker, over: None };
+            let mut sender = ResultSender { worker, result: None };
             // Wait for the previous run, whose process may have been killed mid-step.
-            let mut last = turns.lock_owned().await;
-            let over = match fencing {
-                None => run_eventual(&work, turn, stopped).await,
+            let mut last = last_token.lock_owned().await;
+            let result = match fencing {
+                None => run_eventual(&work, run_info, stopped).await,
                 Some(fencing) => {
-                    run_fenced(&work, turn, &holder, &fencing, &clock, &mut last, stopped).await
+                    run_fenced(&work, run_info, &holder, &fencing, &clock, &mut last, stopped).await
                 }
             };
-            tell.over = Some(Over(over));
+            sender.result = Some(WorkResult(result));
         };
         Ok(Self { work: tokio::spawn(running), stop: Some(stop) })
     }
 
     async fn info(&mut self, info: Info, ctx: &mut Context<Self>) {
         let Info::Message(message) = info else { return };
-        if let Ok(over) = message.downcast::<Over>() {
-            ctx.stop(match over.0 {
+        if let Ok(result) = message.downcast::<WorkResult>() {
+            ctx.stop(match result.0 {
                 Ok(()) => ExitReason::Normal,
                 Err(why) => ExitReason::failed(why),
             });
@@ -318,27 +321,27 @@ fn stopped_early() -> Result<(), String> {
 /// Runs the work until it finishes or is stopped.
 async fn run_eventual(
     work: &Arc<Work>,
-    turn: Turn,
+    run_info: SingletonRun,
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), String> {
     tokio::select! {
         biased;
         _ = stopped => stopped_early(),
-        over = work(turn) => over,
+        result = work(run_info) => result,
     }
 }
 
 /// Waits for the lease, and runs the work while it lasts.
 async fn run_fenced(
     work: &Arc<Work>,
-    turn: Turn,
+    run_info: SingletonRun,
     holder: &NodeId,
     fencing: &Fencing,
     clock: &Arc<dyn Clock>,
     last: &mut u64,
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), String> {
-    let name = format!("singleton/{}", turn.name);
+    let name = format!("singleton/{}", run_info.name);
     let granted = HeldLease::acquire(fencing, clock, &name, holder, *last);
     let lease = tokio::select! {
         biased;
@@ -346,8 +349,8 @@ async fn run_fenced(
         granted = granted => granted,
     };
     *last = lease.token();
-    let mut running = work(Turn { token: lease.token(), ..turn });
-    let over = {
+    let mut running = work(SingletonRun { token: lease.token(), ..run_info });
+    let result = {
         // After a process pause or system suspend, the work may be woken before the overdue lease
         // timer fires. So check the clock on every poll.
         let while_held = std::future::poll_fn(|cx| {
@@ -358,14 +361,18 @@ async fn run_fenced(
             // Polled first, so that the work takes no further step after a stop or a lost lease.
             _ = &mut stopped => stopped_early(),
             why = lease.keep() => Err(why.to_string()),
-            over = while_held => over,
+            result = while_held => result,
         }
     };
     drop(running);
     // If the release fails, the lease expires on its own.
     lease.release().await.ok();
-    over
+    result
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Turn;
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@
 //! The policies guard against these common mistakes:
 //! - *Counting only visible members.* A minority could become a majority by gaining members or by
 //!   dropping unreachable ones. Here the voters are configured, or frozen as of the last complete
-//!   view. Only [`Split::forget`] and graceful leaves lower a quorum.
+//!   view. Only [`SplitResolver::forget`] and graceful leaves lower a quorum.
 //! - *Ignoring partial connectivity.* Two nodes may be unable to reach each other while both reach
 //!   a third. Here both stop, and the other nodes decide without them.
 //! - *Taking over too early.* Once its view is stable, the winning side waits for
@@ -41,9 +41,9 @@ use purlin_core::{Instant, NodeName};
 pub use config::{
     Policy, PolicyError, STABLE_AFTER_DEFAULT, SplitConfig, SplitError, VOTERS_MAX, WAIT_MAX,
 };
-pub use connectivity::{Fact, LeaseSight, Sight};
-pub use decision::{Opinion, Why, decide};
-pub use scenario::{Cut, Side, simulate};
+pub use connectivity::{Connectivity, LeaseStatus, MemberAttributes};
+pub use decision::{Decision, DecisionReason, decide};
+pub use scenario::{FailureScenario, Side, simulate};
 
 /// The action that a node must take.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,12 +51,12 @@ pub enum Verdict {
     /// Keep running, and take over the children of unreachable nodes.
     Keep {
         /// The reason for the verdict.
-        why: Why,
+        why: DecisionReason,
     },
     /// Stop the children here, and start none.
     Stop {
         /// The reason for the verdict.
-        why: Why,
+        why: DecisionReason,
     },
     /// Keep the running children, but take over none. Re-evaluate at `until` or when the view
     /// changes.
@@ -65,7 +65,7 @@ pub enum Verdict {
         until: Instant,
         /// The expected decision if the view does not change. If it is to stop, start no new
         /// children.
-        leaning: Opinion,
+        leaning: Decision,
         /// Whether to request the lease now. One node acquires it for the side, and the others
         /// query its holder.
         ask_lease: bool,
@@ -77,11 +77,11 @@ pub enum Verdict {
 /// Each supervisor with a policy has one. It keeps the members of the last complete view in memory
 /// only, so configured voters are safer across restarts.
 #[derive(Debug, Clone)]
-pub struct Split {
+pub struct SplitResolver {
     config: SplitConfig,
     /// The members of the last view in which no member was missing.
-    agreed: BTreeMap<NodeName, Fact>,
-    seen: Option<Seen>,
+    agreed: BTreeMap<NodeName, MemberAttributes>,
+    seen: Option<ViewSummary>,
     changed_at: Instant,
     /// When the current series of view changes began.
     unstable_since: Option<Instant>,
@@ -91,13 +91,13 @@ pub struct Split {
 
 /// The parts of a view that are compared to detect a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct ViewSummary {
     whole: bool,
     reached: BTreeSet<NodeName>,
     connected: BTreeSet<NodeName>,
 }
 
-impl Split {
+impl SplitResolver {
     /// Creates the state of a node that has no view yet.
     ///
     /// # Errors
@@ -130,71 +130,77 @@ impl Split {
 
     /// Applies the current view and returns the verdict. Early, late or repeated calls are
     /// harmless.
-    pub fn step(&mut self, now: Instant, sight: &Sight) -> Verdict {
+    pub fn step(&mut self, now: Instant, connectivity: &Connectivity) -> Verdict {
         // A node that leaves gracefully has stopped its children. Leaving shrinks its own side
         // first, so it cannot give another side the majority.
-        self.agreed.retain(|node, _| !sight.left.contains(node));
-        if self.is_whole(sight) {
-            self.agreed.clone_from(&sight.members);
+        self.agreed.retain(|node, _| !connectivity.left.contains(node));
+        if self.is_healthy(connectivity) {
+            self.agreed.clone_from(&connectivity.members);
         }
-        self.note(now, sight);
-        let alone = self.alone(now, sight);
-        let is_silent = alone.is_some();
-        let opinion = alone.unwrap_or_else(|| decide(&self.config, &self.agreed, sight));
-        if opinion.keeps && (opinion.why == Why::NoPolicy || self.is_whole(sight)) {
+        self.record_view(now, connectivity);
+        let alone = self.alone(now, connectivity);
+        let is_isolated = alone.is_some();
+        let decision = alone.unwrap_or_else(|| decide(&self.config, &self.agreed, connectivity));
+        if decision.keeps
+            && (decision.why == DecisionReason::NoPolicy || self.is_healthy(connectivity))
+        {
             (self.lost_at, self.unstable_since) = (None, None);
-            return Verdict::Keep { why: opinion.why };
+            return Verdict::Keep { why: decision.why };
         }
-        let is_against = !opinion.keeps && opinion.why != Why::LeaseUnknown;
+        let is_losing = !decision.keeps && decision.why != DecisionReason::LeaseUnknown;
         // Detecting that no messages arrive has already taken half of `stable_after`.
-        let share = if is_silent { 2 } else { 1 };
+        let share = if is_isolated { 2 } else { 1 };
         let lost_at = now + self.config.stable_after / share;
-        self.lost_at = is_against.then(|| self.lost_at.map_or(lost_at, |at| at.min(lost_at)));
+        self.lost_at = is_losing.then(|| self.lost_at.map_or(lost_at, |at| at.min(lost_at)));
         if self.lost_at.is_some_and(|at| now >= at) {
-            return Verdict::Stop { why: opinion.why };
+            return Verdict::Stop { why: decision.why };
         }
-        if is_silent {
-            return self.wait(now + self.config.stable_after, opinion);
+        if is_isolated {
+            return self.wait(now + self.config.stable_after, decision);
         }
         if let Some(until) = self.unstable_until(now) {
             if now >= until {
-                return Verdict::Stop { why: Why::Unstable };
+                return Verdict::Stop { why: DecisionReason::Unstable };
             }
-            return self.wait(until.min(self.changed_at + self.config.stable_after), opinion);
+            return self.wait(until.min(self.changed_at + self.config.stable_after), decision);
         }
-        self.settle(now, opinion)
+        self.settle(now, decision)
     }
 
     /// Returns when to re-evaluate if no further message arrives, since that triggers no event.
     #[must_use]
-    pub fn listen_at(&self, sight: &Sight) -> Instant {
-        sight.heard_at + self.config.stable_after / 2
+    pub fn isolation_check_at(&self, connectivity: &Connectivity) -> Instant {
+        connectivity.heard_at + self.config.stable_after / 2
     }
 
     /// Returns a decision to stop if no messages arrive and the policy would stop a lone node.
     ///
     /// This applies after half of `stable_after`, so it is checked twice before anything stops. A
     /// node that was paused then has time to read its buffered messages.
-    fn alone(&self, now: Instant, sight: &Sight) -> Option<Opinion> {
-        let is_silent = now >= self.listen_at(sight);
-        let alone = is_silent.then(|| decide(&self.config, &self.agreed, &sight.alone()));
-        alone.filter(|it| !it.keeps && it.why != Why::LeaseUnknown)
+    fn alone(&self, now: Instant, connectivity: &Connectivity) -> Option<Decision> {
+        let is_isolated = now >= self.isolation_check_at(connectivity);
+        let alone = is_isolated.then(|| decide(&self.config, &self.agreed, &connectivity.alone()));
+        alone.filter(|it| !it.keeps && it.why != DecisionReason::LeaseUnknown)
     }
 
     /// Whether all voters and previously agreed members are present and fully connected.
-    fn is_whole(&self, sight: &Sight) -> bool {
-        let connected = sight.fully_connected();
-        connected.len() == sight.reached.len()
+    fn is_healthy(&self, connectivity: &Connectivity) -> bool {
+        let connected = connectivity.fully_connected();
+        connected.len() == connectivity.reached.len()
             && self.config.voters.iter().chain(self.agreed.keys()).all(|n| connected.contains(n))
     }
 
-    fn note(&mut self, now: Instant, sight: &Sight) {
-        let whole = self.is_whole(sight);
-        let seen =
-            Seen { whole, reached: sight.reached.clone(), connected: sight.fully_connected() };
+    fn record_view(&mut self, now: Instant, connectivity: &Connectivity) {
+        let whole = self.is_healthy(connectivity);
+        let seen = ViewSummary {
+            whole,
+            reached: connectivity.reached.clone(),
+            connected: connectivity.fully_connected(),
+        };
         // Joins and graceful leaves in a complete view do not count as instability.
-        let is_calm = self.seen.as_ref().is_some_and(|last| last.whole && whole || *last == seen);
-        if !is_calm {
+        let is_unchanged =
+            self.seen.as_ref().is_some_and(|last| last.whole && whole || *last == seen);
+        if !is_unchanged {
             if now >= self.changed_at + self.config.stable_after {
                 self.unstable_since = None;
             }
@@ -213,29 +219,33 @@ impl Split {
     }
 
     /// Turns a decision into a verdict, based on the time since the last view change.
-    fn settle(&self, now: Instant, opinion: Opinion) -> Verdict {
+    fn settle(&self, now: Instant, decision: Decision) -> Verdict {
         let stable_at = self.changed_at + self.config.stable_after;
-        if opinion.why == Why::LeaseUnknown {
+        if decision.why == DecisionReason::LeaseUnknown {
             // A minority side delays its request, so that the majority side gets the lease first.
             let ask_at =
-                if opinion.keeps { stable_at } else { stable_at + self.config.takeover_after / 2 };
+                if decision.keeps { stable_at } else { stable_at + self.config.takeover_after / 2 };
             let ask_lease = now >= ask_at;
             let until = if ask_lease { now + self.config.stable_after } else { ask_at };
-            return Verdict::Undecided { until, leaning: opinion, ask_lease };
+            return Verdict::Undecided { until, leaning: decision, ask_lease };
         }
-        let at = if opinion.keeps { stable_at + self.config.takeover_after } else { stable_at };
-        match (now >= at, opinion.keeps) {
-            (true, true) => Verdict::Keep { why: opinion.why },
-            (true, false) => Verdict::Stop { why: opinion.why },
-            (false, _) => self.wait(at, opinion),
+        let at = if decision.keeps { stable_at + self.config.takeover_after } else { stable_at };
+        match (now >= at, decision.keeps) {
+            (true, true) => Verdict::Keep { why: decision.why },
+            (true, false) => Verdict::Stop { why: decision.why },
+            (false, _) => self.wait(at, decision),
         }
     }
 
-    fn wait(&self, until: Instant, leaning: Opinion) -> Verdict {
+    fn wait(&self, until: Instant, leaning: Decision) -> Verdict {
         let until = self.lost_at.map_or(until, |lost_at| lost_at.min(until));
         Verdict::Undecided { until, leaning, ask_lease: false }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::split::{Cut, Fact, LeaseSight, Opinion, Sight, Split, Why};
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use purlin_core::NodeId;
 
-use crate::{child_info::ChildInfo, placement::Wish};
+use crate::{child_info::ChildInfo, placement::Constraints};
 
 /// A child's status, derived from one node's records and membership view.
 ///
@@ -148,15 +148,15 @@ impl fmt::Display for ChildStatus {
             Self::Starting(node) => write!(f, "starting on {}", node.name),
             Self::Waiting { needs, .. } => write!(f, "waiting for {needs}"),
             Self::Restarting { after, why, .. } => {
-                write!(f, "starts again {}: {why}", In(*after))
+                write!(f, "starts again {}: {why}", Delay(*after))
             }
             Self::Asleep(_) => f.write_str("asleep until the next call"),
             Self::Quarantined { why, after, .. } => {
-                write!(f, "quarantined: {why}, tried again {}", In(*after))
+                write!(f, "quarantined: {why}, tried again {}", Delay(*after))
             }
             Self::Interrupted { why, .. } => write!(f, "interrupted: {why}"),
             Self::NodeGone { node, how, after } => {
-                write!(f, "{} {how}, starts on another node {}", node.name, In(*after))
+                write!(f, "{} {how}, starts on another node {}", node.name, Delay(*after))
             }
             Self::NoNode { missing } => f.write_str(missing),
             Self::Blocked { why } => write!(f, "not allowed on this side of a partition: {why}"),
@@ -166,9 +166,9 @@ impl fmt::Display for ChildStatus {
 }
 
 /// Formats a delay in its largest unit, rounded up: `in 3 s`, `in 2 min`, `now`.
-struct In(Duration);
+struct Delay(Duration);
 
-impl fmt::Display for In {
+impl fmt::Display for Delay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let secs = self.0.as_millis().div_ceil(1_000);
         match secs {
@@ -183,7 +183,7 @@ impl fmt::Display for In {
 /// A child with its status, as one node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Listed {
+pub struct ListedChild {
     /// The child's spec and placement.
     pub child: ChildInfo,
     /// The child's status.
@@ -192,18 +192,18 @@ pub struct Listed {
 
 /// Describes the requirement that no member satisfies. `is_known` is whether any member that
 /// accepts children has registered `kind`.
-pub(crate) fn missing(kind: &str, is_known: bool, wish: &Wish) -> Arc<str> {
+pub(crate) fn missing(kind: &str, is_known: bool, constraints: &Constraints) -> Arc<str> {
     if !is_known {
         return format!("no node runs children of the kind {kind:?}").into();
     }
     let mut text = "no node".to_owned();
-    let place = wish.zone.iter().chain(&wish.region);
-    for (nth, place) in place.enumerate() {
+    let location = constraints.zone.iter().chain(&constraints.region);
+    for (nth, location) in location.enumerate() {
         text.push_str(if nth == 0 { " in " } else { " of " });
-        text.push_str(place);
+        text.push_str(location);
     }
-    let roles = wish.roles.iter().map(|role| format!("the role {role}"));
-    let labels = wish.labels.iter().map(|(key, value)| format!("{key}={value}"));
+    let roles = constraints.roles.iter().map(|role| format!("the role {role}"));
+    let labels = constraints.labels.iter().map(|(key, value)| format!("{key}={value}"));
     for (nth, one) in roles.chain(labels).enumerate() {
         text.push_str(if nth == 0 { " with " } else { " and " });
         text.push_str(&one);
@@ -246,23 +246,23 @@ mod tests {
 
     #[test]
     fn the_status_names_the_unsatisfied_constraints() {
-        let wish = |zone: &str, region: &str, roles: &[&str]| Wish {
+        let constraints = |zone: &str, region: &str, roles: &[&str]| Constraints {
             zone: (!zone.is_empty()).then(|| zone.to_owned()),
             region: (!region.is_empty()).then(|| region.to_owned()),
             roles: roles.iter().map(|&role| role.to_owned()).collect(),
-            ..Wish::default()
+            ..Constraints::default()
         };
-        for (wish, text) in [
-            (wish("zone-2", "", &[]), "no node in zone-2"),
-            (wish("", "", &[]), "no node accepts children"),
+        for (constraints, text) in [
+            (constraints("zone-2", "", &[]), "no node in zone-2"),
+            (constraints("", "", &[]), "no node accepts children"),
             (
-                wish("a", "eu", &["gpu", "db"]),
+                constraints("a", "eu", &["gpu", "db"]),
                 "no node in a of eu with the role db and the role gpu",
             ),
         ] {
-            assert_eq!(&*missing("exec", true, &wish), text);
+            assert_eq!(&*missing("exec", true, &constraints), text);
         }
-        let text = missing("room", false, &Wish::default());
+        let text = missing("room", false, &Constraints::default());
         assert_eq!(&*text, "no node runs children of the kind \"room\"");
     }
 }

@@ -32,20 +32,20 @@ impl<T> Default for Waiters<T> {
 impl<T: Clone> Waiters<T> {
     /// Registers for the next notification about the child.
     pub(crate) fn wait(&self, id: &Arc<str>) -> Waiter<T> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock();
         let number = waiting.next;
         waiting.next += 1;
-        waiting.by_id.entry(Arc::clone(id)).or_default().insert(number, tell);
-        Waiter { told, id: Arc::clone(id), number, among: Arc::downgrade(&self.0) }
+        waiting.by_id.entry(Arc::clone(id)).or_default().insert(number, sender);
+        Waiter { receiver, id: Arc::clone(id), number, waiters: Arc::downgrade(&self.0) }
     }
 
     /// Notifies and removes all waiters of the child.
-    pub(crate) fn tell(&self, id: &str, word: &T) {
-        let told = self.0.lock().by_id.remove(id);
-        for waiter in told.into_iter().flat_map(BTreeMap::into_values) {
+    pub(crate) fn notify(&self, id: &str, value: &T) {
+        let senders = self.0.lock().by_id.remove(id);
+        for waiter in senders.into_iter().flat_map(BTreeMap::into_values) {
             // The waiter may have been dropped.
-            waiter.send(word.clone()).ok();
+            waiter.send(value.clone()).ok();
         }
     }
 
@@ -57,24 +57,24 @@ impl<T: Clone> Waiters<T> {
 
 /// A future for one notification. Fails if the `Waiters` was dropped.
 pub(crate) struct Waiter<T> {
-    told: oneshot::Receiver<T>,
+    receiver: oneshot::Receiver<T>,
     id: Arc<str>,
     number: u64,
-    among: Weak<Mutex<Waiting<T>>>,
+    waiters: Weak<Mutex<Waiting<T>>>,
 }
 
 impl<T> Future for Waiter<T> {
     type Output = Result<T, RecvError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.told).poll(cx)
+        Pin::new(&mut self.receiver).poll(cx)
     }
 }
 
 impl<T> Drop for Waiter<T> {
     fn drop(&mut self) {
-        let Some(among) = self.among.upgrade() else { return };
-        let mut waiting = among.lock();
+        let Some(waiters) = self.waiters.upgrade() else { return };
+        let mut waiting = waiters.lock();
         if let Some(others) = waiting.by_id.get_mut(&self.id) {
             others.remove(&self.number);
             if others.is_empty() {
@@ -95,7 +95,7 @@ mod tests {
         let (first, second) = (waiters.wait(&id), waiters.wait(&id));
         drop(first);
         assert!(waiters.is_awaited(&id), "the second still waits");
-        waiters.tell(&id, &7);
+        waiters.notify(&id, &7);
         let third = waiters.wait(&id);
         assert_eq!(second.await, Ok(7));
         assert!(waiters.is_awaited(&id), "the third was not notified");

@@ -28,7 +28,7 @@ const REASON_KEPT_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Fate {
-    Ended(End),
+    Ended(EndReason),
     /// The row's node was killed or left.
     Node,
 }
@@ -43,11 +43,11 @@ struct Node {
     next_row: u64,
     view: View,
     /// The visible rows, as reconstructed from watcher events.
-    told: BTreeMap<String, RowKey>,
+    reported: BTreeMap<String, RowKey>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Happened {
+struct Coverage {
     lost: u64,
     swept: u64,
     restored: u64,
@@ -62,12 +62,12 @@ struct World {
     now: Instant,
     nodes: Vec<Node>,
     wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Vec<u8>)>,
-    tie: u64,
-    cut: BTreeSet<(usize, usize)>,
+    sequence: u64,
+    broken_links: BTreeSet<(usize, usize)>,
     loss: f64,
     /// The reference model: each row's space, key, precedence and how it ended.
     rows: BTreeMap<RowKey, (Space, String, HlcTimestamp, Option<Fate>)>,
-    happened: Happened,
+    coverage: Coverage,
     trace: Vec<String>,
 }
 
@@ -78,26 +78,26 @@ impl World {
             now: at_start(),
             nodes: Vec::new(),
             wire: BTreeMap::new(),
-            tie: 0,
-            cut: BTreeSet::new(),
+            sequence: 0,
+            broken_links: BTreeSet::new(),
             loss: 0.0,
             rows: BTreeMap::new(),
-            happened: Happened::default(),
+            coverage: Coverage::default(),
             trace: Vec::new(),
         };
         for n in 0..size {
-            let node = world.born(n, 1);
+            let node = world.new_node(n, 1);
             world.nodes.push(node);
         }
         for n in 0..size {
             world.connect(n);
         }
-        world.perceive(true);
+        world.update_views(true);
         world
     }
 
-    fn born(&mut self, n: usize, life: u64) -> Node {
-        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(life));
+    fn new_node(&mut self, n: usize, incarnation: u64) -> Node {
+        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(incarnation));
         let config = SyncConfig { log_bytes_max: 3_000, batch_bytes: 500, ..SyncConfig::default() };
         Node {
             sync: Sync::new(config, &id, self.now, self.rng.fork()),
@@ -107,7 +107,7 @@ impl World {
             has_left: false,
             next_row: 1,
             view: View::default(),
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
             id,
         }
     }
@@ -122,8 +122,8 @@ impl World {
         for other in 0..self.nodes.len() {
             if other != n && self.nodes[other].is_up && self.nodes[n].is_up {
                 let (one, two) = (self.nodes[n].id.clone(), self.nodes[other].id.clone());
-                self.hear(n, sync::Input::Up(two));
-                self.hear(other, sync::Input::Up(one));
+                self.step_replica(n, sync::Input::Up(two));
+                self.step_replica(other, sync::Input::Up(one));
             }
         }
     }
@@ -132,7 +132,7 @@ impl World {
         let id = self.nodes[n].id.clone();
         for other in 0..self.nodes.len() {
             if other != n && self.nodes[other].is_up {
-                self.hear(other, sync::Input::Down(id.clone()));
+                self.step_replica(other, sync::Input::Down(id.clone()));
             }
         }
     }
@@ -140,12 +140,12 @@ impl World {
     fn reaches(&self, a: usize, b: usize) -> bool {
         self.nodes[a].is_up
             && self.nodes[b].is_up
-            && !self.cut.contains(&(a, b))
-            && !self.cut.contains(&(b, a))
+            && !self.broken_links.contains(&(a, b))
+            && !self.broken_links.contains(&(b, a))
     }
 
     /// Updates the membership views, with random delays unless `at_once` is set.
-    fn perceive(&mut self, at_once: bool) {
+    fn update_views(&mut self, at_once: bool) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
                 continue;
@@ -157,24 +157,24 @@ impl World {
                 }
                 let reaches = n == other || self.reaches(n, other);
                 let (id, has_left) = (self.nodes[other].id.clone(), self.nodes[other].has_left);
-                changed |= self.nodes[n].view.look_at(&id, has_left, reaches, self.now);
+                changed |= self.nodes[n].view.update(&id, has_left, reaches, self.now);
             }
             if changed {
                 let members = self.nodes[n].view.0.values();
-                let members = members.map(|(id, standing, _)| (id.clone(), *standing)).collect();
+                let members = members.map(|(id, status, _)| (id.clone(), *status)).collect();
                 self.step(n, Input::Members(members));
             }
         }
     }
 
-    fn hear(&mut self, n: usize, input: sync::Input) {
+    fn step_replica(&mut self, n: usize, input: sync::Input) {
         let (now, wall) = (self.now, self.wall());
         let mut out = Vec::new();
         self.nodes[n].sync.step(now, wall, input, &mut out);
-        self.carry_out(n, out);
+        self.perform(n, out);
     }
 
-    fn carry_out(&mut self, n: usize, out: Vec<sync::Output>) {
+    fn perform(&mut self, n: usize, out: Vec<sync::Output>) {
         for output in out {
             match output {
                 sync::Output::Send(to, message) => self.send(n, &to, &message),
@@ -185,12 +185,12 @@ impl World {
                         if let Some(written) = written {
                             self.nodes[n].hlc.observe(written.at, wall).unwrap();
                         }
-                        self.take_in(n, one.slot.key());
+                        self.reload(n, one.slot.key());
                     }
                 }
                 sync::Output::Expired(changed) => {
                     for one in &changed {
-                        self.take_in(n, one.slot.key());
+                        self.reload(n, one.slot.key());
                     }
                 }
                 _ => {}
@@ -200,31 +200,31 @@ impl World {
 
     fn send(&mut self, n: usize, to: &NodeId, message: &Message) {
         let Some(m) = self.nodes.iter().position(|node| node.id == *to) else { return };
-        if self.cut.contains(&(n, m)) || self.rng.chance(self.loss) {
+        if self.broken_links.contains(&(n, m)) || self.rng.chance(self.loss) {
             return;
         }
         let copies = if self.rng.chance(self.loss / 4.0) { 2 } else { 1 };
         for _ in 0..copies {
             let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
-            self.tie += 1;
+            self.sequence += 1;
             let from = self.nodes[n].id.clone();
-            self.wire.insert((arrives, self.tie), (from, to.clone(), message.encode()));
+            self.wire.insert((arrives, self.sequence), (from, to.clone(), message.encode()));
         }
     }
 
     /// Passes a changed replica key to the directory, as the shell does.
-    fn take_in(&mut self, n: usize, key: &[u8]) {
+    fn reload(&mut self, n: usize, key: &[u8]) {
         let at = RowKey::from_bytes(key).expect("only rows are written");
         let slot = Slot::new(Bytes::copy_from_slice(key)).unwrap();
         let wall = self.wall();
         let node = &self.nodes[n];
         let written = node.sync.store().get(&slot).and_then(Cell::register);
         let written = written.filter(|it| it.expires.is_none_or(|expires| wall < expires));
-        let word = written.map(|it| row::decode(&at, it.at, &it.value).expect("a row"));
-        if at.owner == node.id && word.is_some() {
+        let value = written.map(|it| row::decode(&at, it.at, &it.value).expect("a row"));
+        if at.owner == node.id && value.is_some() {
             return;
         }
-        self.step(n, Input::Row(at, word));
+        self.step(n, Input::Row(at, value));
     }
 
     fn put(&mut self, n: usize, at: &RowKey, value: Vec<u8>, ends: bool) -> HlcTimestamp {
@@ -238,23 +238,23 @@ impl World {
         let sync = &mut self.nodes[n].sync;
         sync.write(now, &slot, |store| store.put(slot.clone(), written).map(Some), &mut out)
             .unwrap();
-        self.carry_out(n, out);
+        self.perform(n, out);
         stamp
     }
 
     fn publish(&mut self, n: usize, entry: Entry) {
-        let version = self.put(n, &entry.at, row::held(&entry), false);
+        let version = self.put(n, &entry.at, row::encode_active(&entry), false);
         let entry = Arc::new(Entry { version, ..entry });
-        self.step(n, Input::Row(entry.at.clone(), Some(Word::Held(entry))));
+        self.step(n, Input::Row(entry.at.clone(), Some(RowValue::Held(entry))));
     }
 
-    fn end(&mut self, n: usize, at: &RowKey, end: End) {
+    fn end(&mut self, n: usize, at: &RowKey, end: EndReason) {
         if self.nodes[n].directory.row(at).is_none() {
             return;
         }
         self.rows.get_mut(at).unwrap().3 = Some(Fate::Ended(end.clone()));
-        self.step(n, Input::Row(at.clone(), Some(Word::Ended(end.clone()))));
-        self.put(n, at, row::ended(&end), true);
+        self.step(n, Input::Row(at.clone(), Some(RowValue::Ended(end.clone()))));
+        self.put(n, at, row::encode_ended(&end), true);
     }
 
     fn step(&mut self, n: usize, input: Input) {
@@ -267,8 +267,8 @@ impl World {
                 Output::Lost { mine, winner } => {
                     assert!(winner.precedence() > mine.precedence(), "{mine:?} {winner:?}");
                     if self.nodes[n].directory.row(&mine.at).is_some() {
-                        self.happened.lost += 1;
-                        self.end(n, &mine.at, End::Conflict);
+                        self.coverage.lost += 1;
+                        self.end(n, &mine.at, EndReason::Conflict);
                     }
                 }
                 Output::Sweep(at) => {
@@ -276,12 +276,12 @@ impl World {
                     let mut out = Vec::new();
                     let sync = &mut self.nodes[n].sync;
                     let done = sync.write(now, &slot, |store| Ok(store.remove(&slot)), &mut out);
-                    self.happened.swept += u64::from(done.unwrap());
-                    self.carry_out(n, out);
+                    self.coverage.swept += u64::from(done.unwrap());
+                    self.perform(n, out);
                     self.step(n, Input::Row(at, None));
                 }
                 Output::Restore(entry) => {
-                    self.happened.restored += 1;
+                    self.coverage.restored += 1;
                     self.publish(n, Entry::clone(&entry));
                 }
             }
@@ -296,22 +296,22 @@ impl World {
             Space::Shared | Space::Group | Space::Presence => format!("{:?}", of.at),
         };
         match change.why {
-            Why::NodeDown => self.happened.node_down += 1,
-            Why::NodeBack => self.happened.node_back += 1,
-            Why::NodeLeft => self.happened.left += 1,
-            Why::NodeRestarted => self.happened.restarted += 1,
+            ChangeReason::NodeDown => self.coverage.node_down += 1,
+            ChangeReason::NodeBack => self.coverage.node_back += 1,
+            ChangeReason::NodeLeft => self.coverage.left += 1,
+            ChangeReason::NodeRestarted => self.coverage.restarted += 1,
             _ => {}
         }
         let line = format!("{:?} {} {key} {}", self.now, self.nodes[n].id, change.why.as_str());
         self.trace.push(line);
-        let told = &mut self.nodes[n].told;
-        assert_eq!(told.remove(&key), change.before.map(|it| it.at.clone()), "{key}");
-        told.extend(change.now.map(|it| (key, it.at.clone())));
+        let reported = &mut self.nodes[n].reported;
+        assert_eq!(reported.remove(&key), change.before.map(|it| it.at.clone()), "{key}");
+        reported.extend(change.now.map(|it| (key, it.at.clone())));
     }
 
     /// Lets time pass until `until`, delivering and waking in order.
     fn run(&mut self, until: Instant) {
-        let mut perceive_at = self.now;
+        let mut update_views_at = self.now;
         loop {
             let wall = self.wall();
             let wake = (0..self.nodes.len())
@@ -319,7 +319,7 @@ impl World {
                 .map(|n| (self.nodes[n].sync.wake_at(self.now, wall), n))
                 .min();
             let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
-            let times = arrival.into_iter().chain(wake.map(|(at, _)| at)).chain([perceive_at]);
+            let times = arrival.into_iter().chain(wake.map(|(at, _)| at)).chain([update_views_at]);
             let next = times.min().unwrap().max(self.now);
             if next > until {
                 self.now = until;
@@ -330,11 +330,14 @@ impl World {
                 let (_, (from, to, bytes)) = self.wire.pop_first().unwrap();
                 let n = self.nodes.iter().position(|node| node.id == to && node.is_up);
                 if let Some(n) = n {
-                    self.hear(n, sync::Input::Heard(from, Message::decode(&bytes).unwrap()));
+                    self.step_replica(
+                        n,
+                        sync::Input::Heard(from, Message::decode(&bytes).unwrap()),
+                    );
                 }
-            } else if perceive_at <= next {
-                perceive_at = self.now + Duration::from_millis(100);
-                self.perceive(false);
+            } else if update_views_at <= next {
+                update_views_at = self.now + Duration::from_millis(100);
+                self.update_views(false);
                 for n in 0..self.nodes.len() {
                     let due = self.nodes[n].directory.wake_at();
                     if self.nodes[n].is_up && due.is_some_and(|at| at <= self.now) {
@@ -342,12 +345,12 @@ impl World {
                     }
                 }
             } else if let Some((_, n)) = wake {
-                self.hear(n, sync::Input::Woke);
+                self.step_replica(n, sync::Input::Woke);
             }
         }
     }
 
-    fn some_up(&mut self) -> usize {
+    fn random_node(&mut self) -> usize {
         let up: Vec<usize> = (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up).collect();
         up[self.rng.below(up.len())]
     }
@@ -358,7 +361,7 @@ impl World {
     }
 
     fn act(&mut self) {
-        let n = self.some_up();
+        let n = self.random_node();
         let rows = self.own_rows(n);
         match self.rng.below(10) {
             0..=5 => {
@@ -396,9 +399,9 @@ impl World {
             6 | 7 if !rows.is_empty() => {
                 let at = rows[self.rng.below(rows.len())].clone();
                 let end = match self.rng.below(3) {
-                    0 => End::Asked,
-                    1 => End::Normal,
-                    _ => End::Crashed("boom".into()),
+                    0 => EndReason::Asked,
+                    1 => EndReason::Normal,
+                    _ => EndReason::Crashed("boom".into()),
                 };
                 self.end(n, &at, end);
             }
@@ -418,41 +421,41 @@ impl World {
             1 => self.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.cut.insert((a, b));
+                self.broken_links.insert((a, b));
             }
             3 => {
                 let alone = self.rng.below(size);
                 for other in (0..size).filter(|&other| other != alone) {
-                    self.cut.extend([(alone, other), (other, alone)]);
+                    self.broken_links.extend([(alone, other), (other, alone)]);
                 }
             }
-            4 | 5 => self.cut.clear(),
+            4 | 5 => self.broken_links.clear(),
             6 => self.stop(false),
             7 => self.stop(true),
-            _ => self.revive(),
+            _ => self.restart_stopped(),
         }
     }
 
     /// Kills a random node or makes it leave. Always keeps one node running.
-    fn stop(&mut self, says_goodbye: bool) {
+    fn stop(&mut self, is_graceful: bool) {
         if self.nodes.iter().filter(|node| node.is_up).count() < 2 {
             return;
         }
-        let n = self.some_up();
+        let n = self.random_node();
         let id = self.nodes[n].id.clone();
         for (_, (.., fate)) in self.rows.iter_mut().filter(|(at, _)| at.owner == id) {
             fate.get_or_insert(Fate::Node);
         }
         self.nodes[n].is_up = false;
-        self.nodes[n].has_left = says_goodbye;
+        self.nodes[n].has_left = is_graceful;
         self.disconnect(n);
     }
 
-    fn revive(&mut self) {
+    fn restart_stopped(&mut self) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
-                let life = self.nodes[n].id.incarnation.0 + 1;
-                self.nodes[n] = self.born(n, life);
+                let incarnation = self.nodes[n].id.incarnation.0 + 1;
+                self.nodes[n] = self.new_node(n, incarnation);
                 self.connect(n);
             }
         }
@@ -461,7 +464,7 @@ impl World {
     /// Checks the safety invariants.
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
-            let shown: BTreeSet<&RowKey> = node.told.values().collect();
+            let shown: BTreeSet<&RowKey> = node.reported.values().collect();
             for (at, (space, key, _, fate)) in &self.rows {
                 if at.owner == node.id && fate.is_none() {
                     assert!(
@@ -480,7 +483,7 @@ impl World {
             for at in shown {
                 let believed = node.view.0.get(&at.owner.name);
                 let is_present = believed
-                    .is_some_and(|(id, how, _)| *id == at.owner && *how == Standing::Present);
+                    .is_some_and(|(id, how, _)| *id == at.owner && *how == MemberStatus::Present);
                 assert!(
                     at.owner == node.id || is_present,
                     "seed {seed}: {} shows {at:?} of {believed:?}",
@@ -499,7 +502,7 @@ impl World {
             .map(|(at, _)| at.clone())
             .collect();
         for node in &self.nodes {
-            let shown: BTreeSet<RowKey> = node.told.values().cloned().collect();
+            let shown: BTreeSet<RowKey> = node.reported.values().cloned().collect();
             if shown != held {
                 return Err(format!("{} shows {shown:?}, expected {held:?}", node.id));
             }
@@ -516,7 +519,7 @@ fn at_start() -> Instant {
     Instant::from_start(Duration::from_secs(1))
 }
 
-fn scenario(seed: u64) -> (Happened, Vec<String>) {
+fn scenario(seed: u64) -> (Coverage, Vec<String>) {
     let size = 2 + usize::try_from(seed % 4).unwrap();
     let mut world = World::new(seed, size);
     for _ in 0..150 {
@@ -530,9 +533,9 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
         world.run(until);
         world.check(seed);
     }
-    world.cut.clear();
+    world.broken_links.clear();
     world.loss = 0.0;
-    world.revive();
+    world.restart_stopped();
     let deadline = world.now + Duration::from_secs(180);
     while let Err(difference) = world.settled() {
         assert!(world.now < deadline, "seed {seed}: {difference}");
@@ -551,11 +554,11 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
     for (key, (_, fate)) in names {
         assert_ne!(
             fate,
-            Some(&Fate::Ended(End::Conflict)),
+            Some(&Fate::Ended(EndReason::Conflict)),
             "seed {seed}: the latest holder of {key} lost a conflict"
         );
     }
-    (world.happened, world.trace)
+    (world.coverage, world.trace)
 }
 
 #[test]
@@ -565,19 +568,19 @@ fn all_nodes_converge_on_the_same_rows_after_faults() {
         return;
     }
     let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(150, |n| n.parse().unwrap());
-    let mut all = Happened::default();
+    let mut all = Coverage::default();
     for seed in 0..seeds {
-        let (happened, _) = scenario(seed);
-        all.lost += happened.lost;
-        all.swept += happened.swept;
-        all.restored += happened.restored;
-        all.node_down += happened.node_down;
-        all.node_back += happened.node_back;
-        all.left += happened.left;
-        all.restarted += happened.restarted;
+        let (coverage, _) = scenario(seed);
+        all.lost += coverage.lost;
+        all.swept += coverage.swept;
+        all.restored += coverage.restored;
+        all.node_down += coverage.node_down;
+        all.node_back += coverage.node_back;
+        all.left += coverage.left;
+        all.restarted += coverage.restarted;
     }
     // The test is meaningful only if every kind of fault occurred.
-    let Happened { lost, swept, restored, node_down, node_back, left, restarted } = all;
+    let Coverage { lost, swept, restored, node_down, node_back, left, restarted } = all;
     let least = [lost, swept, restored, node_down, node_back, left, restarted].into_iter().min();
     assert!(seeds < 100 || least > Some(0), "{all:?}");
 }

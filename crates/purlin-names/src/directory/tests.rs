@@ -4,8 +4,8 @@ use purlin_process::{Metadata, ProcessId};
 
 use super::*;
 
-fn node(name: &str, life: u64) -> NodeId {
-    NodeId::new(NodeName::parse(name).unwrap(), Incarnation(life))
+fn node(name: &str, incarnation: u64) -> NodeId {
+    NodeId::new(NodeName::parse(name).unwrap(), Incarnation(incarnation))
 }
 
 fn at(seconds: u64) -> Instant {
@@ -28,15 +28,15 @@ fn row(owner: &NodeId, number: u64, space: Space, key: &str, since: u64, version
         version: stamp(version),
         local: None,
     };
-    Input::Row(at, Some(Word::Held(Arc::new(entry))))
+    Input::Row(at, Some(RowValue::Held(Arc::new(entry))))
 }
 
 fn name(owner: &NodeId, number: u64, key: &str, since: u64) -> Input {
     row(owner, number, Space::Unique, key, since, since)
 }
 
-fn ends(owner: &NodeId, number: u64, end: End) -> Input {
-    Input::Row(RowKey { owner: owner.clone(), number }, Some(Word::Ended(end)))
+fn ends(owner: &NodeId, number: u64, end: EndReason) -> Input {
+    Input::Row(RowKey { owner: owner.clone(), number }, Some(RowValue::Ended(end)))
 }
 
 /// The directory of `n1`, with its outputs rendered as short strings.
@@ -49,7 +49,7 @@ impl World {
     fn new() -> Self {
         let mut world =
             Self { directory: Directory::new(node("n1", 1), Duration::from_secs(60)), now: at(1) };
-        let present = |n| (node(n, 1), Standing::Present);
+        let present = |n| (node(n, 1), MemberStatus::Present);
         assert!(world.step(Input::Members(["n1", "n2", "n3"].map(present).to_vec())).is_empty());
         world
     }
@@ -73,8 +73,8 @@ impl World {
             .collect()
     }
 
-    fn members(&mut self, members: &[(&NodeId, Standing)]) -> Vec<String> {
-        let members = members.iter().map(|(node, standing)| ((*node).clone(), *standing));
+    fn members(&mut self, members: &[(&NodeId, MemberStatus)]) -> Vec<String> {
+        let members = members.iter().map(|(node, status)| ((*node).clone(), *status));
         self.step(Input::Members(members.collect()))
     }
 }
@@ -84,11 +84,11 @@ fn a_row_is_hidden_only_while_its_node_is_down() {
     let (n1, n2) = (node("n1", 1), node("n2", 1));
     let mut world = World::new();
     assert_eq!(world.step(name(&n2, 1, "a", 10)), ["- -> n2@1/1: registered"]);
-    let down = [(&n1, Standing::Present), (&n2, Standing::Down)];
+    let down = [(&n1, MemberStatus::Present), (&n2, MemberStatus::Down)];
     assert_eq!(world.members(&down), ["n2@1/1 -> -: node_down"]);
     assert!(world.directory.holder("default", "a").is_none());
     assert!(world.step(row(&n2, 1, Space::Unique, "a", 10, 11)).is_empty(), "still hidden");
-    let back = [(&n1, Standing::Present), (&n2, Standing::Present)];
+    let back = [(&n1, MemberStatus::Present), (&n2, MemberStatus::Present)];
     assert_eq!(world.members(&back), ["- -> n2@1/1: node_back"]);
     assert!(world.members(&back).is_empty());
     assert_eq!(world.directory.wake_at(), None, "nothing to sweep, nothing to wait for");
@@ -99,11 +99,11 @@ fn a_name_taken_over_during_a_partition_stays_with_the_new_holder() {
     let (n1, n2) = (node("n1", 1), node("n2", 1));
     let mut world = World::new();
     world.step(name(&n2, 1, "a", 10));
-    world.members(&[(&n1, Standing::Present), (&n2, Standing::Down)]);
+    world.members(&[(&n1, MemberStatus::Present), (&n2, MemberStatus::Down)]);
     assert_eq!(world.step(name(&n1, 1, "a", 20)), ["- -> n1@1/1: registered"]);
-    let healed = world.members(&[(&n1, Standing::Present), (&n2, Standing::Present)]);
+    let healed = world.members(&[(&n1, MemberStatus::Present), (&n2, MemberStatus::Present)]);
     assert!(healed.is_empty(), "the later registration keeps the name: {healed:?}");
-    assert!(world.step(ends(&n2, 1, End::Conflict)).is_empty());
+    assert!(world.step(ends(&n2, 1, EndReason::Conflict)).is_empty());
     assert_eq!(world.directory.holder("default", "a").unwrap().at.owner, n1);
 }
 
@@ -116,11 +116,11 @@ fn only_the_node_of_the_earlier_holder_reports_a_lost_conflict() {
         world.step(name(&n2, 1, "a", 11)),
         ["n1@1/1 -> n2@1/1: conflict", "n1@1/1 lost to n2@1/1"]
     );
-    assert!(world.step(ends(&n1, 1, End::Conflict)).is_empty());
+    assert!(world.step(ends(&n1, 1, EndReason::Conflict)).is_empty());
     // A conflict between two other nodes produces no `Lost` output here.
     assert_eq!(world.step(name(&n3, 1, "a", 12)), ["n2@1/1 -> n3@1/1: conflict"]);
-    assert!(world.step(ends(&n2, 1, End::Conflict)).is_empty());
-    assert_eq!(world.step(ends(&n3, 1, End::Normal)), ["n3@1/1 -> -: normal"]);
+    assert!(world.step(ends(&n2, 1, EndReason::Conflict)).is_empty());
+    assert_eq!(world.step(ends(&n3, 1, EndReason::Normal)), ["n3@1/1 -> -: normal"]);
 }
 
 #[test]
@@ -129,21 +129,21 @@ fn the_earlier_holder_gets_the_name_when_the_later_one_exits() {
     let mut world = World::new();
     world.step(name(&n2, 1, "a", 10));
     world.step(name(&n3, 1, "a", 11));
-    let crashed = End::Crashed("boom".into());
+    let crashed = EndReason::Crashed("boom".into());
     assert_eq!(world.step(ends(&n3, 1, crashed)), ["n3@1/1 -> n2@1/1: crashed"]);
 }
 
 #[test]
 fn one_node_sweeps_the_rows_of_an_ended_incarnation() {
     let (n1, n2, n3) = (node("n1", 1), node("n2", 1), node("n3", 1));
-    for (standing, why) in [
-        (Standing::Left { drained: true }, "node_drained"),
-        (Standing::Left { drained: false }, "node_left"),
-        (Standing::Superseded, "node_restarted"),
+    for (status, why) in [
+        (MemberStatus::Left { drained: true }, "node_drained"),
+        (MemberStatus::Left { drained: false }, "node_left"),
+        (MemberStatus::Superseded, "node_restarted"),
     ] {
         let mut world = World::new();
         world.step(name(&n2, 1, "a", 10));
-        let members = [(&n1, Standing::Present), (&n2, standing), (&n3, Standing::Present)];
+        let members = [(&n1, MemberStatus::Present), (&n2, status), (&n3, MemberStatus::Present)];
         assert_eq!(world.members(&members), [format!("n2@1/1 -> -: {why}")]);
         assert!(world.step(Input::Woke).is_empty(), "other nodes may not know the reason yet");
         world.now = world.directory.wake_at().unwrap();
@@ -159,9 +159,9 @@ fn one_node_sweeps_the_rows_of_an_ended_incarnation() {
     let n0 = node("n0", 1);
     let later = node("n2", 2);
     world.members(&[
-        (&n0, Standing::Present),
-        (&n1, Standing::Present),
-        (&later, Standing::Present),
+        (&n0, MemberStatus::Present),
+        (&n1, MemberStatus::Present),
+        (&later, MemberStatus::Present),
     ]);
     assert_eq!(world.directory.wake_at(), None);
     assert!(world.step(Input::Woke).is_empty());
@@ -173,7 +173,7 @@ fn rows_of_an_unknown_node_are_kept_for_a_bounded_time() {
     let mut world = World::new();
     assert!(world.step(name(&n4, 1, "a", 10)).is_empty());
     assert_eq!(world.directory.wake_at(), Some(at(61)));
-    let both = [(&n1, Standing::Present), (&n4, Standing::Present)];
+    let both = [(&n1, MemberStatus::Present), (&n4, MemberStatus::Present)];
     assert_eq!(world.members(&both), ["- -> n4@1/1: registered"]);
     let mut world = World::new();
     world.step(name(&n4, 1, "a", 10));
@@ -214,15 +214,15 @@ fn counts_include_only_the_visible_rows() {
     };
     assert_eq!(counts(&world), [2]);
     assert_eq!(world.directory.counts(Space::Unique).count(), 0);
-    world.members(&[(&n1, Standing::Present), (&n2, Standing::Down)]);
+    world.members(&[(&n1, MemberStatus::Present), (&n2, MemberStatus::Down)]);
     assert!(counts(&world).is_empty());
-    world.step(ends(&n2, 1, End::Asked));
-    world.members(&[(&n1, Standing::Present), (&n2, Standing::Present)]);
+    world.step(ends(&n2, 1, EndReason::Asked));
+    world.members(&[(&n1, MemberStatus::Present), (&n2, MemberStatus::Present)]);
     assert_eq!(counts(&world), [1]);
 }
 
 /// Renders the directory's visible state for comparison.
-fn picture(directory: &Directory) -> Vec<String> {
+fn snapshot(directory: &Directory) -> Vec<String> {
     let names = directory.names.iter().map(|(name, holders)| {
         format!("{} = {:?}", name.key, holders.last().expect("no empty list is kept").at)
     });
@@ -235,15 +235,15 @@ proptest! {
     #[test]
     fn the_visible_rows_do_not_depend_on_the_order_of_inputs(
         rows in prop::collection::vec((0..4_usize, 0..6_u64, 0..3_u64, 0..2_u8, 0..100_u64), 1..40),
-        standings in prop::collection::vec(0..4_u8, 4),
+        statuses in prop::collection::vec(0..4_u8, 4),
         order in prop::collection::vec(any::<prop::sample::Index>(), 60),
     ) {
         let nodes = ["n1", "n2", "n3", "n4"].map(|n| node(n, 1));
-        let standing = |code: u8| match code {
-            0 => Standing::Present,
-            1 => Standing::Down,
-            2 => Standing::Left { drained: false },
-            _ => Standing::Superseded,
+        let status = |code: u8| match code {
+            0 => MemberStatus::Present,
+            1 => MemberStatus::Down,
+            2 => MemberStatus::Left { drained: false },
+            _ => MemberStatus::Superseded,
         };
         let last: BTreeMap<(usize, u64), Input> = rows
             .iter()
@@ -255,9 +255,9 @@ proptest! {
             })
             .collect();
         let members = Input::Members(
-            nodes.iter().zip(&standings).map(|(n, &code)| (n.clone(), standing(code))).collect(),
+            nodes.iter().zip(&statuses).map(|(n, &code)| (n.clone(), status(code))).collect(),
         );
-        let everyone = nodes.iter().map(|n| (n.clone(), Standing::Present)).collect();
+        let everyone = nodes.iter().map(|n| (n.clone(), MemberStatus::Present)).collect();
         let straight: Vec<Input> = std::iter::once(Input::Members(everyone))
             .chain(last.values().cloned())
             .chain([members.clone()])
@@ -268,10 +268,10 @@ proptest! {
             mixed.swap(n, other);
         }
         mixed.push(members);
-        let mut pictures = Vec::new();
+        let mut snapshots = Vec::new();
         for inputs in [straight, mixed] {
             let mut directory = Directory::new(node("n1", 1), Duration::from_secs(60));
-            let mut told: BTreeMap<String, RowKey> = BTreeMap::new();
+            let mut reported: BTreeMap<String, RowKey> = BTreeMap::new();
             for input in inputs {
                 let mut out = Vec::new();
                 directory.step(at(1), input, &mut out);
@@ -282,16 +282,16 @@ proptest! {
                         Space::Unique => format!("unique {}", of.key),
                         _ => format!("{:?}", of.at),
                     };
-                    let before = told.remove(&key);
+                    let before = reported.remove(&key);
                     prop_assert_eq!(before, change.before.as_ref().map(|it| it.at.clone()));
-                    told.extend(change.now.map(|it| (key, it.at.clone())));
+                    reported.extend(change.now.map(|it| (key, it.at.clone())));
                 }
             }
             let unique = directory.names.len();
             let shared = directory.visible().filter(|it| it.space == Space::Shared).count();
-            prop_assert_eq!(told.len(), unique + shared);
-            pictures.push(picture(&directory));
+            prop_assert_eq!(reported.len(), unique + shared);
+            snapshots.push(snapshot(&directory));
         }
-        prop_assert_eq!(&pictures[0], &pictures[1]);
+        prop_assert_eq!(&snapshots[0], &snapshots[1]);
     }
 }

@@ -17,12 +17,12 @@ use crate::{
     timer::Timer,
 };
 
-/// How many topics one [`Counted`] holds at most.
+/// How many topics one [`CountBatch`] holds at most.
 const TOPICS_MAX: usize = 1_000;
 
 /// A batch of presence counts by topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Counted {
+pub struct CountBatch {
     /// The counts, ordered by topic. A topic that became empty has count 0.
     pub topics: Vec<TopicCount>,
     /// Whether the reader must discard all earlier counts.
@@ -46,7 +46,7 @@ pub struct TopicCount {
 ///
 /// Each batch has at most one count per topic, however many presences joined or left.
 #[derive(Debug)]
-pub struct Counts {
+pub struct CountFeed {
     presence: Presence,
     prefix: Arc<str>,
     every: Duration,
@@ -55,9 +55,9 @@ pub struct Counts {
     paging: Option<Option<Arc<str>>>,
     changed: BTreeSet<Arc<str>>,
     /// When the last batch of changes was returned.
-    told_at: Option<Instant>,
+    reported_at: Option<Instant>,
     timer: Timer,
-    place: Option<u64>,
+    cursor: Option<u64>,
 }
 
 impl Presence {
@@ -65,12 +65,12 @@ impl Presence {
     /// at most once per `every`. With `after`, reports only the topics that changed after that
     /// revision.
     #[must_use]
-    pub fn watch_counts(&self, prefix: &str, after: Option<u64>, every: Duration) -> Counts {
-        Counts::new(self.clone(), prefix, after, every)
+    pub fn watch_counts(&self, prefix: &str, after: Option<u64>, every: Duration) -> CountFeed {
+        CountFeed::new(self.clone(), prefix, after, every)
     }
 }
 
-impl Counts {
+impl CountFeed {
     fn new(presence: Presence, prefix: &str, after: Option<u64>, every: Duration) -> Self {
         let revision = presence.revision();
         let after = after.filter(|after| *after <= revision);
@@ -78,9 +78,9 @@ impl Counts {
             watch: presence.watch_topics(prefix, after.unwrap_or(revision)),
             paging: after.is_none().then_some(None),
             changed: BTreeSet::new(),
-            told_at: None,
+            reported_at: None,
             timer: Timer::default(),
-            place: after,
+            cursor: after,
             prefix: prefix.into(),
             presence,
             every,
@@ -92,55 +92,55 @@ impl Counts {
     ///
     /// # Cancel safety
     /// Safe: no count is skipped.
-    pub async fn next(&mut self) -> Counted {
+    pub async fn next(&mut self) -> CountBatch {
         next_or_pending(self).await
     }
 
     /// Returns the cursor from which a later stream on this node can resume, or `None` until all
     /// topics have been reported.
     #[must_use]
-    pub fn place(&self) -> Option<u64> {
-        self.place
+    pub fn cursor(&self) -> Option<u64> {
+        self.cursor
     }
 
-    fn start_over(&mut self) {
+    fn restart(&mut self) {
         self.watch = self.presence.watch_topics(&self.prefix, self.presence.revision());
-        (self.paging, self.place) = (Some(None), None);
+        (self.paging, self.cursor) = (Some(None), None);
         self.changed.clear();
     }
 
-    fn page(&mut self, after: Option<Arc<str>>) -> Counted {
+    fn page(&mut self, after: Option<Arc<str>>) -> CountBatch {
         let found = self.presence.topics(&self.prefix, after.as_deref(), TOPICS_MAX);
         let next = found.last().filter(|_| found.len() == TOPICS_MAX);
         let next = next.map(|(topic, _)| Arc::clone(topic));
         let (first, last) = (after.is_none(), next.is_none());
         match next {
             Some(next) => self.paging = Some(Some(next)),
-            None => self.place = Some(self.watch.revision()),
+            None => self.cursor = Some(self.watch.revision()),
         }
         let topics = found.into_iter().map(|(topic, _)| self.count(topic)).collect();
-        Counted { topics, first, last }
+        CountBatch { topics, first, last }
     }
 
     /// Returns the counts of the changed topics. If events were missed, restarts and returns
     /// `None`.
-    fn gather(&mut self) -> Option<Counted> {
+    fn gather(&mut self) -> Option<CountBatch> {
         while self.changed.len() < TOPICS_MAX
             && let Some(next) = self.watch.try_next()
         {
             match next {
                 Ok(event) => drop(self.changed.insert(Arc::clone(&event.change.entry().scope))),
                 Err(_missed) => {
-                    self.start_over();
+                    self.restart();
                     return None;
                 }
             }
         }
         let topics = std::mem::take(&mut self.changed);
         let topics = topics.into_iter().map(|topic| self.count(topic)).collect();
-        self.told_at = Some(self.presence.clock().now());
-        self.place = Some(self.watch.revision());
-        Some(Counted { topics, first: false, last: true })
+        self.reported_at = Some(self.presence.clock().now());
+        self.cursor = Some(self.watch.revision());
+        Some(CountBatch { topics, first: false, last: true })
     }
 
     fn count(&self, topic: Arc<str>) -> TopicCount {
@@ -151,8 +151,8 @@ impl Counts {
 }
 
 /// Ends after the node has shut down.
-impl Stream for Counts {
-    type Item = Counted;
+impl Stream for CountFeed {
+    type Item = CountBatch;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -165,16 +165,16 @@ impl Stream for Counts {
                     Some(Ok(event)) => {
                         this.changed.insert(Arc::clone(&event.change.entry().scope));
                     }
-                    Some(Err(_missed)) => this.start_over(),
+                    Some(Err(_missed)) => this.restart(),
                     None => return Poll::Ready(None),
                 }
                 continue;
             }
-            if let Some(at) = this.told_at {
+            if let Some(at) = this.reported_at {
                 ready!(this.timer.poll_until(cx, &**this.presence.clock(), at + this.every));
             }
-            if let Some(counted) = this.gather() {
-                return Poll::Ready(Some(counted));
+            if let Some(batch) = this.gather() {
+                return Poll::Ready(Some(batch));
             }
         }
     }

@@ -13,7 +13,7 @@ use purlin_net::{
     rpc::{Rejection, ServeError},
 };
 
-use super::Inner;
+use super::RowStore;
 use crate::error::SyncError;
 
 /// How long a node waits for another node's writes before it replies `false`.
@@ -31,25 +31,25 @@ pub enum SyncTo {
     Nodes(usize),
 }
 
-pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
-    let weak = Arc::downgrade(inner);
-    inner.rpc.serve(SEEN, move |context, (life, upto)| {
+pub(crate) fn serve(store: &Arc<RowStore>) -> Result<(), ServeError> {
+    let weak = Arc::downgrade(store);
+    store.rpc.serve(SEEN, move |context, (incarnation, sequence)| {
         let weak = weak.clone();
         async move {
-            let gone = || Rejection::here("this node has shut down");
+            let stopped = || Rejection::here("this node has shut down");
             let mut pause = Duration::from_micros(250);
             let mut waited = Duration::ZERO;
             loop {
-                let inner = weak.upgrade().ok_or_else(gone)?;
-                if inner.rows.seen(life) >= upto {
-                    inner.follower.barrier().await;
+                let store = weak.upgrade().ok_or_else(stopped)?;
+                if store.rows.seen(incarnation) >= sequence {
+                    store.follower.barrier().await;
                     return Ok(true);
                 }
-                let late = context.deadline.is_some_and(|it| it.is_past(inner.clock.now()));
+                let late = context.deadline.is_some_and(|it| it.is_past(store.clock.now()));
                 if late || waited >= WAIT_MAX {
                     return Ok(false);
                 }
-                drop(inner);
+                drop(store);
                 tokio::time::sleep(pause).await;
                 waited += pause;
                 pause = (pause * 2).min(Duration::from_millis(10));
@@ -58,7 +58,7 @@ pub(crate) fn serve(inner: &Arc<Inner>) -> Result<(), ServeError> {
     })
 }
 
-impl Inner {
+impl RowStore {
     pub(crate) async fn sync_to(
         &self,
         to: SyncTo,
@@ -76,7 +76,7 @@ impl Inner {
             SyncTo::All => others.len(),
             SyncTo::Nodes(nodes) => nodes,
         };
-        let mut asked: FuturesUnordered<_> = others
+        let mut calls: FuturesUnordered<_> = others
             .into_iter()
             .map(|node| async move {
                 let seen = self.rpc.call(&node.name, SEEN, &wanted_writes, within).await;
@@ -86,7 +86,7 @@ impl Inner {
         let mut confirmed = Vec::new();
         let all = async {
             while confirmed.len() < wanted {
-                match asked.next().await {
+                match calls.next().await {
                     Some(node) => confirmed.extend(node),
                     None => break,
                 }

@@ -8,18 +8,18 @@ use purlin_replica::{
     follower::{ChangedKey, Follower},
 };
 
-use super::{Inner, State};
+use super::{RowStore, State};
 use crate::{
-    directory::{Input, Standing},
-    row::{self, End, RowKey},
+    directory::{Input, MemberStatus},
+    row::{self, EndReason, RowKey},
     stats::increment,
 };
 
-impl Follower for Inner {
+impl Follower for RowStore {
     fn apply(&self, keys: &[ChangedKey]) {
         let mut state = self.state.lock();
         for changed in keys {
-            self.hear(&mut state, &changed.key);
+            self.reload(&mut state, &changed.key);
         }
     }
 
@@ -29,13 +29,14 @@ impl Follower for Inner {
     }
 
     fn members_changed(&self, view: &View) {
-        let members = view.members.iter().map(|member| (member.id.clone(), Standing::from(member)));
+        let members =
+            view.members.iter().map(|member| (member.id.clone(), MemberStatus::from(member)));
         let members = members.collect();
         self.step(&mut self.state.lock(), Input::Members(members));
     }
 
     fn tick(&self, _is_caught_up: bool) {
-        self.woke();
+        self.handle_timers();
         // End the streams only after the last exit, so that they report every removal.
         if self.processes.is_shutting_down() && self.processes.live() == 0 {
             for events in [&self.names, &self.groups, &self.presences] {
@@ -46,18 +47,18 @@ impl Follower for Inner {
 
     fn next_deadline(&self) -> Option<Instant> {
         let state = self.state.lock();
-        let expiry = state.ends.first().map(|&(until, _)| until);
+        let expiry = state.expiries.first().map(|&(until, _)| until);
         [state.directory.wake_at(), expiry].into_iter().flatten().min()
     }
 
     fn has_retries(&self) -> bool {
-        !self.state.lock().owed.is_empty()
+        !self.state.lock().unreplicated.is_empty()
     }
 }
 
-impl Inner {
+impl RowStore {
     /// Passes the replica set's current value of `key` to the directory.
-    fn hear(&self, state: &mut State, key: &[u8]) {
+    fn reload(&self, state: &mut State, key: &[u8]) {
         let Some(at) = RowKey::from_bytes(key) else {
             increment(&self.counts.malformed);
             return;
@@ -79,7 +80,7 @@ impl Inner {
             return;
         }
         match row::decode(&at, written.at, &written.value) {
-            Ok(word) => self.step(state, Input::Row(at, Some(word))),
+            Ok(value) => self.step(state, Input::Row(at, Some(value))),
             Err(error) => {
                 increment(&self.counts.malformed);
                 tracing::debug!(?at, %error, "cannot decode a row of another node");
@@ -87,18 +88,18 @@ impl Inner {
         }
     }
 
-    fn woke(&self) {
+    fn handle_timers(&self) {
         let mut state = self.state.lock();
         self.step(&mut state, Input::Woke);
         let now = self.clock.now();
-        while let Some(&(until, number)) = state.ends.first()
+        while let Some(&(until, number)) = state.expiries.first()
             && until <= now
         {
-            self.end(&mut state, number, End::Expired);
+            self.end(&mut state, number, EndReason::Expired);
         }
-        let owed = std::mem::take(&mut state.owed);
-        for (number, end) in owed {
-            self.tell_end(&mut state, number, end);
+        let unreplicated = std::mem::take(&mut state.unreplicated);
+        for (number, end) in unreplicated {
+            self.replicate_end(&mut state, number, end);
         }
     }
 }

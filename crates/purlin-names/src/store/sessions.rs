@@ -2,45 +2,45 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Draft, Inner, Lease, Session};
+use super::{NewRow, RowStore, Session, SessionLease};
 use crate::{
     error::{DistError, check_scope},
-    row::{End, Entry, RowKey},
+    row::{EndReason, Entry, RowKey},
 };
 
-impl Inner {
+impl RowStore {
     /// Writes or renews a row that expires after `lease`.
     pub(crate) fn lease(
         &self,
-        draft: &Draft<'_>,
+        new_row: &NewRow<'_>,
         session: &str,
         lease: Duration,
     ) -> Result<Arc<Entry>, DistError> {
-        self.check(draft)?;
+        self.check(new_row)?;
         check_session(session)?;
-        let session = (Arc::clone(draft.scope), Arc::from(draft.key), Arc::from(session));
+        let session = (Arc::clone(new_row.scope), Arc::from(new_row.key), Arc::from(session));
         let until = self.clock.now() + lease;
         let mut state = self.state.lock();
         let state = &mut *state;
         let entry = match state.sessions.get(&session).copied() {
-            None => self.write_new(state, draft, None)?,
+            None => self.write_new(state, new_row, None)?,
             Some(number) => {
                 let at = RowKey { owner: self.me.clone(), number };
                 let entry = Arc::clone(state.directory.row(&at).expect("leased rows exist"));
-                if entry.metadata == draft.metadata {
+                if entry.metadata == new_row.metadata {
                     entry
                 } else {
-                    self.rewrite(state, number, draft.metadata.clone())?
+                    self.rewrite(state, number, new_row.metadata.clone())?
                 }
             }
         };
         let number = entry.at.number;
         state.sessions.insert(session.clone(), number);
-        if let Some(before) = state.leases.insert(number, Lease { session, until }) {
-            state.ends.remove(&(before.until, number));
+        if let Some(before) = state.leases.insert(number, SessionLease { session, until }) {
+            state.expiries.remove(&(before.until, number));
         }
-        state.ends.insert((until, number));
-        if state.ends.first() == Some(&(until, number)) {
+        state.expiries.insert((until, number));
+        if state.expiries.first() == Some(&(until, number)) {
             self.follower.wake();
         }
         Ok(entry)
@@ -52,7 +52,7 @@ impl Inner {
         let mut state = self.state.lock();
         let number = state.sessions.get(&session).copied();
         if let Some(number) = number {
-            self.end(&mut state, number, End::Asked);
+            self.end(&mut state, number, EndReason::Asked);
         }
         number.is_some()
     }

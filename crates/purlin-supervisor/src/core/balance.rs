@@ -6,8 +6,8 @@ use purlin_core::Instant;
 
 use super::{Core, Gate, MOVES_MAX, Output};
 use crate::{
-    placement::{self, Placed},
-    record::PlaceState,
+    placement::{self, PlacedChild},
+    record::PlacementState,
 };
 
 /// Rebalancing.
@@ -30,13 +30,13 @@ impl Core {
         let mut moves = Vec::new();
         for (kind, placer) in &self.placers {
             let placed = self.children.iter().filter_map(|(id, child)| {
-                let (spec, place) = (self.child(id)?.0, self.child(id)?.1?);
-                let PlaceState::Running(_) = place.state else { return None };
+                let (spec, placement) = (self.child(id)?.0, self.child(id)?.1?);
+                let PlacementState::Running(_) = placement.state else { return None };
                 let is_ours = spec.kind == *kind && child.spec.is_some();
-                is_ours.then(|| Placed {
+                is_ours.then(|| PlacedChild {
                     id,
                     wish: &spec.options.wish,
-                    node: &place.node,
+                    node: &placement.node,
                     stays: spec.options.stays,
                 })
             });
@@ -62,13 +62,13 @@ impl Core {
     /// Starts rebalancing now. Returns the number of pending moves.
     pub fn rebalance(&mut self, now: Instant, out: &mut Vec<Output>) -> usize {
         self.moves = self.plan(MOVES_MAX).into();
-        self.level_at = None;
+        self.rebalance_at = None;
         self.make_moves(now, out);
         self.moves.len() + self.moving
     }
 
     /// Whether rebalancing may start now. Otherwise it is deferred.
-    pub(super) fn may_level(&self) -> bool {
+    pub(super) fn may_rebalance(&self) -> bool {
         !self.paused && self.complete && self.gate == Gate::Open
     }
 

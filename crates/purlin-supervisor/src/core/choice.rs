@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use purlin_core::{Instant, NodeId, NodeName};
-use purlin_names::directory::Standing;
+use purlin_names::directory::MemberStatus;
 
-use super::{Core, Seen};
+use super::{Core, MemberInfo};
 use crate::{
-    placement::{Candidate, Placer, Strategy, Unplaceable, Wish},
-    record::{Host, PlaceState},
+    placement::{Candidate, Constraints, Placer, Strategy, Unplaceable},
+    record::{Host, PlacementState},
 };
 
 /// Choosing a node.
@@ -17,9 +17,14 @@ impl Core {
     ///
     /// # Errors
     /// [`Unplaceable`].
-    pub fn choose(&self, id: &str, kind: &str, wish: &Wish) -> Result<NodeId, Unplaceable> {
+    pub fn choose(
+        &self,
+        id: &str,
+        kind: &str,
+        constraints: &Constraints,
+    ) -> Result<NodeId, Unplaceable> {
         let placer = self.placers.get(kind).ok_or(Unplaceable::NoNode)?;
-        placer.place(id, wish, |other| self.node_of(other).cloned())
+        placer.place(id, constraints, |other| self.node_of(other).cloned())
     }
 
     /// Chooses a node by the child's id, ignoring load and excluding `tried`. All nodes that see
@@ -31,14 +36,14 @@ impl Core {
         &self,
         id: &str,
         kind: &str,
-        wish: &Wish,
+        constraints: &Constraints,
         tried: &[NodeName],
     ) -> Result<NodeId, Unplaceable> {
         let mut placer = Placer::new(Strategy::Rendezvous);
         let candidates = self.candidates(kind).filter(|it| !tried.contains(&it.node.name));
         // A subset of the candidates, so it is within the limit if the full set is.
         placer.set_candidates(candidates.cloned().collect()).ok();
-        placer.place(id, wish, |other| self.node_of(other).cloned())
+        placer.place(id, constraints, |other| self.node_of(other).cloned())
     }
 
     /// Chooses the longest-serving eligible host, for a child that should rarely move. Hosts that
@@ -46,8 +51,12 @@ impl Core {
     ///
     /// # Errors
     /// [`Unplaceable`].
-    pub fn choose_oldest(&self, kind: &str, wish: &Wish) -> Result<NodeId, Unplaceable> {
-        let fitting = self.candidates(kind).filter(|it| it.weight > 0 && it.fits(wish));
+    pub fn choose_oldest(
+        &self,
+        kind: &str,
+        constraints: &Constraints,
+    ) -> Result<NodeId, Unplaceable> {
+        let fitting = self.candidates(kind).filter(|it| it.weight > 0 && it.fits(constraints));
         let oldest =
             fitting.min_by_key(|it| (self.hosts.get(&it.node).map(|it| it.since), &it.node));
         oldest.map(|it| it.node.clone()).ok_or(Unplaceable::NoNode)
@@ -62,41 +71,41 @@ impl Core {
         &self,
         id: &str,
         kind: &str,
-        wish: &Wish,
+        constraints: &Constraints,
         before: &NodeId,
     ) -> Result<NodeId, Unplaceable> {
-        let fits = |it: &Candidate| it.node == *before && it.weight > 0 && it.fits(wish);
+        let fits = |it: &Candidate| it.node == *before && it.weight > 0 && it.fits(constraints);
         match self.candidates(kind).any(fits) {
             true => Ok(before.clone()),
-            false => self.choose_fixed(id, kind, wish, &[]),
+            false => self.choose_fixed(id, kind, constraints, &[]),
         }
     }
 
     pub(super) fn candidates(&self, kind: &str) -> impl Iterator<Item = &Candidate> {
-        let able = |seen: &&Seen| {
+        let able = |member: &&MemberInfo| {
             let is_host = |host: &Host| host.kinds.contains(kind);
             // The member list shows this node's drain only after a delay.
-            let is_leaving = self.draining && seen.node == self.me;
-            seen.standing == Standing::Present
+            let is_leaving = self.draining && member.node == self.me;
+            member.standing == MemberStatus::Present
                 && !is_leaving
-                && self.hosts.get(&seen.node).is_some_and(is_host)
+                && self.hosts.get(&member.node).is_some_and(is_host)
         };
-        self.members.values().filter(able).filter_map(|seen| seen.candidate.as_ref())
+        self.members.values().filter(able).filter_map(|member| member.candidate.as_ref())
     }
 
     /// Updates the placers' counts to match the records of `id`.
     pub(super) fn count_child(&mut self, id: &str) {
         let Some(child) = self.children.get_mut(id) else { return };
-        let now = match (&child.spec, &child.place) {
-            (Some((version, spec)), Some((_, place))) if place.spec == *version => {
-                match place.state {
-                    PlaceState::Assigned { .. } | PlaceState::Running(_) => {
-                        Some((Arc::clone(spec), place.node.clone()))
+        let now = match (&child.spec, &child.placement) {
+            (Some((version, spec)), Some((_, placement))) if placement.spec == *version => {
+                match placement.state {
+                    PlacementState::Assigned { .. } | PlacementState::Running(_) => {
+                        Some((Arc::clone(spec), placement.node.clone()))
                     }
-                    PlaceState::Refused { .. }
-                    | PlaceState::Asleep(_)
-                    | PlaceState::Quarantined
-                    | PlaceState::Interrupted => None,
+                    PlacementState::Refused { .. }
+                    | PlacementState::Asleep(_)
+                    | PlacementState::Quarantined
+                    | PlacementState::Interrupted => None,
                 }
             }
             _ => None,
@@ -128,7 +137,7 @@ impl Core {
     pub(super) fn rebuild_placers(&mut self, now: Instant) -> bool {
         let kinds: BTreeSet<Arc<str>> =
             self.hosts.values().flat_map(|host| host.kinds.iter().cloned()).collect();
-        let mut came = false;
+        let mut has_new_candidate = false;
         for kind in kinds {
             let costed = |it: &Candidate| {
                 let cost = self.hosts.get(&it.node).and_then(|host| host.cost);
@@ -141,13 +150,13 @@ impl Core {
             };
             let before: BTreeSet<NodeId> =
                 placer.candidates().map(|(it, _)| it.node.clone()).collect();
-            came |= candidates.iter().any(|it| !before.contains(&it.node));
+            has_new_candidate |= candidates.iter().any(|it| !before.contains(&it.node));
             if let Err(error) = placer.set_candidates(candidates) {
                 tracing::warn!(%kind, %error, ?now, "too many hosts, keeping the previous candidates");
             }
             self.placers.insert(kind, placer);
         }
-        came
+        has_new_candidate
     }
 
     fn new_placer(&self, kind: &str) -> Placer {

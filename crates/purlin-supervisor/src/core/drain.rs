@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use purlin_core::Instant;
 
-use super::{Core, HAND_OFFS_MAX, Output, Stage, StopWhy, Then};
-use crate::record::{Cause, PlaceState, Spec};
+use super::{AfterHandoff, Core, HAND_OFFS_MAX, Output, Stage, StopReason};
+use crate::record::{Cause, PlacementState, Spec};
 
 /// Draining.
 impl Core {
     /// Whether the drain can make progress: a local child is stopping, moving, able to move, or a
     /// run-once child that is finishing.
     #[must_use]
-    pub fn is_emptying(&self) -> bool {
+    pub fn can_drain_progress(&self) -> bool {
         let mut here = self.children.iter().filter(|(_, child)| child.local.is_some());
         here.any(|(id, _)| {
             let fits = |spec: &Spec| {
@@ -48,10 +48,10 @@ impl Core {
             |id: &&Arc<str>| self.child(id).is_some_and(|(spec, _)| self.once.contains(&spec.kind));
         let ids: Vec<Arc<str>> = self.children.ids().filter(is_program).cloned().collect();
         for id in ids {
-            let Some(local) = self.local_of_any(&id) else { continue };
+            let Some(local) = self.local_mut(&id) else { continue };
             let Stage::Running(process) = local.stage else { continue };
             local.stage = Stage::Stopping(Some(process));
-            out.push(Output::Stop(Arc::clone(&id), process, StopWhy::Elsewhere));
+            out.push(Output::Stop(Arc::clone(&id), process, StopReason::Elsewhere));
             if self.runs_once(&id) {
                 self.interrupt(&id, &format!("the drain deadline of {} passed", self.me.name), out);
             }
@@ -59,12 +59,12 @@ impl Core {
     }
 
     /// Reassigns a child that has no local process to another node during a drain.
-    pub(super) fn pass_on(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
-        let Some((spec, Some(place))) = self.child(id) else { return };
-        if self.is_once(spec) && matches!(place.state, PlaceState::Running(_)) {
+    pub(super) fn reassign(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
+        let Some((spec, Some(placement))) = self.child(id) else { return };
+        if self.is_once(spec) && matches!(placement.state, PlacementState::Running(_)) {
             return self.interrupt(id, "stopped by a partition", out);
         }
-        let restarts = place.restarts;
+        let restarts = placement.restarts;
         if let Ok(to) = self.choose(id, &spec.kind, &spec.options.wish) {
             let cause = Cause::Drained(self.me.clone());
             self.assign(id, to, restarts, Vec::new(), cause, out);
@@ -78,18 +78,18 @@ impl Core {
         let chosen = self.choose(id, &spec.kind, &spec.options.wish);
         let cause = Cause::Drained(self.me.clone());
         let is_once = self.is_once(&spec);
-        let Some(local) = self.local_of_any(id) else { return };
+        let Some(local) = self.local_mut(id) else { return };
         let Ok(to) = chosen else { return };
         match local.stage {
             // A run-once child never moves.
             Stage::Running(_) if is_once => {}
             Stage::Running(process) if local.hand_offs < HAND_OFFS_MAX => {
                 local.hand_offs += 1;
-                out.push(local.hand_off(id, process, Then::Move { to, cause }));
+                out.push(local.hand_off(id, process, AfterHandoff::Move { to, cause }));
             }
             Stage::Waiting => {
                 self.forget_local(id);
-                self.pass_on(id, out);
+                self.reassign(id, out);
             }
             _ => {}
         }

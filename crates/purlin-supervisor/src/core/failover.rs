@@ -6,7 +6,7 @@ use purlin_core::{Instant, NodeId, NodeName};
 use purlin_process::Restart;
 
 use super::{Core, Gate, Output, SPECLESS_FOR, once::UNPLACED_FOR};
-use crate::record::{Cause, Outlook, Place, PlaceState, Spec};
+use crate::record::{Cause, Placement, PlacementExtras, PlacementState, Spec};
 
 /// Maximum children placed per step, so that the loss of a node with a million children does not
 /// block other work.
@@ -31,11 +31,11 @@ impl Core {
             return;
         }
         for (id, child) in self.children.iter() {
-            let is_lost = match (&child.spec, &child.place) {
-                (Some((version, _)), Some((_, place))) => {
-                    place.spec != *version
-                        || matches!(place.state, PlaceState::Refused { .. })
-                        || self.lost_from(&place.node).is_some()
+            let is_lost = match (&child.spec, &child.placement) {
+                (Some((version, _)), Some((_, placement))) => {
+                    placement.spec != *version
+                        || matches!(placement.state, PlacementState::Refused { .. })
+                        || self.lost_from(&placement.node).is_some()
                 }
                 (Some(_), None) | (None, Some(_)) => true,
                 (None, None) => false,
@@ -46,7 +46,7 @@ impl Core {
         }
     }
 
-    pub(super) fn plan_some(&mut self, now: Instant, out: &mut Vec<Output>) {
+    pub(super) fn plan_batch(&mut self, now: Instant, out: &mut Vec<Output>) {
         if !self.may_plan() {
             self.to_plan.clear();
             return;
@@ -65,68 +65,96 @@ impl Core {
         if child.local.is_some() {
             return;
         }
-        let waited = child.lacking.map(|since| now.saturating_since(since)).unwrap_or_default();
+        let waited =
+            child.needs_planner_since.map(|since| now.saturating_since(since)).unwrap_or_default();
         let Some((version, spec)) = child.spec.clone() else {
             if waited >= SPECLESS_FOR {
                 self.erase(id, out);
             }
             return;
         };
-        let place = child.place.as_ref().map(|(_, place)| place.clone());
-        let Some(place) = place.filter(|place| place.spec == version) else {
+        let placement = child.placement.as_ref().map(|(_, placement)| placement.clone());
+        let Some(placement) = placement.filter(|placement| placement.spec == version) else {
             if self.is_once(&spec) {
                 // It may have started on a node that could not publish the placement.
                 if waited >= UNPLACED_FOR {
                     self.interrupt(id, "unknown whether it started", out);
                 }
             } else if waited >= self.config.orphan_after {
-                self.give(id, &spec, 0, Vec::new(), Cause::Asked, out);
+                self.assign_to_eligible(id, &spec, 0, Vec::new(), Cause::Asked, out);
             }
             return;
         };
-        match place.state {
-            PlaceState::Refused { refused } => {
-                let quarantines = self.outlook(id).map_or(0, |outlook| outlook.quarantines);
-                if self.give(id, &spec, place.restarts, refused, place.cause.clone(), out) {
-                    self.set_outlook(id, Outlook { quarantines, ..Outlook::default() });
+        match placement.state {
+            PlacementState::Refused { refused } => {
+                let quarantines = self.extras(id).map_or(0, |extras| extras.quarantines);
+                if self.assign_to_eligible(
+                    id,
+                    &spec,
+                    placement.restarts,
+                    refused,
+                    placement.cause.clone(),
+                    out,
+                ) {
+                    self.set_extras(
+                        id,
+                        PlacementExtras { quarantines, ..PlacementExtras::default() },
+                    );
                 } else {
-                    let Place { node, fence, restarts, cause, .. } = place;
+                    let Placement { node, fence, restarts, cause, .. } = placement;
                     self.quarantine(id, node, fence, restarts, cause, quarantines, out);
                 }
             }
-            PlaceState::Running(_) | PlaceState::Assigned { .. } => {
-                if self.lost_from(&place.node).is_none_or(|from| from > now) {
+            PlacementState::Running(_) | PlacementState::Assigned { .. } => {
+                if self.lost_from(&placement.node).is_none_or(|from| from > now) {
                     return;
                 }
                 if self.is_once(&spec) {
-                    let why = format!("{} {}", place.node.name, self.absence(&place.node));
+                    let why = format!("{} {}", placement.node.name, self.absence(&placement.node));
                     return self.interrupt(id, &why, out);
                 }
                 if spec.options.restart == Restart::Temporary {
-                    self.over(now, id, Cause::NodeLost(place.node), out);
+                    self.remove_finished(now, id, Cause::NodeLost(placement.node), out);
                     self.erase(id, out);
                     return;
                 }
-                let refused = match place.state {
-                    PlaceState::Assigned { refused } => refused,
+                let refused = match placement.state {
+                    PlacementState::Assigned { refused } => refused,
                     _ => Vec::new(),
                 };
-                let (restarts, cause) = (place.restarts + 1, Cause::NodeLost(place.node));
-                self.give(id, &spec, restarts, refused, cause, out);
+                let (restarts, cause) = (placement.restarts + 1, Cause::NodeLost(placement.node));
+                self.assign_to_eligible(id, &spec, restarts, refused, cause, out);
             }
-            PlaceState::Quarantined => {
-                if self.lost_from(&place.node).is_some_and(|from| from <= now) {
+            PlacementState::Quarantined => {
+                if self.lost_from(&placement.node).is_some_and(|from| from <= now) {
                     // Each node counts its own failures.
-                    let cause = Cause::NodeLost(place.node);
-                    self.give(id, &spec, place.restarts + 1, Vec::new(), cause, out);
+                    let cause = Cause::NodeLost(placement.node);
+                    self.assign_to_eligible(
+                        id,
+                        &spec,
+                        placement.restarts + 1,
+                        Vec::new(),
+                        cause,
+                        out,
+                    );
                 } else if waited >= self.children[id].quarantined_for() {
-                    let quarantines = self.outlook(id).map_or(1, |outlook| outlook.quarantines);
-                    if self.give(id, &spec, place.restarts, Vec::new(), Cause::Released, out) {
-                        self.set_outlook(id, Outlook { quarantines, ..Outlook::default() });
+                    let quarantines = self.extras(id).map_or(1, |extras| extras.quarantines);
+                    if self.assign_to_eligible(
+                        id,
+                        &spec,
+                        placement.restarts,
+                        Vec::new(),
+                        Cause::Released,
+                        out,
+                    ) {
+                        self.set_extras(
+                            id,
+                            PlacementExtras { quarantines, ..PlacementExtras::default() },
+                        );
                     }
                 }
             }
-            PlaceState::Asleep(_) | PlaceState::Interrupted => {}
+            PlacementState::Asleep(_) | PlacementState::Interrupted => {}
         }
     }
 
@@ -135,23 +163,23 @@ impl Core {
         if !self.may_plan() {
             return;
         }
-        let is_refused = |place: &Place| {
-            place.state == PlaceState::Quarantined && matches!(place.cause, Cause::Refused(_))
+        let is_refused = |placement: &Placement| {
+            placement.state == PlacementState::Quarantined
+                && matches!(placement.cause, Cause::Refused(_))
         };
-        let refused = self
-            .children
-            .iter()
-            .filter(|(_, child)| child.place.as_ref().is_some_and(|(_, place)| is_refused(place)));
+        let refused = self.children.iter().filter(|(_, child)| {
+            child.placement.as_ref().is_some_and(|(_, placement)| is_refused(placement))
+        });
         let refused: Vec<Arc<str>> = refused.map(|(id, _)| Arc::clone(id)).collect();
         for id in refused {
-            let child = self.children.of(&id);
-            child.outlook.get_or_insert_default().pause = Some(Duration::ZERO);
+            let child = self.children.get_or_default(&id);
+            child.extras.get_or_insert_default().pause = Some(Duration::ZERO);
             self.to_plan.insert(id);
         }
     }
 
     /// Assigns the child to an eligible node. Returns whether one was found.
-    fn give(
+    fn assign_to_eligible(
         &mut self,
         id: &Arc<str>,
         spec: &Spec,
@@ -160,11 +188,11 @@ impl Core {
         cause: Cause,
         out: &mut Vec<Output>,
     ) -> bool {
-        let wish = &spec.options.wish;
+        let constraints = &spec.options.wish;
         let chosen = if refused.is_empty() {
-            self.choose(id, &spec.kind, wish)
+            self.choose(id, &spec.kind, constraints)
         } else {
-            self.choose_fixed(id, &spec.kind, wish, &refused)
+            self.choose_fixed(id, &spec.kind, constraints, &refused)
         };
         let Ok(to) = chosen else { return false };
         self.assign(id, to, restarts, refused, cause, out);

@@ -6,92 +6,97 @@ use purlin_core::{Instant, NodeId};
 use purlin_process::{ExitReason, ProcessId, Restart};
 
 use super::{
-    Core, Gate, Local, Output, PROVISIONAL_FOR, Provisional, QUARANTINE_FIRST, QUARANTINE_MOST,
-    Refusal, Stage, StartAnswer, StartHere, StopWhy, Then,
+    AfterHandoff, Core, Gate, LocalChild, Output, PROVISIONAL_FOR, Provisional, QUARANTINE_FIRST,
+    QUARANTINE_MAX, Refusal, Stage, StartRequest, StartResponse, StopReason,
 };
 use crate::{
-    kind::{Fence, Handed, KindError},
-    record::{Cause, Outlook, PlaceState},
+    kind::{FencingToken, HandoffState, KindError},
+    record::{Cause, PlacementExtras, PlacementState},
 };
 
 /// Returns the duration of the `nth` consecutive quarantine.
 pub(super) fn quarantined_for(nth: u32) -> Duration {
     let doubled = 2_u32.checked_pow(nth.saturating_sub(1)).unwrap_or(u32::MAX);
-    QUARANTINE_FIRST.saturating_mul(doubled).min(QUARANTINE_MOST)
+    QUARANTINE_FIRST.saturating_mul(doubled).min(QUARANTINE_MAX)
 }
 
 /// The processes of this node.
 impl Core {
     /// Handles a request to start the child on this node. The requester handles a failed start.
-    /// `asker` is the spec's writer, or `None` if the spec is already in the local replica.
+    /// `requester` is the spec's writer, or `None` if the spec is already in the local replica.
     pub fn start_here(
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        ask: StartHere,
-        asker: Option<&NodeId>,
+        request: StartRequest,
+        requester: Option<&NodeId>,
         out: &mut Vec<Output>,
-    ) -> StartAnswer {
+    ) -> StartResponse {
         if self.draining {
-            return StartAnswer::Refused(Refusal::Draining);
+            return StartResponse::Refused(Refusal::Draining);
         }
         match &self.gate {
             Gate::Open => {}
-            Gate::Waiting => return StartAnswer::Refused(Refusal::Split("undecided".to_owned())),
-            Gate::Shut(why) => return StartAnswer::Refused(Refusal::Split(why.to_string())),
+            Gate::Waiting => return StartResponse::Refused(Refusal::Split("undecided".to_owned())),
+            Gate::Shut(why) => return StartResponse::Refused(Refusal::Split(why.to_string())),
         }
-        let is_known = self.version(id) == Some(ask.version);
-        if !self.take_spec(id, ask.version, &ask.spec, out) {
-            return StartAnswer::Refused(Refusal::Removed);
+        let is_known = self.version(id) == Some(request.version);
+        if !self.apply_spec(id, request.version, &request.spec, out) {
+            return StartResponse::Refused(Refusal::Removed);
         }
-        let fence = ask.fence.max(self.next_fence(id));
+        let fence = request.fence.max(self.next_token(id));
         let elsewhere = self.runs_elsewhere(id);
         let child = self.children.get_mut(id).expect("the spec was applied above");
         // Keep the first requester, which is closer to the spec's writer. A later requester may
         // have learned the spec from this node.
         let is_same = is_known && child.provisional.is_some();
-        if let Some(asker) = asker.filter(|_| !is_same) {
+        if let Some(requester) = requester.filter(|_| !is_same) {
             let until = now + PROVISIONAL_FOR;
-            child.provisional = Some(Box::new(Provisional { asker: asker.clone(), until }));
+            child.provisional = Some(Box::new(Provisional { requester: requester.clone(), until }));
         }
-        let place = child.place.as_ref().map(|(_, place)| place);
-        let place = place.filter(|place| place.spec == ask.version);
-        let is_move = match &ask.cause {
-            Cause::Drained(from) | Cause::Rebalanced(from) => {
-                place.is_some_and(|place| place.node == *from && place.fence < ask.fence)
-            }
+        let placement = child.placement.as_ref().map(|(_, placement)| placement);
+        let placement = placement.filter(|placement| placement.spec == request.version);
+        let is_move = match &request.cause {
+            Cause::Drained(from) | Cause::Rebalanced(from) => placement.is_some_and(|placement| {
+                placement.node == *from && placement.fence < request.fence
+            }),
             _ => false,
         };
-        let answer = match (&child.local, place) {
-            (Some(local), place) if local.spec == ask.version => match (&local.stage, place) {
-                (Stage::Running(_), Some(place)) => StartAnswer::At(place.clone()),
-                (Stage::Starting, _) => StartAnswer::Starting,
-                _ => StartAnswer::Refused(Refusal::Busy),
-            },
-            (Some(_), _) => StartAnswer::Refused(Refusal::Busy),
-            (None, Some(place))
-                if matches!(place.state, PlaceState::Quarantined | PlaceState::Interrupted) =>
+        let result = match (&child.local, placement) {
+            (Some(local), placement) if local.spec == request.version => {
+                match (&local.stage, placement) {
+                    (Stage::Running(_), Some(placement)) => StartResponse::At(placement.clone()),
+                    (Stage::Starting, _) => StartResponse::Starting,
+                    _ => StartResponse::Refused(Refusal::Busy),
+                }
+            }
+            (Some(_), _) => StartResponse::Refused(Refusal::Busy),
+            (None, Some(placement))
+                if matches!(
+                    placement.state,
+                    PlacementState::Quarantined | PlacementState::Interrupted
+                ) =>
             {
-                StartAnswer::At(place.clone())
+                StartResponse::At(placement.clone())
             }
             // Either the previous node is handing the child off, or no node runs it.
             (None, _) if is_move || !elsewhere => {
-                let StartHere { version, spec, restarts, state, cause, .. } = ask;
+                let StartRequest { version, spec, restarts, state, cause, .. } = request;
                 let state = state.or_else(|| self.asleep_state(id));
-                let mut local = Local::new(now, version, fence, restarts, cause, true);
-                local.given = state.clone();
+                let mut local = LocalChild::new(now, version, fence, restarts, cause, true);
+                local.handoff = state.clone();
                 let child = self.children.get_mut(id).expect("the spec was applied above");
                 child.local = Some(Box::new(local));
                 out.push(Output::Start { id: Arc::clone(id), spec, fence, restarts, state });
-                StartAnswer::Starting
+                StartResponse::Starting
             }
             (None, _) => {
-                let place = self.child(id).and_then(|(_, place)| place.cloned());
-                StartAnswer::At(place.expect("a child that runs elsewhere has a placement"))
+                let placement = self.child(id).and_then(|(_, placement)| placement.cloned());
+                StartResponse::At(placement.expect("a child that runs elsewhere has a placement"))
             }
         };
         self.reconcile(now, id, out);
-        answer
+        result
     }
 
     /// Handles a successful process start.
@@ -99,44 +104,45 @@ impl Core {
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        fence: Fence,
+        fence: FencingToken,
         process: ProcessId,
         out: &mut Vec<Output>,
     ) {
-        let Some(local) = self.local_of(id, fence) else {
+        let Some(local) = self.local_with_token(id, fence) else {
             // This start is no longer tracked, so stop its process.
-            out.push(Output::Stop(Arc::clone(id), process, StopWhy::Elsewhere));
+            out.push(Output::Stop(Arc::clone(id), process, StopReason::Elsewhere));
             return;
         };
         match local.stage {
             Stage::Starting => {
                 local.stage = Stage::Running(process);
-                (local.since, local.asked, local.given) = (now, false, None);
+                (local.since, local.has_requester, local.handoff) = (now, false, None);
                 let is_leftover = std::mem::take(&mut local.is_leftover);
-                let is_mine = self.is_mine(id);
-                let place = self.child(id).and_then(|(_, place)| place);
+                let is_placed_here = self.is_placed_here(id);
+                let placement = self.child(id).and_then(|(_, placement)| placement);
                 // If the placement's fencing token was raised meanwhile, do not overwrite it. See
                 // `confirm`.
-                let is_outdone = is_mine && place.is_some_and(|place| place.fence > fence);
-                if !is_outdone && (is_mine || !is_leftover) {
+                let is_token_raised =
+                    is_placed_here && placement.is_some_and(|placement| placement.fence > fence);
+                if !is_token_raised && (is_placed_here || !is_leftover) {
                     self.write_running(id, out);
                 }
-                if self.draining && self.is_mine(id) {
+                if self.draining && self.is_placed_here(id) {
                     self.hand_off(now, id, out);
                 }
             }
             Stage::Stopping(_) => {
                 local.stage = Stage::Stopping(Some(process));
-                out.push(Output::Stop(Arc::clone(id), process, StopWhy::Elsewhere));
-                self.outdo(id, fence, out);
+                out.push(Output::Stop(Arc::clone(id), process, StopReason::Elsewhere));
+                self.raise_token(id, fence, out);
             }
             Stage::Running(_)
             | Stage::Waiting
             | Stage::Losing(_)
-            | Stage::Handing(..)
+            | Stage::HandingOff(..)
             | Stage::Leaving(..)
             | Stage::Delivering(..) => {
-                out.push(Output::Stop(Arc::clone(id), process, StopWhy::Elsewhere));
+                out.push(Output::Stop(Arc::clone(id), process, StopReason::Elsewhere));
             }
         }
         self.reconcile(now, id, out);
@@ -147,7 +153,7 @@ impl Core {
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        fence: Fence,
+        fence: FencingToken,
         error: &KindError,
         out: &mut Vec<Output>,
     ) {
@@ -159,7 +165,7 @@ impl Core {
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        fence: Fence,
+        fence: FencingToken,
         error: &KindError,
         out: &mut Vec<Output>,
     ) {
@@ -170,26 +176,26 @@ impl Core {
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        fence: Fence,
+        fence: FencingToken,
         error: &KindError,
         is_fault: bool,
         out: &mut Vec<Output>,
     ) {
         let me = self.me.clone();
-        let Some(local) = self.local_of(id, fence) else { return };
+        let Some(local) = self.local_with_token(id, fence) else { return };
         match local.stage {
-            Stage::Starting if local.asked => {
-                let (given, restarts) = (local.given.take(), local.restarts);
+            Stage::Starting if local.has_requester => {
+                let (handoff, restarts) = (local.handoff.take(), local.restarts);
                 let was_asleep = local.cause == Cause::Woken;
                 self.forget_local(id);
-                if was_asleep && given.is_some() && self.is_mine(id) {
+                if was_asleep && handoff.is_some() && self.is_placed_here(id) {
                     // Restore the sleeping state, which a slow start's placement overwrote.
-                    let state = PlaceState::Asleep(given.map(Box::new));
-                    self.write_place(id, me, fence, restarts, state, Cause::Idle, out);
+                    let state = PlacementState::Asleep(handoff.map(Box::new));
+                    self.write_placement(id, me, fence, restarts, state, Cause::Idle, out);
                 }
             }
-            Stage::Starting if error.is_passing() => {
-                self.failed(now, id, Cause::Ended(Cause::words(error)), is_fault, out);
+            Stage::Starting if error.is_transient() => {
+                self.failed(now, id, Cause::Ended(Cause::truncated(error)), is_fault, out);
             }
             Stage::Starting => {
                 let (restarts, fence, quarantines) =
@@ -197,22 +203,22 @@ impl Core {
                 let mut refused = self.refusals(id);
                 refused.push(me.name.clone());
                 self.forget_local(id);
-                let state = PlaceState::Refused { refused };
-                let cause = Cause::Refused(Cause::words(error));
-                self.write_place(id, me, fence, restarts, state, cause, out);
-                self.set_outlook(id, Outlook { quarantines, ..Outlook::default() });
+                let state = PlacementState::Refused { refused };
+                let cause = Cause::Refused(Cause::truncated(error));
+                self.write_placement(id, me, fence, restarts, state, cause, out);
+                self.set_extras(id, PlacementExtras { quarantines, ..PlacementExtras::default() });
                 self.to_plan.insert(Arc::clone(id));
             }
             Stage::Stopping(_) => self.forget_local(id),
             Stage::Running(_)
             | Stage::Waiting
             | Stage::Losing(_)
-            | Stage::Handing(..)
+            | Stage::HandingOff(..)
             | Stage::Leaving(..)
             | Stage::Delivering(..) => {}
         }
         self.reconcile(now, id, out);
-        self.plan_some(now, out);
+        self.plan_batch(now, out);
     }
 
     /// Handles a process exit.
@@ -240,13 +246,13 @@ impl Core {
                     Some(Restart::Temporary) | None => false,
                 };
                 if again {
-                    self.failed(now, id, Cause::Ended(Cause::words(reason)), true, out);
+                    self.failed(now, id, Cause::Ended(Cause::truncated(reason)), true, out);
                 } else if self.is_interruption(id, reason) {
                     self.forget_local(id);
                     self.interrupt(id, &reason.to_string(), out);
                 } else {
                     self.forget_local(id);
-                    self.over(now, id, Cause::Ended(Cause::words(reason)), out);
+                    self.remove_finished(now, id, Cause::Ended(Cause::truncated(reason)), out);
                 }
             }
             Stage::Stopping(Some(it)) | Stage::Losing(it) if *it == process => {
@@ -254,9 +260,9 @@ impl Core {
             }
             Stage::Leaving(it, to, cause) if *it == process => {
                 let (to, cause) = (to.clone(), cause.clone());
-                match self.is_mine(id) {
+                match self.is_placed_here(id) {
                     true => self.deliver(id, to, cause, None, out),
-                    false => self.give_up(id, out),
+                    false => self.abandon(id, out),
                 }
             }
             _ => return,
@@ -267,11 +273,11 @@ impl Core {
     /// Restarts a quarantined or interrupted child. Returns `false` if it is neither, or if no node
     /// can take it.
     pub fn release(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) -> bool {
-        let Some((spec, Some(place))) = self.child(id) else { return false };
-        if !matches!(place.state, PlaceState::Quarantined | PlaceState::Interrupted) {
+        let Some((spec, Some(placement))) = self.child(id) else { return false };
+        if !matches!(placement.state, PlacementState::Quarantined | PlacementState::Interrupted) {
             return false;
         }
-        let (spec, restarts) = (Arc::clone(spec), place.restarts);
+        let (spec, restarts) = (Arc::clone(spec), placement.restarts);
         let Ok(to) = self.choose(id, &spec.kind, &spec.options.wish) else { return false };
         self.assign(id, to, restarts, Vec::new(), Cause::Released, out);
         self.reconcile(now, id, out);
@@ -288,21 +294,25 @@ impl Core {
         out: &mut Vec<Output>,
     ) {
         let Some(idle_for) = self.sleeps_after(id) else { return };
-        let Some(local) = self.local_of_any(id) else { return };
+        let Some(local) = self.local_mut(id) else { return };
         let Stage::Running(process) = local.stage else { return };
         if local.handled != handled || waiting > 0 {
             (local.handled, local.since) = (handled, now);
         } else if now.saturating_since(local.since) >= idle_for {
-            out.push(local.hand_off(id, process, Then::Sleep));
+            out.push(local.hand_off(id, process, AfterHandoff::Sleep));
         }
         self.reschedule(now, id);
     }
 
-    pub(super) fn local_of(&mut self, id: &str, fence: Fence) -> Option<&mut Local> {
-        self.local_of_any(id).filter(|local| local.fence == fence)
+    pub(super) fn local_with_token(
+        &mut self,
+        id: &str,
+        fence: FencingToken,
+    ) -> Option<&mut LocalChild> {
+        self.local_mut(id).filter(|local| local.fence == fence)
     }
 
-    pub(super) fn local_of_any(&mut self, id: &str) -> Option<&mut Local> {
+    pub(super) fn local_mut(&mut self, id: &str) -> Option<&mut LocalChild> {
         self.children.get_mut(id)?.local.as_deref_mut()
     }
 
@@ -322,9 +332,13 @@ impl Core {
         is_fault: bool,
         out: &mut Vec<Output>,
     ) {
-        let is_mine = self.is_mine(id);
+        let is_placed_here = self.is_placed_here(id);
         let Some(child) = self.children.get_mut(id) else { return };
-        let placed = child.place.as_ref().filter(|_| is_mine).map(|(_, place)| place.fence);
+        let placed = child
+            .placement
+            .as_ref()
+            .filter(|_| is_placed_here)
+            .map(|(_, placement)| placement.fence);
         let (Some((_, spec)), Some(local)) = (&child.spec, &mut child.local) else {
             child.local = None;
             return;
@@ -334,8 +348,11 @@ impl Core {
         let options = &spec.options;
         let lived = now.saturating_since(local.since);
         let was_running = matches!(local.stage, Stage::Running(_));
-        local.in_a_row =
-            if was_running && lived > options.backoff.most { 1 } else { local.in_a_row + 1 };
+        local.consecutive_failures = if was_running && lived > options.backoff.most {
+            1
+        } else {
+            local.consecutive_failures + 1
+        };
         let window = options.quarantine.within;
         if was_running && lived > window {
             local.quarantines = 0;
@@ -346,7 +363,7 @@ impl Core {
         if is_fault {
             local.failures.push_back(now);
             // The handed-off state may be causing the failure, so drop it.
-            local.given = None;
+            local.handoff = None;
         }
         (local.cause, local.needs) = (cause.clone(), None);
         let failures = u32::try_from(local.failures.len()).unwrap_or(u32::MAX);
@@ -357,17 +374,21 @@ impl Core {
             self.forget_local(id);
             self.quarantine(id, me, fence, restarts, cause, quarantines, out);
         } else {
-            let pause = options.backoff.after(local.in_a_row);
+            let pause = options.backoff.after(local.consecutive_failures);
             local.stage = Stage::Waiting;
             local.since = now + pause;
-            if is_mine {
+            if is_placed_here {
                 // Publish the restart, so that callers wait for the successor instead of calling
                 // the exited process.
-                let state = PlaceState::Assigned { refused: Vec::new() };
-                self.write_place(id, me, fence, restarts, state, cause, out);
-                self.set_outlook(
+                let state = PlacementState::Assigned { refused: Vec::new() };
+                self.write_placement(id, me, fence, restarts, state, cause, out);
+                self.set_extras(
                     id,
-                    Outlook { pause: Some(pause), quarantines, ..Outlook::default() },
+                    PlacementExtras {
+                        pause: Some(pause),
+                        quarantines,
+                        ..PlacementExtras::default()
+                    },
                 );
             }
         }
@@ -380,41 +401,44 @@ impl Core {
         &mut self,
         id: &Arc<str>,
         node: NodeId,
-        fence: Fence,
+        fence: FencingToken,
         restarts: u32,
         cause: Cause,
         before: u32,
         out: &mut Vec<Output>,
     ) {
-        self.write_place(id, node, fence, restarts, PlaceState::Quarantined, cause, out);
+        self.write_placement(id, node, fence, restarts, PlacementState::Quarantined, cause, out);
         let quarantines = before.saturating_add(1);
         let pause = Some(quarantined_for(quarantines));
-        self.set_outlook(id, Outlook { pause, quarantines, ..Outlook::default() });
+        self.set_extras(id, PlacementExtras { pause, quarantines, ..PlacementExtras::default() });
     }
 
     /// Records what the child's local process is waiting for, or `None` once it is ready.
-    pub fn set_needs(
+    pub fn set_waiting_for(
         &mut self,
         now: Instant,
         id: &Arc<str>,
         needs: Option<Arc<str>>,
         out: &mut Vec<Output>,
     ) {
-        let is_mine = self.is_mine(id);
-        let (me, placed) = (self.me.clone(), self.child(id).and_then(|(_, place)| place));
-        let placed = placed.map_or(Fence(0), |place| place.fence);
-        let Some(local) = self.local_of_any(id).filter(|local| local.needs != needs) else {
+        let is_placed_here = self.is_placed_here(id);
+        let (me, placed) = (self.me.clone(), self.child(id).and_then(|(_, placement)| placement));
+        let placed = placed.map_or(FencingToken(0), |placement| placement.fence);
+        let Some(local) = self.local_mut(id).filter(|local| local.needs != needs) else {
             return;
         };
         local.needs.clone_from(&needs);
         match local.stage {
-            Stage::Running(_) if is_mine => self.write_running(id, out),
-            Stage::Starting if is_mine && placed <= local.fence => {
+            Stage::Running(_) if is_placed_here => self.write_running(id, out),
+            Stage::Starting if is_placed_here && placed <= local.fence => {
                 let (fence, restarts) = (local.fence, local.restarts);
                 let (cause, quarantines) = (local.cause.clone(), local.quarantines);
-                let state = PlaceState::Assigned { refused: Vec::new() };
-                self.write_place(id, me, fence, restarts, state, cause, out);
-                self.set_outlook(id, Outlook { quarantines, needs, ..Outlook::default() });
+                let state = PlacementState::Assigned { refused: Vec::new() };
+                self.write_placement(id, me, fence, restarts, state, cause, out);
+                self.set_extras(
+                    id,
+                    PlacementExtras { quarantines, needs, ..PlacementExtras::default() },
+                );
             }
             _ => {}
         }
@@ -422,7 +446,7 @@ impl Core {
     }
 
     /// Removes a child that has ended and is not to be restarted.
-    pub(super) fn over(
+    pub(super) fn remove_finished(
         &mut self,
         now: Instant,
         id: &Arc<str>,
@@ -438,21 +462,21 @@ impl Core {
     }
 
     /// Restarts the child on this node with a fencing token above all earlier ones.
-    pub(super) fn start_again(
+    pub(super) fn restart_local(
         &mut self,
         now: Instant,
         id: &Arc<str>,
         cause: Option<Cause>,
-        state: Option<Handed>,
+        state: Option<HandoffState>,
         out: &mut Vec<Output>,
     ) {
-        let fence = self.next_fence(id);
+        let fence = self.next_token(id);
         let Some(child) = self.children.get_mut(id) else { return };
         let (Some((version, spec)), Some(local)) = (&child.spec, &mut child.local) else { return };
         (local.spec, local.fence, local.stage, local.since) =
             (*version, fence, Stage::Starting, now);
-        (local.asked, local.is_leftover, local.kept_state) = (false, false, 0);
-        (local.needs, local.given) = (None, state.clone());
+        (local.has_requester, local.is_leftover, local.failed_token_handoffs) = (false, false, 0);
+        (local.needs, local.handoff) = (None, state.clone());
         if let Some(cause) = cause {
             local.cause = cause;
             local.restarts = local.restarts.saturating_add(1);
@@ -463,22 +487,26 @@ impl Core {
     }
 
     /// Starts a child that is placed here.
-    pub(super) fn begin(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
-        let next = self.next_fence(id);
+    pub(super) fn start_assigned(&mut self, now: Instant, id: &Arc<str>, out: &mut Vec<Output>) {
+        let next = self.next_token(id);
         let is_once = self.runs_once(id);
         let Some(child) = self.children.get_mut(id) else { return };
-        let (Some((version, spec)), Some((_, place))) = (&child.spec, &child.place) else { return };
-        if is_once && matches!(place.state, PlaceState::Running(_)) {
+        let (Some((version, spec)), Some((_, placement))) = (&child.spec, &child.placement) else {
+            return;
+        };
+        if is_once && matches!(placement.state, PlacementState::Running(_)) {
             return self.interrupt(id, "stopped by a partition", out);
         }
-        let (fence, cause, restarts) = match &place.state {
-            PlaceState::Assigned { .. } => (place.fence, place.cause.clone(), place.restarts),
+        let (fence, cause, restarts) = match &placement.state {
+            PlacementState::Assigned { .. } => {
+                (placement.fence, placement.cause.clone(), placement.restarts)
+            }
             // Recorded as running here but without a process: the split policy stopped it.
-            _ => (next, Cause::SplitHealed, place.restarts),
+            _ => (next, Cause::SplitHealed, placement.restarts),
         };
         let spec = Arc::clone(spec);
-        let mut local = Local::new(now, *version, fence, restarts, cause, false);
-        local.quarantines = child.outlook.as_ref().map_or(0, |outlook| outlook.quarantines);
+        let mut local = LocalChild::new(now, *version, fence, restarts, cause, false);
+        local.quarantines = child.extras.as_ref().map_or(0, |extras| extras.quarantines);
         child.local = Some(Box::new(local));
         out.push(Output::Start { id: Arc::clone(id), spec, fence, restarts, state: None });
     }

@@ -4,14 +4,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use purlin_core::{Instant, NodeId};
-use purlin_names::directory::Standing;
+use purlin_names::directory::MemberStatus;
 
-use super::{Core, Gate, Output, REMOVED_FOR, Seen};
+use super::{Core, Gate, MemberInfo, Output, REMOVED_FOR};
 use crate::record::Host;
 
 /// Failover delay after a drained node leaves. The new placements of its children may arrive after
 /// its leave announcement.
-const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
+const HANDOFF_VISIBLE_WITHIN: Duration = Duration::from_secs(2);
 /// Interval between checks for the records of departed hosts.
 const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// How long the host record of a node that is down is kept.
@@ -34,24 +34,32 @@ impl Core {
             self.rebuild_placers(now);
             return;
         }
-        self.meet(now, node);
+        self.track_unknown(now, node);
         self.hosts_changed(now);
     }
 
     /// Replaces the member list.
-    pub fn members_changed(&mut self, now: Instant, members: Vec<Seen>, out: &mut Vec<Output>) {
-        self.members = members.into_iter().map(|seen| (seen.node.name.clone(), seen)).collect();
-        let mut gone_since = BTreeMap::new();
-        for seen in self.members.values().filter(|seen| seen.standing != Standing::Present) {
-            let since = self.gone_since.get(&seen.node).copied().unwrap_or(now);
-            gone_since.insert(seen.node.clone(), since);
+    pub fn members_changed(
+        &mut self,
+        now: Instant,
+        members: Vec<MemberInfo>,
+        out: &mut Vec<Output>,
+    ) {
+        self.members =
+            members.into_iter().map(|member| (member.node.name.clone(), member)).collect();
+        let mut departed_since = BTreeMap::new();
+        for member in
+            self.members.values().filter(|member| member.standing != MemberStatus::Present)
+        {
+            let since = self.departed_since.get(&member.node).copied().unwrap_or(now);
+            departed_since.insert(member.node.clone(), since);
         }
-        self.gone_since = gone_since;
+        self.departed_since = departed_since;
         self.unknown_since.retain(|node, _| !self.members.contains_key(&node.name));
-        let strangers: Vec<NodeId> =
+        let unknown_nodes: Vec<NodeId> =
             self.on_node.keys().filter(|node| !self.is_known(node)).cloned().collect();
-        for node in strangers {
-            self.meet(now, &node);
+        for node in unknown_nodes {
+            self.track_unknown(now, &node);
         }
         self.hosts_changed(now);
         // The node of a conflicting copy may have been lost or may have returned.
@@ -60,7 +68,7 @@ impl Core {
         for id in contested {
             self.reconcile(now, &id, out);
         }
-        self.woke(now, out);
+        self.handle_timers(now, out);
     }
 
     /// Sets whether this side of a partition may run children.
@@ -79,7 +87,7 @@ impl Core {
         }
         self.reconcile_all(now, out);
         self.plan_lost();
-        self.plan_some(now, out);
+        self.plan_batch(now, out);
     }
 
     /// Sets whether the records of all members have arrived. Initially true.
@@ -94,50 +102,54 @@ impl Core {
                 self.reconcile_all(now, out);
             }
             self.plan_lost();
-            self.plan_some(now, out);
+            self.plan_batch(now, out);
         }
     }
 
     pub(super) fn is_present(&self, node: &NodeId) -> bool {
-        let seen = self.members.get(&node.name);
+        let member = self.members.get(&node.name);
         *node == self.me
-            || seen.is_some_and(|it| it.node == *node && it.standing == Standing::Present)
+            || member.is_some_and(|it| it.node == *node && it.standing == MemberStatus::Present)
     }
 
     /// Since when `node` is lost, if it is.
-    fn gone(&self, node: &NodeId) -> Option<Instant> {
+    fn lost_since(&self, node: &NodeId) -> Option<Instant> {
         if *node == self.me {
             return None;
         }
         match self.members.get(&node.name) {
-            Some(seen) if seen.node.supersedes(node) => Some(Instant::ZERO),
-            Some(seen) if seen.node == *node => match seen.standing {
-                Standing::Present => None,
-                Standing::Down => Some(self.gone_since.get(node).copied().unwrap_or(Instant::ZERO)),
-                // The new placements of its children may arrive after its leave announcement.
-                Standing::Left { drained: true } => {
-                    let since = self.gone_since.get(node).copied().unwrap_or(Instant::ZERO);
-                    Some(since + HANDED_OVER_WITHIN)
+            Some(member) if member.node.supersedes(node) => Some(Instant::ZERO),
+            Some(member) if member.node == *node => match member.standing {
+                MemberStatus::Present => None,
+                MemberStatus::Down => {
+                    Some(self.departed_since.get(node).copied().unwrap_or(Instant::ZERO))
                 }
-                Standing::Left { drained: false } | Standing::Superseded => Some(Instant::ZERO),
+                // The new placements of its children may arrive after its leave announcement.
+                MemberStatus::Left { drained: true } => {
+                    let since = self.departed_since.get(node).copied().unwrap_or(Instant::ZERO);
+                    Some(since + HANDOFF_VISIBLE_WITHIN)
+                }
+                MemberStatus::Left { drained: false } | MemberStatus::Superseded => {
+                    Some(Instant::ZERO)
+                }
             },
             Some(_) | None => None,
         }
     }
 
     /// Returns how long ago this node saw `node` go down or leave.
-    pub(crate) fn gone_for(&self, now: Instant, node: &NodeId) -> Option<Duration> {
-        self.gone_since.get(node).map(|since| now.saturating_since(*since))
+    pub(crate) fn departed_for(&self, now: Instant, node: &NodeId) -> Option<Duration> {
+        self.departed_since.get(node).map(|since| now.saturating_since(*since))
     }
 
     /// Returns when the children of `node` may fail over, or `None` while the node is live.
     pub(super) fn lost_from(&self, node: &NodeId) -> Option<Instant> {
-        if let Some(since) = self.gone(node) {
+        if let Some(since) = self.lost_since(node) {
             let waits = since != Instant::ZERO;
             return Some(if waits { since + self.config.failover_after } else { since });
         }
         let is_known = *node == self.me || self.members.contains_key(&node.name);
-        if is_known && self.members.get(&node.name).is_none_or(|seen| seen.node == *node) {
+        if is_known && self.members.get(&node.name).is_none_or(|member| member.node == *node) {
             return None;
         }
         let since = self.unknown_since.get(node)?;
@@ -148,7 +160,7 @@ impl Core {
         *node == self.me || self.members.contains_key(&node.name)
     }
 
-    pub(super) fn meet(&mut self, now: Instant, node: &NodeId) {
+    pub(super) fn track_unknown(&mut self, now: Instant, node: &NodeId) {
         if !self.is_known(node) {
             self.unknown_since.entry(node.clone()).or_insert(now);
         }
@@ -157,7 +169,7 @@ impl Core {
     fn hosts_changed(&mut self, now: Instant) {
         if self.rebuild_placers(now) {
             if self.config.rebalance_on_join {
-                self.level_at = Some(now + self.config.rebalance_after);
+                self.rebalance_at = Some(now + self.config.rebalance_after);
             }
             self.release_refused();
         }
@@ -174,7 +186,7 @@ impl Core {
             return;
         }
         for node in self.hosts.keys() {
-            let since = self.gone(node).or_else(|| self.lost_from(node));
+            let since = self.lost_since(node).or_else(|| self.lost_from(node));
             if since.is_some_and(|since| since == Instant::ZERO || now >= since + HOST_KEPT_FOR) {
                 out.push(Output::Forget(node.clone()));
             }

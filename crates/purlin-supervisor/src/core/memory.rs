@@ -7,17 +7,17 @@ use purlin_core::Instant;
 use super::{Core, Output, Stage};
 
 /// Divisor of the idle timeout under memory pressure.
-const PART: u32 = 16;
+const IDLE_DIVISOR: u32 = 16;
 /// Maximum children examined per step, because a step blocks other work.
-const AT_ONCE: usize = 1_000;
+const BATCH_SIZE: usize = 1_000;
 /// Delay between batches.
-const PAUSE: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 /// Delay between full scans.
-const AGAIN: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The cursor and next due time of the scan for idle children.
 #[derive(Debug)]
-pub(super) struct Search {
+pub(super) struct IdleScan {
     after: Option<Arc<str>>,
     pub(super) at: Instant,
 }
@@ -26,24 +26,26 @@ impl Core {
     /// Sets whether this node is short of memory. While it is, children sleep after a sixteenth of
     /// their idle timeout.
     pub fn set_short_of_memory(&mut self, now: Instant, is_short: bool) {
-        if is_short != self.search.is_some() {
-            self.search = is_short.then_some(Search { after: None, at: now });
+        if is_short != self.idle_scan.is_some() {
+            self.idle_scan = is_short.then_some(IdleScan { after: None, at: now });
         }
     }
 
     /// Returns the effective idle timeout of the child `id`.
     pub(super) fn sleeps_after(&self, id: &str) -> Option<Duration> {
         let idle_for = self.idle_for(id)?;
-        Some(if self.search.is_some() { idle_for / PART } else { idle_for })
+        Some(if self.idle_scan.is_some() { idle_for / IDLE_DIVISOR } else { idle_for })
     }
 
     /// Probes the next batch of local children that have an idle timeout, if the scan is due.
-    pub(super) fn search_idle(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(search) = self.search.take_if(|search| search.at <= now) else { return };
-        let from = search.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    pub(super) fn scan_idle(&mut self, now: Instant, out: &mut Vec<Output>) {
+        let Some(idle_scan) = self.idle_scan.take_if(|idle_scan| idle_scan.at <= now) else {
+            return;
+        };
+        let from = idle_scan.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut last = None;
-        for (nth, id) in self.children.ids_from(from).take(AT_ONCE).enumerate() {
-            last = (nth + 1 == AT_ONCE).then(|| Arc::clone(id));
+        for (nth, id) in self.children.ids_from(from).take(BATCH_SIZE).enumerate() {
+            last = (nth + 1 == BATCH_SIZE).then(|| Arc::clone(id));
             let local = self.children[id].local.as_deref();
             if let Some(Stage::Running(process)) = local.map(|local| &local.stage)
                 && self.idle_for(id).is_some()
@@ -51,7 +53,7 @@ impl Core {
                 out.push(Output::Probe(Arc::clone(id), *process));
             }
         }
-        let pause = if last.is_some() { PAUSE } else { AGAIN };
-        self.search = Some(Search { after: last, at: now + pause });
+        let pause = if last.is_some() { BATCH_INTERVAL } else { SCAN_INTERVAL };
+        self.idle_scan = Some(IdleScan { after: last, at: now + pause });
     }
 }

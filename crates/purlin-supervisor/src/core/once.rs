@@ -9,7 +9,7 @@ use purlin_process::{ExitReason, Restart};
 use super::{Core, Stage};
 use crate::{
     core::Output,
-    record::{Cause, PlaceState, Spec},
+    record::{Cause, PlacementState, Spec},
 };
 
 /// How long a run-once child may be unplaced before it counts as interrupted. Longer than a start
@@ -50,13 +50,13 @@ impl Core {
     /// Marks the child as interrupted, with the reason. It stays so until it is released or
     /// removed.
     pub(super) fn interrupt(&mut self, id: &Arc<str>, why: &str, out: &mut Vec<Output>) {
-        let Some((_, place)) = self.child(id) else { return };
-        let (node, fence, restarts) = match place {
-            Some(place) => (place.node.clone(), place.fence, place.restarts),
-            None => (self.me.clone(), self.next_fence(id), 0),
+        let Some((_, placement)) = self.child(id) else { return };
+        let (node, fence, restarts) = match placement {
+            Some(placement) => (placement.node.clone(), placement.fence, placement.restarts),
+            None => (self.me.clone(), self.next_token(id), 0),
         };
-        let cause = Cause::Interrupted(Cause::words(&why));
-        self.write_place(id, node, fence, restarts, PlaceState::Interrupted, cause, out);
+        let cause = Cause::Interrupted(Cause::truncated(&why));
+        self.write_placement(id, node, fence, restarts, PlacementState::Interrupted, cause, out);
     }
 }
 
@@ -64,15 +64,15 @@ impl Core {
 mod tests {
     use bytes::Bytes;
     use purlin_core::{Hlc, HlcTimestamp, Instant, NodeId, WallTime};
-    use purlin_names::directory::Standing;
+    use purlin_names::directory::MemberStatus;
     use purlin_process::ProcessId;
 
     use super::*;
     use crate::{
-        core::{CoreConfig, Gate, Seen, StopWhy},
-        kind::Fence,
+        core::{CoreConfig, Gate, MemberInfo, StopReason},
+        kind::FencingToken,
         placement::Candidate,
-        record::{ChildOptions, Host, Place},
+        record::{ChildOptions, Host, Placement},
     };
 
     fn node(name: &str) -> NodeId {
@@ -80,71 +80,83 @@ mod tests {
     }
 
     /// The core of n1 in a cluster of two hosts, with one run-once job.
-    struct Scene {
+    struct Fixture {
         core: Core,
         id: Arc<str>,
         hlc: Hlc,
-        place: Place,
+        placement: Placement,
         out: Vec<Output>,
     }
 
     const NOW: Instant = Instant::ZERO;
 
-    impl Scene {
+    impl Fixture {
         fn new(on: &str) -> Self {
             let hlc = Hlc::new(&node("n1"));
             let spec = hlc.now(WallTime::from_millis(1)).unwrap();
-            let place = Place {
+            let placement = Placement {
                 spec,
                 node: node(on),
-                fence: Fence(1),
+                fence: FencingToken(1),
                 restarts: 0,
-                state: PlaceState::Assigned { refused: Vec::new() },
+                state: PlacementState::Assigned { refused: Vec::new() },
                 cause: Cause::Asked,
             };
             let (core, out) = (Core::new(node("n1"), CoreConfig::default()), Vec::new());
-            let mut scene = Self { core, id: "job".into(), hlc, place, out };
-            scene.core.set_runs_once(&"exec".into());
-            scene.members([("n1", Standing::Present), ("n2", Standing::Present)]);
-            for (name, since) in [("n1", spec), ("n2", scene.stamp())] {
+            let mut fixture = Self { core, id: "job".into(), hlc, placement, out };
+            fixture.core.set_runs_once(&"exec".into());
+            fixture.members([("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
+            for (name, since) in [("n1", spec), ("n2", fixture.stamp())] {
                 let host = Host { since, kinds: ["exec".into()].into(), cost: None };
-                scene.core.host_changed(NOW, &node(name), Some(host));
+                fixture.core.host_changed(NOW, &node(name), Some(host));
             }
             let options = ChildOptions { restart: Restart::Temporary, ..ChildOptions::default() };
             let job = Spec { kind: "exec".into(), args: Bytes::new(), options: Arc::new(options) };
-            scene.core.spec_changed(NOW, &scene.id, Some((spec, Arc::new(job))), &mut scene.out);
-            scene.place_is(scene.place.clone());
+            fixture.core.spec_changed(
+                NOW,
+                &fixture.id,
+                Some((spec, Arc::new(job))),
+                &mut fixture.out,
+            );
+            fixture.place_is(fixture.placement.clone());
             if on == "n1" {
-                scene.core.started(NOW, &scene.id, Fence(1), ProcessId(7), &mut scene.out);
+                fixture.core.started(
+                    NOW,
+                    &fixture.id,
+                    FencingToken(1),
+                    ProcessId(7),
+                    &mut fixture.out,
+                );
             }
-            let running = PlaceState::Running(ProcessId(7));
-            scene.place_is(Place { state: running, ..scene.place.clone() });
-            scene.out.clear();
-            scene
+            let running = PlacementState::Running(ProcessId(7));
+            fixture.place_is(Placement { state: running, ..fixture.placement.clone() });
+            fixture.out.clear();
+            fixture
         }
 
         fn stamp(&self) -> HlcTimestamp {
             self.hlc.now(WallTime::from_millis(2)).unwrap()
         }
 
-        fn place_is(&mut self, place: Place) {
+        fn place_is(&mut self, placement: Placement) {
             let at = self.stamp();
-            self.core.place_changed(NOW, &self.id, Some((at, place)), &mut self.out);
+            self.core.placement_changed(NOW, &self.id, Some((at, placement)), &mut self.out);
         }
 
-        fn members<const N: usize>(&mut self, members: [(&str, Standing); N]) {
-            let seen = members.map(|(name, standing)| {
-                let candidate = (standing == Standing::Present).then(|| Candidate::new(node(name)));
-                Seen { node: node(name), standing, candidate }
+        fn members<const N: usize>(&mut self, members: [(&str, MemberStatus); N]) {
+            let member = members.map(|(name, standing)| {
+                let candidate =
+                    (standing == MemberStatus::Present).then(|| Candidate::new(node(name)));
+                MemberInfo { node: node(name), standing, candidate }
             });
-            self.core.members_changed(NOW, seen.to_vec(), &mut self.out);
+            self.core.members_changed(NOW, member.to_vec(), &mut self.out);
         }
 
         fn is_interrupted(&self, why: &str) -> bool {
-            let (_, place) = self.core.child("job").expect("the child exists");
-            let place = place.expect("the child has a placement");
-            place.state == PlaceState::Interrupted
-                && place.cause == Cause::Interrupted(why.into())
+            let (_, placement) = self.core.child("job").expect("the child exists");
+            let placement = placement.expect("the child has a placement");
+            placement.state == PlacementState::Interrupted
+                && placement.cause == Cause::Interrupted(why.into())
                 && !self.is_started()
         }
 
@@ -155,31 +167,35 @@ mod tests {
 
     #[test]
     fn a_drain_lets_a_run_once_child_finish() {
-        let mut scene = Scene::new("n1");
-        scene.core.drain(NOW, &mut scene.out);
-        assert_eq!(scene.out, [], "the child is not stopped");
-        assert!(scene.core.is_emptying());
-        assert!(scene.core.finishing().eq([&scene.id]));
-        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Normal, &mut scene.out);
-        assert_eq!(scene.core.child("job"), None);
-        assert!(!scene.is_started() && scene.core.here() == 0);
+        let mut fixture = Fixture::new("n1");
+        fixture.core.drain(NOW, &mut fixture.out);
+        assert_eq!(fixture.out, [], "the child is not stopped");
+        assert!(fixture.core.can_drain_progress());
+        assert!(fixture.core.finishing().eq([&fixture.id]));
+        fixture.core.ended(NOW, &fixture.id, ProcessId(7), &ExitReason::Normal, &mut fixture.out);
+        assert_eq!(fixture.core.child("job"), None);
+        assert!(!fixture.is_started() && fixture.core.local_count() == 0);
     }
 
     #[test]
     fn a_failure_during_a_drain_counts_as_an_interruption() {
-        let mut scene = Scene::new("n1");
-        scene.core.drain(NOW, &mut scene.out);
+        let mut fixture = Fixture::new("n1");
+        fixture.core.drain(NOW, &mut fixture.out);
         let reason = ExitReason::failed("killed by SIGTERM");
-        scene.core.ended(NOW, &scene.id, ProcessId(7), &reason, &mut scene.out);
-        assert!(scene.is_interrupted("failed: killed by SIGTERM"), "{:?}", scene.core.child("job"));
+        fixture.core.ended(NOW, &fixture.id, ProcessId(7), &reason, &mut fixture.out);
+        assert!(
+            fixture.is_interrupted("failed: killed by SIGTERM"),
+            "{:?}",
+            fixture.core.child("job")
+        );
     }
 
     #[test]
     fn a_kill_counts_as_an_interruption_unlike_a_failure() {
         let ended = |reason| {
-            let mut scene = Scene::new("n1");
-            scene.core.ended(NOW, &scene.id, ProcessId(7), &reason, &mut scene.out);
-            scene
+            let mut fixture = Fixture::new("n1");
+            fixture.core.ended(NOW, &fixture.id, ProcessId(7), &reason, &mut fixture.out);
+            fixture
         };
         assert!(ended(ExitReason::Killed).is_interrupted("killed"));
         assert_eq!(ended(ExitReason::failed("exit status 3")).core.child("job"), None);
@@ -187,57 +203,70 @@ mod tests {
 
     #[test]
     fn a_run_once_child_of_a_lost_node_restarts_only_when_released() {
-        for (standing, why) in
-            [(Standing::Down, "n2 is down"), (Standing::Left { drained: true }, "n2 has left")]
-        {
-            let mut scene = Scene::new("n2");
-            scene.members([("n1", Standing::Present), ("n2", standing)]);
+        for (standing, why) in [
+            (MemberStatus::Down, "n2 is down"),
+            (MemberStatus::Left { drained: true }, "n2 has left"),
+        ] {
+            let mut fixture = Fixture::new("n2");
+            fixture.members([("n1", MemberStatus::Present), ("n2", standing)]);
             let hours = |hours: u64| NOW + Duration::from_secs(hours * 3_600);
-            scene.core.woke(hours(1), &mut scene.out);
-            scene.core.woke(hours(5), &mut scene.out);
-            assert!(scene.is_interrupted(why), "{:?}", scene.core.child("job"));
-            assert!(scene.core.release(hours(5), &scene.id, &mut scene.out));
-            let place = scene.core.child("job").unwrap().1.unwrap();
-            assert!(matches!(place.state, PlaceState::Assigned { .. }), "{place:?}");
+            fixture.core.handle_timers(hours(1), &mut fixture.out);
+            fixture.core.handle_timers(hours(5), &mut fixture.out);
+            assert!(fixture.is_interrupted(why), "{:?}", fixture.core.child("job"));
+            assert!(fixture.core.release(hours(5), &fixture.id, &mut fixture.out));
+            let placement = fixture.core.child("job").unwrap().1.unwrap();
+            assert!(matches!(placement.state, PlacementState::Assigned { .. }), "{placement:?}");
         }
     }
 
     #[test]
     fn a_run_once_child_stopped_by_a_partition_does_not_restart_after_the_heal() {
-        let mut scene = Scene::new("n1");
-        scene.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut scene.out);
-        let stopped = |it: &Output| matches!(it, Output::Stop(_, _, StopWhy::Split(_)));
-        assert!(scene.out.iter().any(stopped), "{:?}", scene.out);
-        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Shutdown, &mut scene.out);
-        scene.core.gate_changed(NOW, Gate::Open, &mut scene.out);
-        assert!(scene.is_interrupted("stopped by a partition"), "{:?}", scene.core.child("job"));
+        let mut fixture = Fixture::new("n1");
+        fixture.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut fixture.out);
+        let stopped = |it: &Output| matches!(it, Output::Stop(_, _, StopReason::Split(_)));
+        assert!(fixture.out.iter().any(stopped), "{:?}", fixture.out);
+        fixture.core.ended(NOW, &fixture.id, ProcessId(7), &ExitReason::Shutdown, &mut fixture.out);
+        fixture.core.gate_changed(NOW, Gate::Open, &mut fixture.out);
+        assert!(
+            fixture.is_interrupted("stopped by a partition"),
+            "{:?}",
+            fixture.core.child("job")
+        );
     }
 
     #[test]
     fn a_run_once_child_stopped_by_a_partition_does_not_move_in_a_drain() {
-        let mut scene = Scene::new("n1");
-        scene.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut scene.out);
-        scene.core.drain(NOW, &mut scene.out);
-        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Shutdown, &mut scene.out);
-        assert!(scene.is_interrupted("stopped by a partition"), "{:?}", scene.core.child("job"));
+        let mut fixture = Fixture::new("n1");
+        fixture.core.gate_changed(NOW, Gate::Shut("1 of 3".into()), &mut fixture.out);
+        fixture.core.drain(NOW, &mut fixture.out);
+        fixture.core.ended(NOW, &fixture.id, ProcessId(7), &ExitReason::Shutdown, &mut fixture.out);
+        assert!(
+            fixture.is_interrupted("stopped by a partition"),
+            "{:?}",
+            fixture.core.child("job")
+        );
     }
 
     #[test]
     fn a_run_once_child_wrongly_considered_lost_keeps_running() {
-        let mut scene = Scene::new("n1");
+        let mut fixture = Fixture::new("n1");
         let cause = Cause::Interrupted("n1 is down".into());
-        scene.place_is(Place { state: PlaceState::Interrupted, cause, ..scene.place.clone() });
-        let (_, place) = scene.core.child("job").unwrap();
-        assert_eq!(place.unwrap().state, PlaceState::Running(ProcessId(7)));
-        assert!(!scene.is_started());
+        fixture.place_is(Placement {
+            state: PlacementState::Interrupted,
+            cause,
+            ..fixture.placement.clone()
+        });
+        let (_, placement) = fixture.core.child("job").unwrap();
+        assert_eq!(placement.unwrap().state, PlacementState::Running(ProcessId(7)));
+        assert!(!fixture.is_started());
     }
 
     #[test]
     fn a_child_that_misses_the_drain_deadline_is_interrupted_with_that_cause() {
-        let mut scene = Scene::new("n1");
-        scene.core.drain(NOW, &mut scene.out);
-        scene.core.stop_stranded(&mut scene.out);
-        scene.core.ended(NOW, &scene.id, ProcessId(7), &ExitReason::Shutdown, &mut scene.out);
-        assert!(scene.is_interrupted("the drain deadline of n1 passed"));
+        let mut fixture = Fixture::new("n1");
+        fixture.core.drain(NOW, &mut fixture.out);
+        fixture.core.stop_stranded(&mut fixture.out);
+        fixture.core.ended(NOW, &fixture.id, ProcessId(7), &ExitReason::Shutdown, &mut fixture.out);
+        assert!(fixture.is_interrupted("the drain deadline of n1 passed"));
     }
 }

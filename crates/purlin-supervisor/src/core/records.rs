@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use purlin_core::{HlcTimestamp, Instant, NodeId, NodeName};
-use purlin_names::directory::Standing;
+use purlin_names::directory::MemberStatus;
 
-use super::{Core, Output, PROVISIONAL_FOR, REMOVED_FOR, Stage, What, event};
+use super::{Core, EventKind, Output, PROVISIONAL_FOR, REMOVED_FOR, Stage, event};
 use crate::{
-    kind::Fence,
-    record::{Cause, Outlook, Place, PlaceState, Spec},
+    kind::FencingToken,
+    record::{Cause, Placement, PlacementExtras, PlacementState, Spec},
 };
 
 /// How many removed children are remembered.
 const REMOVED_MAX: usize = 100_000;
 
 /// The contents of a placement record: the placement and its extra fields.
-type PlaceRecord = (Place, Option<Box<Outlook>>);
+type PlacementRecord = (Placement, Option<Box<PlacementExtras>>);
 
 /// Records.
 impl Core {
@@ -34,7 +34,7 @@ impl Core {
                 // The known spec was removed, exposing an older concurrent write. Remove both.
                 self.drop_spec(now, id, None, out);
             }
-            if self.take_spec(id, version, &spec, out) {
+            if self.apply_spec(id, version, &spec, out) {
                 self.children.get_mut(id).expect("the entry was looked up above").provisional =
                     None;
             }
@@ -65,49 +65,50 @@ impl Core {
     }
 
     /// Handles a change to the placement of `id` in the replica. `None` means that it is absent.
-    pub fn place_changed(
+    pub fn placement_changed(
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        place: Option<(HlcTimestamp, Place)>,
+        placement: Option<(HlcTimestamp, Placement)>,
         out: &mut Vec<Output>,
     ) {
-        let place = place.map(|(version, place)| (version, (place, None)));
-        self.place_read(now, id, place, out);
+        let placement = placement.map(|(version, placement)| (version, (placement, None)));
+        self.placement_read(now, id, placement, out);
     }
 
-    /// Like [`Core::place_changed`], but includes the record's extra fields.
-    pub(crate) fn place_read(
+    /// Like [`Core::placement_changed`], but includes the record's extra fields.
+    pub(crate) fn placement_read(
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        place: Option<(HlcTimestamp, PlaceRecord)>,
+        placement: Option<(HlcTimestamp, PlacementRecord)>,
         out: &mut Vec<Output>,
     ) {
-        match place {
-            Some((version, (place, outlook))) => {
-                let child = self.children.of(id);
-                let is_told = child.unwritten || child.answered.is_some_and(|until| now < until);
-                match &child.place {
+        match placement {
+            Some((version, (placement, extras))) => {
+                let child = self.children.get_or_default(id);
+                let is_in_transit =
+                    child.unwritten || child.trust_reply_until.is_some_and(|until| now < until);
+                match &child.placement {
                     Some((known, _)) if *known == version => return,
                     // The known placement is newer and has yet to reach the replica. Without
-                    // `is_told`, it was removed by a node that had not seen this older one, which
+                    // `is_in_transit`, it was removed by a node that had not seen this older one, which
                     // then applies.
-                    Some((known, _)) if *known > version && is_told => return,
+                    Some((known, _)) if *known > version && is_in_transit => return,
                     _ => {}
                 }
-                child.outlook = outlook;
+                child.extras = extras;
                 // This node raised the child's fencing token, but a concurrent write by the child's
                 // node overwrote it. Raise it again.
-                let given = child.place.as_ref().map(|(_, known)| known).filter(|known| {
-                    known.spec == place.spec
-                        && known.fence > place.fence
+                let raised = child.placement.as_ref().map(|(_, known)| known).filter(|known| {
+                    known.spec == placement.spec
+                        && known.fence > placement.fence
                         && known.cause == Cause::Conflict(self.me.clone())
                 });
-                let given = given.map(|known| known.fence);
-                self.place_written(now, id, version, place, out);
-                if let Some(fence) = given {
-                    self.outdo(id, fence, out);
+                let raised = raised.map(|known| known.fence);
+                self.placement_written(now, id, version, placement, out);
+                if let Some(fence) = raised {
+                    self.raise_token(id, fence, out);
                 }
                 return;
             }
@@ -116,10 +117,11 @@ impl Core {
                 // This removes an earlier placement, and the one from the RPC reply is still in
                 // transit. If that one was removed too, so was the spec, which ends the child
                 // anyway.
-                if child.spec.is_some() && child.answered.is_some_and(|until| now < until) {
+                if child.spec.is_some() && child.trust_reply_until.is_some_and(|until| now < until)
+                {
                     return;
                 }
-                (child.place, child.outlook) = (None, None);
+                (child.placement, child.extras) = (None, None);
                 self.count_child(id);
             }
         }
@@ -127,38 +129,38 @@ impl Core {
     }
 
     /// Records that a locally decided placement was written to the replica as `version`.
-    pub fn place_written(
+    pub fn placement_written(
         &mut self,
         now: Instant,
         id: &Arc<str>,
         version: HlcTimestamp,
-        place: Place,
+        placement: Placement,
         out: &mut Vec<Output>,
     ) {
-        let child = self.children.of(id);
-        (child.unwritten, child.answered) = (false, None);
-        self.meet(now, &place.node);
-        self.set_place(id, version, place, out);
+        let child = self.children.get_or_default(id);
+        (child.unwritten, child.trust_reply_until) = (false, None);
+        self.track_unknown(now, &placement.node);
+        self.set_placement(id, version, placement, out);
         self.reconcile(now, id, out);
     }
 
-    /// Whether a failed write of `place` should be retried. It should not if a later decision
+    /// Whether a failed write of `placement` should be retried. It should not if a later decision
     /// replaced it, or if it was a failover from a node that has since returned. The replica's
     /// placement then applies.
-    pub(crate) fn still_decides(&mut self, id: &str, place: &Place) -> bool {
-        let is_back = match (&place.cause, &place.state) {
-            (Cause::NodeLost(node), PlaceState::Assigned { .. }) => {
-                let seen = self.members.get(&node.name).filter(|seen| seen.node == *node);
-                seen.is_some_and(|seen| seen.standing == Standing::Present)
+    pub(crate) fn should_retry_write(&mut self, id: &str, placement: &Placement) -> bool {
+        let is_back = match (&placement.cause, &placement.state) {
+            (Cause::NodeLost(node), PlacementState::Assigned { .. }) => {
+                let member = self.members.get(&node.name).filter(|member| member.node == *node);
+                member.is_some_and(|member| member.standing == MemberStatus::Present)
             }
             _ => false,
         };
         let Some(child) = self.children.get_mut(id) else { return false };
-        if child.place.as_ref().is_none_or(|(_, known)| known != place) {
+        if child.placement.as_ref().is_none_or(|(_, known)| known != placement) {
             return false;
         }
         if is_back {
-            (child.unwritten, child.place) = (false, None);
+            (child.unwritten, child.placement) = (false, None);
             self.count_child(id);
         }
         !is_back
@@ -166,33 +168,33 @@ impl Core {
 
     /// Notes that the replica has `version` of the placement. Returns whether that is the known
     /// version.
-    pub(crate) fn place_held(&mut self, id: &str, version: HlcTimestamp) -> bool {
+    pub(crate) fn placement_stored(&mut self, id: &str, version: HlcTimestamp) -> bool {
         let Some(child) = self.children.get_mut(id) else { return false };
-        let is_held = child.place.as_ref().is_some_and(|(known, _)| *known == version);
+        let is_held = child.placement.as_ref().is_some_and(|(known, _)| *known == version);
         if is_held {
-            child.answered = None;
+            child.trust_reply_until = None;
         }
         is_held
     }
 
     /// Applies a placement from the reply to a start request. The replica may not have it yet.
-    pub fn place_answered(
+    pub fn placement_replied(
         &mut self,
         now: Instant,
         id: &Arc<str>,
-        place: (HlcTimestamp, Place),
+        placement: (HlcTimestamp, Placement),
         out: &mut Vec<Output>,
     ) {
-        if self.place_version(id).is_some_and(|known| known >= place.0) {
+        if self.placement_version(id).is_some_and(|known| known >= placement.0) {
             return;
         }
-        self.place_changed(now, id, Some(place), out);
-        self.children.of(id).answered = Some(now + PROVISIONAL_FOR);
+        self.placement_changed(now, id, Some(placement), out);
+        self.children.get_or_default(id).trust_reply_until = Some(now + PROVISIONAL_FOR);
         self.reschedule(now, id);
     }
 
     /// Handles the requester's reply on whether the child should still run. `None` means no reply.
-    pub fn knows(
+    pub fn spec_checked(
         &mut self,
         now: Instant,
         id: &Arc<str>,
@@ -201,8 +203,8 @@ impl Core {
         out: &mut Vec<Output>,
     ) {
         let Some(child) = self.children.get(id) else { return };
-        let is_asked = child.provisional.is_some();
-        if is_known == Some(false) && is_asked && self.version(id) == Some(version) {
+        let is_requested = child.provisional.is_some();
+        if is_known == Some(false) && is_requested && self.version(id) == Some(version) {
             // The spec was removed before it was replicated.
             self.drop_spec(now, id, None, out);
             self.reconcile(now, id, out);
@@ -210,7 +212,7 @@ impl Core {
     }
 
     /// Applies a spec if it is newer than the known one. Returns whether `version` is now current.
-    pub(super) fn take_spec(
+    pub(super) fn apply_spec(
         &mut self,
         id: &Arc<str>,
         version: HlcTimestamp,
@@ -222,7 +224,7 @@ impl Core {
             out.push(Output::Remove(Arc::clone(id), version));
             return false;
         }
-        let child = self.children.of(id);
+        let child = self.children.get_or_default(id);
         match &child.spec {
             Some((known, _)) if *known > version => return false,
             Some((known, _)) if *known == version => return true,
@@ -234,25 +236,32 @@ impl Core {
                 if let Some(local) = child.local.as_mut().filter(|it| it.spec == before) {
                     local.spec = version;
                 }
-                if let Some((_, place)) = child.place.as_mut().filter(|(_, it)| it.spec == before) {
-                    place.spec = version;
-                    let place = place.clone();
-                    let outlook = child.outlook.clone();
+                if let Some((_, placement)) =
+                    child.placement.as_mut().filter(|(_, it)| it.spec == before)
+                {
+                    placement.spec = version;
+                    let placement = placement.clone();
+                    let extras = child.extras.clone();
                     // Republish the placement for the new version, as the child's node or the
                     // planner.
                     if self.is_running(id) {
                         self.write_running(id, out);
                     } else if self.may_plan() {
-                        let Place { node, fence, restarts, state, cause, .. } = place;
-                        self.write_place(id, node, fence, restarts, state, cause, out);
-                        self.children.of(id).outlook = outlook;
+                        let Placement { node, fence, restarts, state, cause, .. } = placement;
+                        self.write_placement(id, node, fence, restarts, state, cause, out);
+                        self.children.get_or_default(id).extras = extras;
                     }
                 }
                 self.count_child(id);
                 return true;
             }
             Some(_) => {
-                out.push(event(id, What::Replaced, child.place.as_ref().map(|it| &it.1), None));
+                out.push(event(
+                    id,
+                    EventKind::Replaced,
+                    child.placement.as_ref().map(|it| &it.1),
+                    None,
+                ));
             }
             None => self.specs += 1,
         }
@@ -273,7 +282,12 @@ impl Core {
         // not certain.
         let was_provisional = child.provisional.take().is_some();
         let Some((version, _)) = child.spec.take() else { return };
-        out.push(event(id, What::Removed, child.place.as_ref().map(|(_, place)| place), cause));
+        out.push(event(
+            id,
+            EventKind::Removed,
+            child.placement.as_ref().map(|(_, placement)| placement),
+            cause,
+        ));
         self.specs -= 1;
         self.count_child(id);
         if !was_provisional {
@@ -291,86 +305,99 @@ impl Core {
         }
     }
 
-    fn set_place(
+    fn set_placement(
         &mut self,
         id: &Arc<str>,
         version: HlcTimestamp,
-        place: Place,
+        placement: Placement,
         out: &mut Vec<Output>,
     ) {
-        let child = self.children.of(id);
-        let before = child.place.replace((version, place));
-        let (_, place) = child.place.as_ref().expect("set above");
-        if place.state == PlaceState::Quarantined
-            && before.as_ref().is_none_or(|(_, before)| before != place)
+        let child = self.children.get_or_default(id);
+        let before = child.placement.replace((version, placement));
+        let (_, placement) = child.placement.as_ref().expect("set above");
+        if placement.state == PlacementState::Quarantined
+            && before.as_ref().is_none_or(|(_, before)| before != placement)
         {
             // Restart the quarantine timer.
-            child.lacking = None;
+            child.needs_planner_since = None;
         }
-        let before = before.map(|(_, before)| before).filter(|it| it.spec == place.spec);
-        let what = match (&before, &place.state) {
-            (Some(before), _) if before == place => None,
-            (_, PlaceState::Quarantined) => Some(What::Quarantined),
-            (_, PlaceState::Interrupted) => Some(What::Interrupted),
-            (_, PlaceState::Asleep(_)) => Some(What::Slept),
-            (_, PlaceState::Refused { .. }) => Some(What::Refused),
-            (Some(before), _) if before.node != place.node => Some(What::Moved),
-            (_, PlaceState::Assigned { .. }) => None,
-            (None, PlaceState::Running(_)) => Some(What::Started),
-            (Some(before), PlaceState::Running(_)) => match before.state {
-                PlaceState::Assigned { .. } if place.restarts == 0 => Some(What::Started),
-                _ => Some(What::Restarted),
+        let before = before.map(|(_, before)| before).filter(|it| it.spec == placement.spec);
+        let what = match (&before, &placement.state) {
+            (Some(before), _) if before == placement => None,
+            (_, PlacementState::Quarantined) => Some(EventKind::Quarantined),
+            (_, PlacementState::Interrupted) => Some(EventKind::Interrupted),
+            (_, PlacementState::Asleep(_)) => Some(EventKind::Slept),
+            (_, PlacementState::Refused { .. }) => Some(EventKind::Refused),
+            (Some(before), _) if before.node != placement.node => Some(EventKind::Moved),
+            (_, PlacementState::Assigned { .. }) => None,
+            (None, PlacementState::Running(_)) => Some(EventKind::Started),
+            (Some(before), PlacementState::Running(_)) => match before.state {
+                PlacementState::Assigned { .. } if placement.restarts == 0 => {
+                    Some(EventKind::Started)
+                }
+                _ => Some(EventKind::Restarted),
             },
         };
-        out.extend(what.map(|what| event(id, what, Some(place), Some(place.cause.clone()))));
+        out.extend(
+            what.map(|what| event(id, what, Some(placement), Some(placement.cause.clone()))),
+        );
         self.count_child(id);
     }
 
     pub(super) fn write_running(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
         let (me, version) = (self.me.clone(), self.version(id));
-        let Some(local) = self.local_of_any(id) else { return };
+        let Some(local) = self.local_mut(id) else { return };
         let Stage::Running(process) = local.stage else { return };
         if version == Some(local.spec) {
             let (fence, restarts, cause) = (local.fence, local.restarts, local.cause.clone());
             let needs = local.needs.clone();
-            self.write_place(id, me, fence, restarts, PlaceState::Running(process), cause, out);
+            self.write_placement(
+                id,
+                me,
+                fence,
+                restarts,
+                PlacementState::Running(process),
+                cause,
+                out,
+            );
             if needs.is_some() {
-                self.set_outlook(id, Outlook { needs, ..Outlook::default() });
+                self.set_extras(id, PlacementExtras { needs, ..PlacementExtras::default() });
             }
         }
     }
 
     pub(super) fn erase(&mut self, id: &Arc<str>, out: &mut Vec<Output>) {
         let Some(child) = self.children.get_mut(id) else { return };
-        if child.place.take().is_some() {
+        if child.placement.take().is_some() {
             out.push(Output::Erase(Arc::clone(id)));
         }
     }
 
     #[expect(clippy::too_many_arguments, reason = "one argument per field of a placement")]
-    pub(super) fn write_place(
+    pub(super) fn write_placement(
         &mut self,
         id: &Arc<str>,
         node: NodeId,
-        fence: Fence,
+        fence: FencingToken,
         restarts: u32,
-        state: PlaceState,
+        state: PlacementState,
         cause: Cause,
         out: &mut Vec<Output>,
     ) {
         let Some(spec) = self.version(id) else { return };
-        let place = Place { spec, node, fence, restarts, state, cause };
-        let child = self.children.of(id);
-        (child.unwritten, child.outlook) = (true, None);
-        // Apply the placement now under the old version. `place_written` supplies the new version.
-        let before = self.place_version(id).unwrap_or_else(|| HlcTimestamp::from_bytes([0; 16]));
-        self.set_place(id, before, place.clone(), out);
-        out.push(Output::Write(Arc::clone(id), place));
+        let placement = Placement { spec, node, fence, restarts, state, cause };
+        let child = self.children.get_or_default(id);
+        (child.unwritten, child.extras) = (true, None);
+        // Apply the placement now under the old version. `placement_written` supplies the new version.
+        let before =
+            self.placement_version(id).unwrap_or_else(|| HlcTimestamp::from_bytes([0; 16]));
+        self.set_placement(id, before, placement.clone(), out);
+        out.push(Output::Write(Arc::clone(id), placement));
     }
 
     /// Sets the extra fields that are written with the placement that was just decided.
-    pub(super) fn set_outlook(&mut self, id: &Arc<str>, outlook: Outlook) {
-        self.children.of(id).outlook = Some(Box::new(outlook));
+    pub(super) fn set_extras(&mut self, id: &Arc<str>, extras: PlacementExtras) {
+        self.children.get_or_default(id).extras = Some(Box::new(extras));
     }
 
     pub(super) fn assign(
@@ -382,26 +409,36 @@ impl Core {
         cause: Cause,
         out: &mut Vec<Output>,
     ) {
-        let fence = self.next_fence(id);
-        self.write_place(id, to, fence, restarts, PlaceState::Assigned { refused }, cause, out);
+        let fence = self.next_token(id);
+        self.write_placement(
+            id,
+            to,
+            fence,
+            restarts,
+            PlacementState::Assigned { refused },
+            cause,
+            out,
+        );
     }
 
     /// Resolves a provisional spec that has not reached the replica in time. It was removed, or its
     /// writer died before replicating it, or its writer is unreachable.
-    pub(super) fn ask_about(&mut self, id: &Arc<str>, asker: NodeId, out: &mut Vec<Output>) {
+    pub(super) fn check_spec(&mut self, id: &Arc<str>, requester: NodeId, out: &mut Vec<Output>) {
         let Some((version, spec)) = self.children.get(id).and_then(|child| child.spec.as_ref())
         else {
             return;
         };
-        let is_over = match self.members.get(&asker.name) {
-            Some(seen) if seen.node.supersedes(&asker) => true,
-            Some(seen) => matches!(seen.standing, Standing::Left { .. } | Standing::Superseded),
-            None => asker != self.me,
+        let has_ended = match self.members.get(&requester.name) {
+            Some(member) if member.node.supersedes(&requester) => true,
+            Some(member) => {
+                matches!(member.standing, MemberStatus::Left { .. } | MemberStatus::Superseded)
+            }
+            None => requester != self.me,
         };
-        out.push(if is_over {
+        out.push(if has_ended {
             Output::Adopt(Arc::clone(id), *version, Arc::clone(spec))
         } else {
-            Output::AskAbout { id: Arc::clone(id), version: *version, asker }
+            Output::AskAbout { id: Arc::clone(id), version: *version, asker: requester }
         });
     }
 }

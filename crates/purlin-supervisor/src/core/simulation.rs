@@ -24,21 +24,21 @@ use self::view::View;
 use super::*;
 use crate::{
     kind::KindError,
-    record::{self, ChildOptions, PlaceState, RecordKey, SpecReader},
+    record::{self, ChildOptions, PlacementState, RecordKey, SpecReader},
 };
 
 /// Maximum duration of a start, stop or handoff.
 const WORK: Duration = Duration::from_millis(80);
 /// The number of trace lines printed on failure.
-const TOLD: usize = 25;
+const TRACE_LINES: usize = 25;
 /// Timeout of a start request.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
+const REQUEST_WITHIN: Duration = Duration::from_secs(2);
 
 /// An RPC message between nodes.
 #[derive(Debug, Clone)]
-enum Word {
-    Start { id: Arc<str>, ask: StartHere, number: u64 },
-    Answer { number: u64, outcome: Result<(HlcTimestamp, Place), String> },
+enum Rpc {
+    Start { id: Arc<str>, request: StartRequest, number: u64 },
+    Reply { number: u64, outcome: Result<(HlcTimestamp, Placement), String> },
     Removed { id: Arc<str>, version: HlcTimestamp },
 }
 
@@ -48,22 +48,22 @@ enum Task {
     Start {
         id: Arc<str>,
         spec: Arc<Spec>,
-        fence: Fence,
-        state: Option<Handed>,
+        fence: FencingToken,
+        state: Option<HandoffState>,
     },
     Stop(ProcessId),
     HandOff {
         id: Arc<str>,
         process: ProcessId,
-        fence: Fence,
+        fence: FencingToken,
     },
     /// A start request times out.
-    GiveUp(u64),
+    Timeout(u64),
 }
 
 struct Process {
     id: Arc<str>,
-    fence: Fence,
+    fence: FencingToken,
     /// The number of handoffs that its state has been through.
     moves: u32,
     /// The number of its handoffs that timed out.
@@ -71,7 +71,7 @@ struct Process {
 }
 
 /// A pending start request.
-struct Asked {
+struct PendingStart {
     id: Arc<str>,
     /// Whether the request moves a child, as opposed to starting a new one.
     is_move: bool,
@@ -90,13 +90,13 @@ struct Node {
     view: View,
     processes: BTreeMap<ProcessId, Process>,
     next_process: u64,
-    asked: BTreeMap<u64, Asked>,
+    pending: BTreeMap<u64, PendingStart>,
     /// The requesters waiting for each local start.
-    answers: BTreeMap<Arc<str>, Vec<(NodeId, u64)>>,
+    requesters: BTreeMap<Arc<str>, Vec<(NodeId, u64)>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Happened {
+struct Coverage {
     starts: u64,
     failed_over: u64,
     moved: u64,
@@ -116,7 +116,7 @@ struct Happened {
 /// A message in the network: replication or RPC.
 enum Frame {
     Record(Vec<u8>),
-    Word(Word),
+    Rpc(Rpc),
 }
 
 struct World {
@@ -125,14 +125,14 @@ struct World {
     nodes: Vec<Node>,
     wire: BTreeMap<(Instant, u64), (NodeId, NodeId, Frame)>,
     tasks: BTreeMap<(Instant, u64), (NodeId, Task)>,
-    tie: u64,
-    cut: BTreeSet<(usize, usize)>,
+    sequence: u64,
+    broken_links: BTreeSet<(usize, usize)>,
     loss: f64,
     /// By how many milliseconds the clock of each node is ahead.
     ahead: Vec<u64>,
     /// The greatest fencing token that any process of each child has had.
-    fences: BTreeMap<Arc<str>, Fence>,
-    happened: Happened,
+    fences: BTreeMap<Arc<str>, FencingToken>,
+    coverage: Coverage,
     trace: Vec<String>,
     next_child: u64,
     kills: bool,
@@ -149,12 +149,12 @@ impl World {
             nodes: Vec::new(),
             wire: BTreeMap::new(),
             tasks: BTreeMap::new(),
-            tie: 0,
-            cut: BTreeSet::new(),
+            sequence: 0,
+            broken_links: BTreeSet::new(),
             loss: 0.0,
             ahead: Vec::new(),
             fences: BTreeMap::new(),
-            happened: Happened::default(),
+            coverage: Coverage::default(),
             trace: Vec::new(),
             next_child: 0,
             kills: false,
@@ -163,21 +163,21 @@ impl World {
         for n in 0..size {
             let ahead = world.rng.jitter(Duration::from_secs(2)).as_millis();
             world.ahead.push(u64::try_from(ahead).unwrap());
-            let node = world.born(n, 1);
+            let node = world.new_node(n, 1);
             world.nodes.push(node);
         }
         for n in 0..size {
             world.connect(n);
         }
-        world.perceive(true);
+        world.update_views(true);
         for n in 0..size {
             world.announce(n);
         }
         world
     }
 
-    fn born(&mut self, n: usize, life: u64) -> Node {
-        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(life));
+    fn new_node(&mut self, n: usize, incarnation: u64) -> Node {
+        let id = NodeId::new(NodeName::parse(&format!("n{n}")).unwrap(), Incarnation(incarnation));
         let sync = SyncConfig { log_bytes_max: 3_000, batch_bytes: 500, ..SyncConfig::default() };
         let config = CoreConfig { moves_per_second: 20, ..CoreConfig::default() };
         Node {
@@ -191,8 +191,8 @@ impl World {
             view: View::default(),
             processes: BTreeMap::new(),
             next_process: 1,
-            asked: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            requesters: BTreeMap::new(),
             id,
         }
     }
@@ -209,7 +209,7 @@ impl World {
         let now = self.now;
         self.step(n, |core, out| {
             core.host_changed(now, &me, Some(host));
-            core.woke(now, out);
+            core.handle_timers(now, out);
         });
     }
 
@@ -227,8 +227,8 @@ impl World {
         for other in 0..self.nodes.len() {
             if other != n && self.nodes[other].is_up && self.nodes[n].is_up {
                 let (one, two) = (self.nodes[n].id.clone(), self.nodes[other].id.clone());
-                self.hear(n, sync::Input::Up(two));
-                self.hear(other, sync::Input::Up(one));
+                self.step_replica(n, sync::Input::Up(two));
+                self.step_replica(other, sync::Input::Up(one));
             }
         }
     }
@@ -237,7 +237,7 @@ impl World {
         let id = self.nodes[n].id.clone();
         for other in 0..self.nodes.len() {
             if other != n && self.nodes[other].is_up {
-                self.hear(other, sync::Input::Down(id.clone()));
+                self.step_replica(other, sync::Input::Down(id.clone()));
             }
         }
     }
@@ -245,12 +245,12 @@ impl World {
     fn reaches(&self, a: usize, b: usize) -> bool {
         self.nodes[a].is_up
             && self.nodes[b].is_up
-            && !self.cut.contains(&(a, b))
-            && !self.cut.contains(&(b, a))
+            && !self.broken_links.contains(&(a, b))
+            && !self.broken_links.contains(&(b, a))
     }
 
     /// Updates the membership views, with random delays unless `at_once` is set.
-    fn perceive(&mut self, at_once: bool) {
+    fn update_views(&mut self, at_once: bool) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
                 continue;
@@ -262,27 +262,27 @@ impl World {
                 }
                 let reaches = n == other || self.reaches(n, other);
                 let (id, has_left) = (self.nodes[other].id.clone(), self.nodes[other].has_left);
-                changed |= self.nodes[n].view.look_at(&id, has_left, reaches, self.now);
+                changed |= self.nodes[n].view.update(&id, has_left, reaches, self.now);
             }
             if changed {
-                self.tell_members(n);
+                self.notify_members(n);
             }
         }
     }
 
-    fn tell_members(&mut self, n: usize) {
+    fn notify_members(&mut self, n: usize) {
         let members = self.nodes[n].view.0.values().map(|(id, standing, _)| {
             let drains = self.nodes.iter().any(|node| node.id == *id && node.draining);
-            let fits = *standing == Standing::Present && !drains;
+            let fits = *standing == MemberStatus::Present && !drains;
             let candidate = fits.then(|| Candidate::new(id.clone()));
-            Seen { node: id.clone(), standing: *standing, candidate }
+            MemberInfo { node: id.clone(), standing: *standing, candidate }
         });
         let members = members.collect();
         let now = self.now;
         self.step(n, |core, out| core.members_changed(now, members, out));
     }
 
-    fn hear(&mut self, n: usize, input: sync::Input) {
+    fn step_replica(&mut self, n: usize, input: sync::Input) {
         let (now, wall) = (self.now, self.wall(n));
         let mut out = Vec::new();
         self.nodes[n].sync.step(now, wall, input, &mut out);
@@ -305,7 +305,7 @@ impl World {
                         keys.insert(one.slot.key().to_vec());
                     }
                     for key in keys {
-                        self.take_in(n, &key);
+                        self.reload(n, &key);
                     }
                 }
                 _ => {}
@@ -315,7 +315,7 @@ impl World {
 
     fn send(&mut self, n: usize, to: &NodeId, frame: impl Fn() -> Frame) {
         let Some(m) = self.nodes.iter().position(|node| node.id == *to) else { return };
-        if self.cut.contains(&(n, m)) || self.rng.chance(self.loss) {
+        if self.broken_links.contains(&(n, m)) || self.rng.chance(self.loss) {
             return;
         }
         let frame = frame();
@@ -333,14 +333,14 @@ impl World {
 
     fn put_on_wire(&mut self, from: &NodeId, to: &NodeId, frame: Frame) {
         let arrives = self.now + self.rng.jitter(Duration::from_millis(40));
-        self.tie += 1;
-        self.wire.insert((arrives, self.tie), (from.clone(), to.clone(), frame));
+        self.sequence += 1;
+        self.wire.insert((arrives, self.sequence), (from.clone(), to.clone(), frame));
     }
 
     fn later(&mut self, n: usize, most: Duration, task: Task) {
         let at = self.now + self.rng.jitter(most);
-        self.tie += 1;
-        self.tasks.insert((at, self.tie), (self.nodes[n].id.clone(), task));
+        self.sequence += 1;
+        self.tasks.insert((at, self.sequence), (self.nodes[n].id.clone(), task));
     }
 
     fn held(&self, n: usize, key: &RecordKey) -> Option<(HlcTimestamp, Bytes)> {
@@ -350,7 +350,7 @@ impl World {
     }
 
     /// Passes a changed replica key to the core, as the shell does.
-    fn take_in(&mut self, n: usize, key: &[u8]) {
+    fn reload(&mut self, n: usize, key: &[u8]) {
         let key = RecordKey::from_bytes(key).expect("only records are written");
         let held = self.held(n, &key);
         let now = self.now;
@@ -362,20 +362,24 @@ impl World {
                 self.step(n, |core, out| core.spec_changed(now, &id, spec, out));
             }
             RecordKey::Place(_, id) => {
-                let place = held.map(|(at, value)| (at, record::decode_place(&value).unwrap()));
-                if place.as_ref().is_some_and(|(at, _)| self.nodes[n].core.place_held(&id, *at)) {
+                let placement =
+                    held.map(|(at, value)| (at, record::decode_placement(&value).unwrap()));
+                if placement
+                    .as_ref()
+                    .is_some_and(|(at, _)| self.nodes[n].core.placement_stored(&id, *at))
+                {
                     return;
                 }
-                self.step(n, |core, out| core.place_read(now, &id, place, out));
+                self.step(n, |core, out| core.placement_read(now, &id, placement, out));
             }
             RecordKey::Host(_, node) => {
                 let host = held.map(|(_, value)| record::decode(&value).unwrap());
-                let gone = host.is_none() && node == self.nodes[n].id;
+                let lost_since = host.is_none() && node == self.nodes[n].id;
                 self.step(n, |core, out| {
                     core.host_changed(now, &node, host);
-                    core.woke(now, out);
+                    core.handle_timers(now, out);
                 });
-                if gone {
+                if lost_since {
                     self.announce(n);
                 }
             }
@@ -417,31 +421,32 @@ impl World {
 
     fn step<T>(&mut self, n: usize, step: impl FnOnce(&mut Core, &mut Vec<Output>) -> T) -> T {
         let mut out = Vec::new();
-        let answer = step(&mut self.nodes[n].core, &mut out);
-        self.carry_out(n, out);
-        answer
+        let result = step(&mut self.nodes[n].core, &mut out);
+        self.perform(n, out);
+        result
     }
 
-    fn carry_out(&mut self, n: usize, out: Vec<Output>) {
+    fn perform(&mut self, n: usize, out: Vec<Output>) {
         let now = self.now;
         let mut todo: VecDeque<Output> = out.into();
         while let Some(output) = todo.pop_front() {
             let mut more = Vec::new();
             match output {
-                Output::Write(id, place) => {
+                Output::Write(id, placement) => {
                     let key = RecordKey::Place("s".into(), Arc::clone(&id));
-                    let value = record::encode_place(&place, self.nodes[n].core.outlook(&id));
+                    let value =
+                        record::encode_placement(&placement, self.nodes[n].core.extras(&id));
                     let version = self.put(n, &key, value);
                     let node = &mut self.nodes[n];
-                    let is_up = matches!(place.state, PlaceState::Running(_));
-                    if is_up && place.node == node.id {
-                        for (to, number) in node.answers.remove(&id).unwrap_or_default() {
-                            let outcome = Ok((version, place.clone()));
-                            self.say(n, &to, Word::Answer { number, outcome });
+                    let is_up = matches!(placement.state, PlacementState::Running(_));
+                    if is_up && placement.node == node.id {
+                        for (to, number) in node.requesters.remove(&id).unwrap_or_default() {
+                            let outcome = Ok((version, placement.clone()));
+                            self.send_rpc(n, &to, Rpc::Reply { number, outcome });
                         }
                     }
                     let core = &mut self.nodes[n].core;
-                    core.place_written(now, &id, version, place, &mut more);
+                    core.placement_written(now, &id, version, placement, &mut more);
                 }
                 Output::Erase(id) => self.remove(n, &RecordKey::Place("s".into(), id)),
                 Output::Remove(id, version) => {
@@ -456,18 +461,24 @@ impl World {
                 Output::Stop(_, process, _) => self.later(n, WORK, Task::Stop(process)),
                 Output::Lose { process, winner, .. } => {
                     assert_ne!(winner.node, self.nodes[n].id, "a copy loses to itself");
-                    self.happened.lost += 1;
+                    self.coverage.lost += 1;
                     self.later(n, WORK, Task::Stop(process));
                 }
                 Output::HandOff { id, process, fence, .. } => {
                     self.later(n, WORK, Task::HandOff { id, process, fence });
                 }
-                Output::Deliver { id, to, ask } => {
-                    let version = ask.version;
-                    self.ask(n, &to, id, ask, Asked { id: "".into(), is_move: true, version });
+                Output::Deliver { id, to, ask: request } => {
+                    let version = request.version;
+                    self.request(
+                        n,
+                        &to,
+                        id,
+                        request,
+                        PendingStart { id: "".into(), is_move: true, version },
+                    );
                 }
                 Output::Look(id) => {
-                    self.take_in(n, &RecordKey::Place("s".into(), id).to_bytes());
+                    self.reload(n, &RecordKey::Place("s".into(), id).to_bytes());
                 }
                 Output::Probe(..) => {}
                 Output::RequestMove(plan) => {
@@ -484,11 +495,11 @@ impl World {
                     }
                     self.nodes[n].core.move_done(now, &mut more);
                 }
-                Output::AskAbout { id, version, asker } => {
-                    let asked = self.find(&asker).filter(|&m| m != n && self.reaches(n, m));
-                    let known = asked.map(|m| self.nodes[m].core.version(&id));
+                Output::AskAbout { id, version, asker: requester } => {
+                    let pending = self.find(&requester).filter(|&m| m != n && self.reaches(n, m));
+                    let known = pending.map(|m| self.nodes[m].core.version(&id));
                     let known = known.map(|known| known.is_some_and(|known| known >= version));
-                    self.nodes[n].core.knows(now, &id, version, known, &mut more);
+                    self.nodes[n].core.spec_checked(now, &id, version, known, &mut more);
                 }
                 Output::Adopt(id, version, spec) => {
                     let key = RecordKey::Spec("s".into(), Arc::clone(&id));
@@ -506,21 +517,21 @@ impl World {
     }
 
     fn note(&mut self, n: usize, event: &Event) {
-        if event.what == What::Quarantined {
+        if event.what == EventKind::Quarantined {
             assert!(
                 !event.id.contains("needy"),
                 "an unavailable dependency must not cause a quarantine: {event:?}"
             );
         }
-        self.happened.released += u64::from(event.cause == Some(Cause::Released));
+        self.coverage.released += u64::from(event.cause == Some(Cause::Released));
         match event.what {
-            What::Quarantined => self.happened.quarantined += 1,
-            What::Refused => self.happened.refused += 1,
-            What::Moved => match event.cause {
-                Some(Cause::NodeLost(_)) => self.happened.failed_over += 1,
-                _ => self.happened.moved += 1,
+            EventKind::Quarantined => self.coverage.quarantined += 1,
+            EventKind::Refused => self.coverage.refused += 1,
+            EventKind::Moved => match event.cause {
+                Some(Cause::NodeLost(_)) => self.coverage.failed_over += 1,
+                _ => self.coverage.moved += 1,
             },
-            What::Replaced => self.happened.replaced += 1,
+            EventKind::Replaced => self.coverage.replaced += 1,
             _ => {}
         }
         let line = format!("{:?} {} {event:?}", self.now, self.nodes[n].id);
@@ -528,52 +539,60 @@ impl World {
     }
 
     /// Asks `to` to start a child, which may be the node itself.
-    fn ask(&mut self, n: usize, to: &NodeId, id: Arc<str>, ask: StartHere, mut asked: Asked) {
-        self.tie += 1;
-        let number = self.tie;
-        asked.id = Arc::clone(&id);
-        self.nodes[n].asked.insert(number, asked);
-        self.later(n, Duration::ZERO, Task::GiveUp(number));
-        let (_, given) = self.tasks.pop_last().expect("inserted above");
-        self.tasks.insert((self.now + ASK_WITHIN, number), given);
-        self.say(n, to, Word::Start { id, ask, number });
+    fn request(
+        &mut self,
+        n: usize,
+        to: &NodeId,
+        id: Arc<str>,
+        request: StartRequest,
+        mut pending: PendingStart,
+    ) {
+        self.sequence += 1;
+        let number = self.sequence;
+        pending.id = Arc::clone(&id);
+        self.nodes[n].pending.insert(number, pending);
+        self.later(n, Duration::ZERO, Task::Timeout(number));
+        let (_, handoff) = self.tasks.pop_last().expect("inserted above");
+        self.tasks.insert((self.now + REQUEST_WITHIN, number), handoff);
+        self.send_rpc(n, to, Rpc::Start { id, request, number });
     }
 
-    fn say(&mut self, n: usize, to: &NodeId, word: Word) {
+    fn send_rpc(&mut self, n: usize, to: &NodeId, rpc: Rpc) {
         if *to == self.nodes[n].id {
             let me = to.clone();
-            self.put_on_wire(&me, to, Frame::Word(word));
+            self.put_on_wire(&me, to, Frame::Rpc(rpc));
         } else {
-            self.send(n, to, || Frame::Word(word.clone()));
+            self.send(n, to, || Frame::Rpc(rpc.clone()));
         }
     }
 
-    fn heard(&mut self, n: usize, from: &NodeId, word: Word) {
+    fn handle_rpc(&mut self, n: usize, from: &NodeId, rpc: Rpc) {
         let now = self.now;
-        match word {
-            Word::Start { id, ask, number } => {
+        match rpc {
+            Rpc::Start { id, request, number } => {
                 let wall = self.wall(n);
-                self.nodes[n].hlc.observe(ask.version, wall).unwrap();
+                self.nodes[n].hlc.observe(request.version, wall).unwrap();
                 let held = self.held(n, &RecordKey::Spec("s".into(), Arc::clone(&id)));
-                let is_written = held.is_some_and(|(version, _)| version >= ask.version);
-                let asker = (!is_written).then_some(from);
-                let waiting = self.nodes[n].answers.entry(Arc::clone(&id)).or_default();
+                let is_written = held.is_some_and(|(version, _)| version >= request.version);
+                let requester = (!is_written).then_some(from);
+                let waiting = self.nodes[n].requesters.entry(Arc::clone(&id)).or_default();
                 waiting.push((from.clone(), number));
-                let answer = self.step(n, |core, out| core.start_here(now, &id, ask, asker, out));
-                let outcome = match answer {
-                    StartAnswer::Starting => return,
-                    StartAnswer::At(place) => {
-                        Ok((self.nodes[n].core.place_version(&id).unwrap(), place))
+                let result =
+                    self.step(n, |core, out| core.start_here(now, &id, request, requester, out));
+                let outcome = match result {
+                    StartResponse::Starting => return,
+                    StartResponse::At(placement) => {
+                        Ok((self.nodes[n].core.placement_version(&id).unwrap(), placement))
                     }
-                    StartAnswer::Refused(refusal) => Err(refusal.to_string()),
+                    StartResponse::Refused(refusal) => Err(refusal.to_string()),
                 };
-                if let Some(waiting) = self.nodes[n].answers.get_mut(&id) {
+                if let Some(waiting) = self.nodes[n].requesters.get_mut(&id) {
                     waiting.retain(|(_, it)| *it != number);
                 }
-                self.say(n, from, Word::Answer { number, outcome });
+                self.send_rpc(n, from, Rpc::Reply { number, outcome });
             }
-            Word::Answer { number, outcome } => self.answered(n, number, outcome),
-            Word::Removed { id, version } => {
+            Rpc::Reply { number, outcome } => self.handle_reply(n, number, outcome),
+            Rpc::Removed { id, version } => {
                 let key = RecordKey::Spec("s".into(), Arc::clone(&id));
                 if self.held(n, &key).is_some_and(|(held, _)| held == version) {
                     self.remove(n, &key);
@@ -583,17 +602,22 @@ impl World {
         }
     }
 
-    fn answered(&mut self, n: usize, number: u64, outcome: Result<(HlcTimestamp, Place), String>) {
+    fn handle_reply(
+        &mut self,
+        n: usize,
+        number: u64,
+        outcome: Result<(HlcTimestamp, Placement), String>,
+    ) {
         let now = self.now;
-        let Some(asked) = self.nodes[n].asked.remove(&number) else { return };
-        let (id, version) = (asked.id, asked.version);
+        let Some(pending) = self.nodes[n].pending.remove(&number) else { return };
+        let (id, version) = (pending.id, pending.version);
         match outcome {
-            outcome if asked.is_move => {
+            outcome if pending.is_move => {
                 let outcome = outcome.map_err(Arc::from);
                 self.step(n, |core, out| core.delivered(now, &id, outcome, out));
             }
-            Ok(place) => {
-                self.step(n, |core, out| core.place_answered(now, &id, place, out));
+            Ok(placement) => {
+                self.step(n, |core, out| core.placement_replied(now, &id, placement, out));
             }
             Err(why) if why == "late" => {}
             // The caller gets an error, so the child is removed.
@@ -614,19 +638,19 @@ impl World {
                     _ => None,
                 };
                 if let Some(error) = error {
-                    for (to, number) in self.nodes[n].answers.remove(&id).unwrap_or_default() {
+                    for (to, number) in self.nodes[n].requesters.remove(&id).unwrap_or_default() {
                         let outcome = Err(error.to_string());
-                        self.say(n, &to, Word::Answer { number, outcome });
+                        self.send_rpc(n, &to, Rpc::Reply { number, outcome });
                     }
                     let is_needy = &*spec.kind == "needy";
-                    self.happened.unavailable += u64::from(is_needy);
+                    self.coverage.unavailable += u64::from(is_needy);
                     self.step(n, |core, out| match is_needy {
                         true => core.start_unavailable(now, &id, fence, &error, out),
                         false => core.start_failed(now, &id, fence, &error, out),
                     });
                     return;
                 }
-                self.happened.starts += 1;
+                self.coverage.starts += 1;
                 let node = &mut self.nodes[n];
                 let process = ProcessId(node.next_process);
                 node.next_process += 1;
@@ -644,7 +668,7 @@ impl World {
             }
             Task::HandOff { id, process, fence } => {
                 let late = self.rng.chance(0.1);
-                let given = match self.nodes[n].processes.get_mut(&process) {
+                let handoff = match self.nodes[n].processes.get_mut(&process) {
                     None => Err(("gone".into(), false)),
                     // Stay below the attempt limit, or the process would keep its stale fencing
                     // token.
@@ -652,18 +676,18 @@ impl World {
                         it.late += 1;
                         Err(("late".into(), true))
                     }
-                    Some(it) => Ok(Some(Handed { version: it.moves, bytes: Bytes::new() })),
+                    Some(it) => Ok(Some(HandoffState { version: it.moves, bytes: Bytes::new() })),
                 };
-                if given.is_ok() {
+                if handoff.is_ok() {
                     self.nodes[n].processes.remove(&process);
                 }
-                self.step(n, |core, out| core.handed(now, &id, fence, given, out));
+                self.step(n, |core, out| core.handoff_finished(now, &id, fence, handoff, out));
                 if !self.nodes[n].processes.contains_key(&process) {
                     let reason = ExitReason::Shutdown;
                     self.step(n, |core, out| core.ended(now, &id, process, &reason, out));
                 }
             }
-            Task::GiveUp(number) => self.answered(n, number, Err("late".to_owned())),
+            Task::Timeout(number) => self.handle_reply(n, number, Err("late".to_owned())),
         }
     }
 
@@ -672,11 +696,11 @@ impl World {
         if self.nodes[n].core.version(id) != Some(version) {
             return;
         }
-        let at = self.nodes[n].core.child(id).and_then(|(_, place)| place.cloned());
+        let at = self.nodes[n].core.child(id).and_then(|(_, placement)| placement.cloned());
         self.remove(n, &RecordKey::Spec("s".into(), Arc::clone(id)));
         self.step(n, |core, out| core.removed(now, id, version, out));
-        if let Some(place) = at {
-            self.say(n, &place.node, Word::Removed { id: Arc::clone(id), version });
+        if let Some(placement) = at {
+            self.send_rpc(n, &placement.node, Rpc::Removed { id: Arc::clone(id), version });
         }
     }
 
@@ -704,15 +728,15 @@ impl World {
             return;
         }
         let (restarts, state, cause) = (0, None, Cause::Asked);
-        let fence = self.nodes[n].core.next_fence(&id);
-        let ask = StartHere { version, spec, fence, restarts, state, cause };
-        let asked = Asked { id: Arc::clone(&id), is_move: false, version };
-        self.ask(n, &to, id, ask, asked);
+        let fence = self.nodes[n].core.next_token(&id);
+        let request = StartRequest { version, spec, fence, restarts, state, cause };
+        let pending = PendingStart { id: Arc::clone(&id), is_move: false, version };
+        self.request(n, &to, id, request, pending);
     }
 
     /// Lets time pass until `until`, delivering and waking in order.
     fn run(&mut self, until: Instant) {
-        let (mut perceive_at, mut repeats) = (self.now, 0);
+        let (mut update_views_at, mut repeats) = (self.now, 0);
         loop {
             let up = || (0..self.nodes.len()).filter(|&n| self.nodes[n].is_up);
             let wake = up().map(|n| (self.nodes[n].sync.wake_at(self.now, self.wall(n)), n)).min();
@@ -720,7 +744,7 @@ impl World {
             let arrival = self.wire.first_key_value().map(|(&(at, _), _)| at);
             let task = self.tasks.first_key_value().map(|(&(at, _), _)| at);
             let times = [arrival, wake.map(|(at, _)| at), due.map(|(at, _)| at), task];
-            let next = times.into_iter().flatten().chain([perceive_at]).min().unwrap();
+            let next = times.into_iter().flatten().chain([update_views_at]).min().unwrap();
             let next = next.max(self.now);
             if next > until {
                 self.now = until;
@@ -732,9 +756,12 @@ impl World {
                 let Some(n) = self.find(&to) else { continue };
                 match frame {
                     Frame::Record(bytes) => {
-                        self.hear(n, sync::Input::Heard(from, Message::decode(&bytes).unwrap()));
+                        self.step_replica(
+                            n,
+                            sync::Input::Heard(from, Message::decode(&bytes).unwrap()),
+                        );
                     }
-                    Frame::Word(word) => self.heard(n, &from, word),
+                    Frame::Rpc(rpc) => self.handle_rpc(n, &from, rpc),
                 }
             } else if task.is_some_and(|at| at <= next) {
                 let (_, (id, task)) = self.tasks.pop_first().unwrap();
@@ -743,7 +770,7 @@ impl World {
                 }
             } else if let Some((_, n)) = due.filter(|(at, _)| *at <= next) {
                 let now = self.now;
-                self.step(n, |core, out| core.woke(now, out));
+                self.step(n, |core, out| core.handle_timers(now, out));
                 let again = self.nodes[n].core.wake_at();
                 let is_due = again.is_some_and(|at| at <= now && at != Instant::ZERO);
                 let is_same = is_due && again == due.map(|(at, _)| at);
@@ -754,16 +781,16 @@ impl World {
                     "{n} spins: {:?}",
                     self.nodes[n].core.children.iter().find(|(_, child)| child.due == again)
                 );
-            } else if perceive_at <= next {
-                perceive_at = self.now + Duration::from_millis(100);
-                self.perceive(false);
+            } else if update_views_at <= next {
+                update_views_at = self.now + Duration::from_millis(100);
+                self.update_views(false);
             } else if let Some((_, n)) = wake {
-                self.hear(n, sync::Input::Woke);
+                self.step_replica(n, sync::Input::Woke);
             }
         }
     }
 
-    fn some_up(&mut self) -> usize {
+    fn random_node(&mut self) -> usize {
         let up: Vec<usize> = (0..self.nodes.len())
             .filter(|&n| self.nodes[n].is_up && !self.nodes[n].draining)
             .collect();
@@ -771,7 +798,7 @@ impl World {
     }
 
     fn act(&mut self) {
-        let n = self.some_up();
+        let n = self.random_node();
         let ids: Vec<Arc<str>> =
             self.nodes[n].core.children("", None).map(|it| it.0.clone()).collect();
         match self.rng.below(12) {
@@ -794,7 +821,7 @@ impl World {
             7 | 8 if !ids.is_empty() => {
                 let id = Arc::clone(&ids[self.rng.below(ids.len())]);
                 let version = self.nodes[n].core.version(&id).unwrap();
-                self.happened.removed += 1;
+                self.coverage.removed += 1;
                 self.stop_child(n, &id, version);
             }
             9 | 10 if !self.nodes[n].processes.is_empty() => {
@@ -810,7 +837,7 @@ impl World {
                 }
                 let process = processes[self.rng.below(processes.len())];
                 let it = self.nodes[n].processes.remove(&process).unwrap();
-                self.happened.crashes += 1;
+                self.coverage.crashes += 1;
                 let (now, reason) = (self.now, ExitReason::Panicked("boom".into()));
                 self.step(n, |core, out| core.ended(now, &it.id, process, &reason, out));
             }
@@ -832,19 +859,19 @@ impl World {
             1 => self.loss = 0.0,
             2 => {
                 let (a, b) = (self.rng.below(size), self.rng.below(size));
-                self.cut.insert((a, b));
+                self.broken_links.insert((a, b));
             }
             3 => {
                 let alone = self.rng.below(size);
                 for other in (0..size).filter(|&other| other != alone) {
-                    self.cut.extend([(alone, other), (other, alone)]);
+                    self.broken_links.extend([(alone, other), (other, alone)]);
                 }
             }
-            4 | 5 => self.cut.clear(),
+            4 | 5 => self.broken_links.clear(),
             6 => self.stop(false),
             7 => self.stop(true),
             8 => self.drain(),
-            _ => self.revive(),
+            _ => self.restart_stopped(),
         }
     }
 
@@ -853,18 +880,18 @@ impl World {
     }
 
     /// Kills a random node or makes it leave. Always keeps one node running.
-    fn stop(&mut self, says_goodbye: bool) {
+    fn stop(&mut self, is_graceful: bool) {
         if self.is_last() {
             return;
         }
-        let n = self.some_up();
-        self.end(n, says_goodbye);
+        let n = self.random_node();
+        self.end(n, is_graceful);
         self.kills = true;
     }
 
-    fn end(&mut self, n: usize, says_goodbye: bool) {
+    fn end(&mut self, n: usize, is_graceful: bool) {
         self.nodes[n].is_up = false;
-        self.nodes[n].has_left = says_goodbye;
+        self.nodes[n].has_left = is_graceful;
         self.nodes[n].processes.clear();
         self.disconnect(n);
     }
@@ -873,11 +900,11 @@ impl World {
         if self.is_last() {
             return;
         }
-        let n = self.some_up();
+        let n = self.random_node();
         self.nodes[n].draining = true;
         for m in 0..self.nodes.len() {
             if self.nodes[m].is_up {
-                self.tell_members(m);
+                self.notify_members(m);
             }
         }
         let now = self.now;
@@ -890,11 +917,11 @@ impl World {
             if !self.nodes[n].is_up || !self.nodes[n].draining {
                 continue;
             }
-            let is_over = self.nodes[n].core.here() == 0 && self.others_have_all_of(n);
-            if is_over || self.rng.chance(0.02) {
-                self.happened.drained += u64::from(is_over);
+            let is_drained = self.nodes[n].core.local_count() == 0 && self.others_have_all_of(n);
+            if is_drained || self.rng.chance(0.02) {
+                self.coverage.drained += u64::from(is_drained);
                 // A node that leaves early may not have replicated the greatest fencing token.
-                self.kills |= !is_over;
+                self.kills |= !is_drained;
                 self.end(n, true);
             }
         }
@@ -907,16 +934,16 @@ impl World {
         behind == 0
     }
 
-    fn revive(&mut self) {
+    fn restart_stopped(&mut self) {
         for n in 0..self.nodes.len() {
             if !self.nodes[n].is_up {
-                let life = self.nodes[n].id.incarnation.0 + 1;
-                self.nodes[n] = self.born(n, life);
+                let incarnation = self.nodes[n].id.incarnation.0 + 1;
+                self.nodes[n] = self.new_node(n, incarnation);
                 self.connect(n);
                 let id = self.nodes[n].id.clone();
                 let now = self.now;
-                self.nodes[n].view.0.insert(id.name.clone(), (id, Standing::Present, now));
-                self.tell_members(n);
+                self.nodes[n].view.0.insert(id.name.clone(), (id, MemberStatus::Present, now));
+                self.notify_members(n);
                 self.announce(n);
             }
         }
@@ -974,8 +1001,8 @@ impl World {
             if let Some((id, child)) = waits {
                 return Err(format!("{}: {id} {child:?}", node.id));
             }
-            for (id, spec, place) in node.core.children("", None) {
-                let Some(place) = place else {
+            for (id, spec, placement) in node.core.children("", None) {
+                let Some(placement) = placement else {
                     let key = RecordKey::Spec("s".into(), Arc::clone(id));
                     let n = self.find(&node.id).unwrap();
                     let (held, child) = (self.held(n, &key), &node.core.children[id]);
@@ -984,26 +1011,29 @@ impl World {
                         node.id
                     ));
                 };
-                match (&*spec.kind, &place.state) {
-                    ("poison", PlaceState::Quarantined) => {
+                match (&*spec.kind, &placement.state) {
+                    ("poison", PlacementState::Quarantined) => {
                         if running.contains_key(id) {
                             return Err(format!("{id} runs in quarantine"));
                         }
                     }
-                    (_, PlaceState::Running(process)) => {
+                    (_, PlacementState::Running(process)) => {
                         let runs = running.get(id).map(Vec::as_slice).unwrap_or_default();
                         let [(on, it, is)] = runs else {
                             return Err(format!("{id} runs {} times", runs.len()));
                         };
-                        if (*on, is) != (&place.node, process) || it.fence != place.fence {
-                            return Err(format!("{id} runs on {on} and not as {place:?}"));
+                        if (*on, is) != (&placement.node, process) || it.fence != placement.fence {
+                            return Err(format!("{id} runs on {on} and not as {placement:?}"));
                         }
-                        if !self.kills && self.fences[id] != place.fence {
-                            return Err(format!("{id} had token {:?}: {place:?}", self.fences[id]));
+                        if !self.kills && self.fences[id] != placement.fence {
+                            return Err(format!(
+                                "{id} had token {:?}: {placement:?}",
+                                self.fences[id]
+                            ));
                         }
                     }
                     // With crashes on top of a conflict a plain child may fail too often too.
-                    ("plain" | "picky", PlaceState::Quarantined) => {}
+                    ("plain" | "picky", PlacementState::Quarantined) => {}
                     (kind, state) => {
                         let all: Vec<_> =
                             self.nodes.iter().map(|it| it.core.children.get(id)).collect();
@@ -1019,7 +1049,7 @@ impl World {
     }
 }
 
-fn scenario(seed: u64) -> (Happened, Vec<String>) {
+fn scenario(seed: u64) -> (Coverage, Vec<String>) {
     let size = 2 + usize::try_from(seed % 4).unwrap();
     let mut world = World::new(seed, size);
     for _ in 0..120 {
@@ -1033,7 +1063,7 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
         world.leave();
         world.check(seed);
     }
-    world.cut.clear();
+    world.broken_links.clear();
     (world.loss, world.outage) = (0.0, false);
     for n in 0..world.nodes.len() {
         if world.nodes[n].draining && world.nodes[n].is_up {
@@ -1041,18 +1071,18 @@ fn scenario(seed: u64) -> (Happened, Vec<String>) {
             world.end(n, true);
         }
     }
-    world.revive();
+    world.restart_stopped();
     let deadline = world.now + Duration::from_secs(240);
     while let Err(difference) = world.settled() {
         if world.now >= deadline {
-            let from = world.trace.len().saturating_sub(TOLD);
+            let from = world.trace.len().saturating_sub(TRACE_LINES);
             panic!("seed {seed}: {difference}\n{}", world.trace[from..].join("\n"));
         }
         let until = world.now + Duration::from_millis(500);
         world.run(until);
         world.check(seed);
     }
-    (world.happened, world.trace)
+    (world.coverage, world.trace)
 }
 
 #[test]
@@ -1062,23 +1092,23 @@ fn every_child_runs_exactly_once_after_faults_end() {
         return;
     }
     let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(40, |n| n.parse().unwrap());
-    let mut all = Happened::default();
+    let mut all = Coverage::default();
     for seed in 0..seeds {
-        let (happened, _) = scenario(seed);
-        all.starts += happened.starts;
-        all.failed_over += happened.failed_over;
-        all.moved += happened.moved;
-        all.lost += happened.lost;
-        all.crashes += happened.crashes;
-        all.quarantined += happened.quarantined;
-        all.refused += happened.refused;
-        all.removed += happened.removed;
-        all.drained += happened.drained;
-        all.replaced += happened.replaced;
-        all.unavailable += happened.unavailable;
-        all.released += happened.released;
+        let (coverage, _) = scenario(seed);
+        all.starts += coverage.starts;
+        all.failed_over += coverage.failed_over;
+        all.moved += coverage.moved;
+        all.lost += coverage.lost;
+        all.crashes += coverage.crashes;
+        all.quarantined += coverage.quarantined;
+        all.refused += coverage.refused;
+        all.removed += coverage.removed;
+        all.drained += coverage.drained;
+        all.replaced += coverage.replaced;
+        all.unavailable += coverage.unavailable;
+        all.released += coverage.released;
     }
-    let Happened {
+    let Coverage {
         starts,
         failed_over,
         moved,

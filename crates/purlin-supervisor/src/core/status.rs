@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use purlin_core::{HlcTimestamp, Instant, NodeId, WallTime};
-use purlin_names::directory::Standing;
+use purlin_names::directory::MemberStatus;
 
-use super::{Child, Core, Gate, Local, Stage};
+use super::{Child, Core, Gate, LocalChild, Stage};
 use crate::{
-    record::{Place, PlaceState, Spec},
+    record::{Placement, PlacementState, Spec},
     status::{Absence, ChildStatus, missing},
 };
 
@@ -16,29 +16,29 @@ impl Core {
     /// if the child does not exist.
     #[must_use]
     pub fn status(&self, now: Instant, wall: WallTime, id: &str) -> Option<ChildStatus> {
-        let (spec, place) = self.child(id)?;
+        let (spec, placement) = self.child(id)?;
         let child = self.children.get(id)?;
-        if let Some(status) = child.local.as_ref().and_then(|local| self.status_here(now, local)) {
+        if let Some(status) = child.local.as_ref().and_then(|local| self.local_status(now, local)) {
             return Some(status);
         }
-        Some(match place {
-            Some(place) => {
-                let written = self.place_version(id).map_or(wall, HlcTimestamp::millis);
+        Some(match placement {
+            Some(placement) => {
+                let written = self.placement_version(id).map_or(wall, HlcTimestamp::millis);
                 let age = wall.as_millis().saturating_sub(written.as_millis());
-                self.status_there(now, Duration::from_millis(age), child, spec, place)
+                self.recorded_status(now, Duration::from_millis(age), child, spec, placement)
             }
             None => self.without_node(spec).unwrap_or(ChildStatus::Unplaced),
         })
     }
 
     /// Derives the status from the local process.
-    fn status_here(&self, now: Instant, local: &Local) -> Option<ChildStatus> {
+    fn local_status(&self, now: Instant, local: &LocalChild) -> Option<ChildStatus> {
         let node = self.me.clone();
         Some(match (&local.stage, &local.needs) {
             (Stage::Running(_) | Stage::Starting, Some(needs)) => {
                 ChildStatus::Waiting { node, needs: Arc::clone(needs) }
             }
-            (Stage::Running(_) | Stage::Handing(..), _) => ChildStatus::Running(node),
+            (Stage::Running(_) | Stage::HandingOff(..), _) => ChildStatus::Running(node),
             (Stage::Starting, None) if !local.cause.is_failure() => ChildStatus::Starting(node),
             (Stage::Starting | Stage::Waiting, _) => {
                 let after = local.since.saturating_since(now);
@@ -53,28 +53,28 @@ impl Core {
     }
 
     /// Derives the status from a placement written `age` ago and the current state of its node.
-    fn status_there(
+    fn recorded_status(
         &self,
         now: Instant,
         age: Duration,
         child: &Child,
         spec: &Spec,
-        place: &Place,
+        placement: &Placement,
     ) -> ChildStatus {
-        let node = place.node.clone();
-        match &place.state {
-            PlaceState::Asleep(_) => return ChildStatus::Asleep(node),
-            PlaceState::Quarantined => {
+        let node = placement.node.clone();
+        match &placement.state {
+            PlacementState::Asleep(_) => return ChildStatus::Asleep(node),
+            PlacementState::Quarantined => {
                 let after = child.quarantined_for().saturating_sub(age);
-                return ChildStatus::Quarantined { node, why: place.cause.reason(), after };
+                return ChildStatus::Quarantined { node, why: placement.cause.reason(), after };
             }
-            PlaceState::Interrupted => {
-                return ChildStatus::Interrupted { node, why: place.cause.reason() };
+            PlacementState::Interrupted => {
+                return ChildStatus::Interrupted { node, why: placement.cause.reason() };
             }
-            PlaceState::Refused { .. } => {
+            PlacementState::Refused { .. } => {
                 return self.without_node(spec).unwrap_or(ChildStatus::Unplaced);
             }
-            PlaceState::Running(_) | PlaceState::Assigned { .. } => {}
+            PlacementState::Running(_) | PlacementState::Assigned { .. } => {}
         }
         let (is_here, lost_from) = (node == self.me, self.lost_from(&node));
         if let Gate::Shut(why) = &self.gate
@@ -90,38 +90,39 @@ impl Core {
             }
             return self.without_node(spec).unwrap_or(ChildStatus::NodeGone { node, how, after });
         }
-        let outlook = child.outlook.as_ref();
-        if let Some(needs) = outlook.and_then(|outlook| outlook.needs.clone()) {
+        let extras = child.extras.as_ref();
+        if let Some(needs) = extras.and_then(|extras| extras.needs.clone()) {
             return ChildStatus::Waiting { node, needs };
         }
-        if matches!(place.state, PlaceState::Running(_)) && !is_here {
+        if matches!(placement.state, PlacementState::Running(_)) && !is_here {
             return ChildStatus::Running(node);
         }
-        let pause = outlook.and_then(|outlook| outlook.pause).unwrap_or_default();
-        if !place.cause.is_failure() {
+        let pause = extras.and_then(|extras| extras.pause).unwrap_or_default();
+        if !placement.cause.is_failure() {
             return ChildStatus::Starting(node);
         }
         let after = pause.saturating_sub(age);
-        ChildStatus::Restarting { node, after, why: place.cause.reason() }
+        ChildStatus::Restarting { node, after, why: placement.cause.reason() }
     }
 
     /// Returns the `NoNode` status if no member is eligible to run the child.
     fn without_node(&self, spec: &Spec) -> Option<ChildStatus> {
-        let wish = &spec.options.wish;
+        let constraints = &spec.options.wish;
         let mut candidates = self.candidates(&spec.kind).filter(|it| it.weight > 0).peekable();
         let is_known = candidates.peek().is_some();
-        let is_missing = !candidates.any(|it| it.fits(wish));
-        is_missing.then(|| ChildStatus::NoNode { missing: missing(&spec.kind, is_known, wish) })
+        let is_missing = !candidates.any(|it| it.fits(constraints));
+        is_missing
+            .then(|| ChildStatus::NoNode { missing: missing(&spec.kind, is_known, constraints) })
     }
 
     pub(super) fn absence(&self, node: &NodeId) -> Absence {
         match self.members.get(&node.name) {
             None => Absence::Unseen,
-            Some(seen) if seen.node != *node => Absence::Restarted,
-            Some(seen) => match seen.standing {
-                Standing::Left { .. } => Absence::Left,
-                Standing::Superseded => Absence::Restarted,
-                Standing::Down | Standing::Present => Absence::Down,
+            Some(member) if member.node != *node => Absence::Restarted,
+            Some(member) => match member.standing {
+                MemberStatus::Left { .. } => Absence::Left,
+                MemberStatus::Superseded => Absence::Restarted,
+                MemberStatus::Down | MemberStatus::Present => Absence::Down,
             },
         }
     }

@@ -5,8 +5,8 @@ use purlin_process::{ExitReason, Restart};
 use super::*;
 use crate::{
     kind::KindError,
-    placement::Wish,
-    record::{self, ChildOptions, PlaceState},
+    placement::Constraints,
+    record::{self, ChildOptions, PlacementState},
 };
 
 fn node(name: &str) -> NodeId {
@@ -14,7 +14,7 @@ fn node(name: &str) -> NodeId {
 }
 
 /// Returns a core on n1 that has one spec, and an unapplied placement of that child on n2.
-fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Place)) {
+fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Placement)) {
     let hlc = Hlc::new(&node("n1"));
     let stamp = |at| hlc.now(WallTime::from_millis(at)).unwrap();
     let (of, version) = (stamp(1), stamp(2));
@@ -26,36 +26,36 @@ fn started() -> (Core, Arc<str>, HlcTimestamp, (HlcTimestamp, Place)) {
         options: Arc::new(ChildOptions::default()),
     };
     core.spec_changed(Instant::ZERO, &id, Some((of, Arc::new(spec))), &mut Vec::new());
-    let place = Place {
+    let placement = Placement {
         spec: of,
         node: node("n2"),
-        fence: Fence(1),
+        fence: FencingToken(1),
         restarts: 0,
-        state: PlaceState::Running(ProcessId(7)),
+        state: PlacementState::Running(ProcessId(7)),
         cause: Cause::Asked,
     };
-    (core, id, of, (version, place))
+    (core, id, of, (version, placement))
 }
 
 #[test]
 fn a_placement_from_a_reply_survives_a_stale_removal() {
-    let (mut core, id, _, place) = started();
+    let (mut core, id, _, placement) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    core.place_answered(now, &id, place.clone(), &mut out);
+    core.placement_replied(now, &id, placement.clone(), &mut out);
     // The removal of an earlier placement of the same id arrives late.
-    core.place_changed(now, &id, None, &mut out);
-    assert_eq!(core.child("job").unwrap().1, Some(&place.1));
+    core.placement_changed(now, &id, None, &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&placement.1));
     // After the provisional period, the replica is authoritative again.
-    core.place_changed(now + PROVISIONAL_FOR, &id, None, &mut out);
+    core.placement_changed(now + PROVISIONAL_FOR, &id, None, &mut out);
     assert_eq!(core.child("job").unwrap().1, None);
 }
 
 #[test]
 fn a_child_whose_token_was_raised_during_its_start_restarts_above_that_token() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.ended(now, &id, ProcessId(7), &ExitReason::Panicked("boom".into()), &mut out);
-    core.woke(now + Duration::from_secs(60), &mut out);
+    core.handle_timers(now + Duration::from_secs(60), &mut out);
     let starts = |out: &[Output]| {
         let fence = out.iter().find_map(|it| match it {
             Output::Start { fence, .. } => Some(*fence),
@@ -65,74 +65,75 @@ fn a_child_whose_token_was_raised_during_its_start_restarts_above_that_token() {
     };
     let first = starts(&out);
     // A losing copy on another node had a greater fencing token.
-    let outdone = Place {
-        fence: Fence(first.0 + 5),
-        state: PlaceState::Assigned { refused: Vec::new() },
-        ..place
+    let raised = Placement {
+        fence: FencingToken(first.0 + 5),
+        state: PlacementState::Assigned { refused: Vec::new() },
+        ..placement
     };
     let at = hlc.now(WallTime::from_millis(9)).unwrap();
-    core.place_changed(now, &id, Some((at, outdone)), &mut out);
+    core.placement_changed(now, &id, Some((at, raised)), &mut out);
     out.clear();
     core.started(now, &id, first, ProcessId(8), &mut out);
     assert!(!out.iter().any(|it| matches!(it, Output::Write(..))), "{out:?}");
-    core.handed(now, &id, first, Ok(None), &mut out);
-    assert!(starts(&out) > Fence(first.0 + 5));
+    core.handoff_finished(now, &id, first, Ok(None), &mut out);
+    assert!(starts(&out) > FencingToken(first.0 + 5));
 }
 
 #[test]
 fn removing_a_placement_exposes_the_earlier_concurrent_one() {
-    let (mut core, id, version, (at, place)) = started();
+    let (mut core, id, version, (at, placement)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let later = Place { node: node("n3"), fence: Fence(2), ..place.clone() };
+    let later = Placement { node: node("n3"), fence: FencingToken(2), ..placement.clone() };
     // Two concurrent writes: the replica shows the later placement until only that one is removed.
-    core.place_changed(now, &id, Some((at, later)), &mut out);
-    core.place_changed(now, &id, Some((version, place.clone())), &mut out);
-    assert_eq!(core.child("job").unwrap().1, Some(&place));
+    core.placement_changed(now, &id, Some((at, later)), &mut out);
+    core.placement_changed(now, &id, Some((version, placement.clone())), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&placement));
 }
 
 #[test]
 fn a_placement_from_a_reply_overrides_the_replica_for_a_bounded_time() {
-    let (mut core, id, version, (at, place)) = started();
+    let (mut core, id, version, (at, placement)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let earlier = (version, Place { node: node("n3"), ..place.clone() });
-    core.place_answered(now, &id, (at, place.clone()), &mut out);
-    core.place_changed(now, &id, Some(earlier.clone()), &mut out);
-    assert_eq!(core.child("job").unwrap().1, Some(&place));
+    let earlier = (version, Placement { node: node("n3"), ..placement.clone() });
+    core.placement_replied(now, &id, (at, placement.clone()), &mut out);
+    core.placement_changed(now, &id, Some(earlier.clone()), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&placement));
     // The writer may have died before replicating the placement, so the core rereads the replica.
     out.clear();
     let until = now + PROVISIONAL_FOR;
-    core.woke(until, &mut out);
+    core.handle_timers(until, &mut out);
     assert!(out.iter().any(|it| matches!(it, Output::Look(_))), "{out:?}");
-    core.place_changed(until, &id, Some(earlier.clone()), &mut out);
+    core.placement_changed(until, &id, Some(earlier.clone()), &mut out);
     assert_eq!(core.child("job").unwrap().1, Some(&earlier.1));
 }
 
 /// Like [`started`], but the child runs on n1 as process 7 with token 1, and n2 and n3 are members.
-fn runs_here() -> (Core, Arc<str>, Hlc, Place) {
-    let (mut core, id, _, (at, mut place)) = started();
-    place.node = node("n1");
+fn runs_here() -> (Core, Arc<str>, Hlc, Placement) {
+    let (mut core, id, _, (at, mut placement)) = started();
+    placement.node = node("n1");
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let members = ["n1", "n2", "n3"].map(|name| {
         let candidate = Some(Candidate::new(node(name)));
-        Seen { node: node(name), standing: Standing::Present, candidate }
+        MemberInfo { node: node(name), standing: MemberStatus::Present, candidate }
     });
     core.members_changed(now, members.to_vec(), &mut out);
-    let assigned = Place { state: PlaceState::Assigned { refused: Vec::new() }, ..place.clone() };
-    core.place_changed(now, &id, Some((at, assigned)), &mut out);
-    core.started(now, &id, Fence(1), ProcessId(7), &mut out);
+    let assigned =
+        Placement { state: PlacementState::Assigned { refused: Vec::new() }, ..placement.clone() };
+    core.placement_changed(now, &id, Some((at, assigned)), &mut out);
+    core.started(now, &id, FencingToken(1), ProcessId(7), &mut out);
     let hlc = Hlc::new(&node("n2"));
     let at = hlc.observe(at, WallTime::from_millis(3)).unwrap();
-    core.place_changed(now, &id, Some((at, place.clone())), &mut out);
-    assert_eq!(core.child("job").unwrap().1, Some(&place));
-    (core, id, hlc, place)
+    core.placement_changed(now, &id, Some((at, placement.clone())), &mut out);
+    assert_eq!(core.child("job").unwrap().1, Some(&placement));
+    (core, id, hlc, placement)
 }
 
-fn given() -> Option<Handed> {
-    Some(Handed { version: 1, bytes: Bytes::from_static(b"child state") })
+fn handoff() -> Option<HandoffState> {
+    Some(HandoffState { version: 1, bytes: Bytes::from_static(b"child state") })
 }
 
 /// The state that the next process is started from.
-fn start_of(out: &[Output]) -> Option<&Handed> {
+fn start_of(out: &[Output]) -> Option<&HandoffState> {
     out.iter().find_map(|output| match output {
         Output::Start { state, .. } => state.as_ref(),
         _ => None,
@@ -145,18 +146,19 @@ fn loses(out: &[Output]) -> bool {
 
 #[test]
 fn state_handed_off_by_a_losing_copy_is_merged_into_the_winner() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     assert!(core.move_here(now, &id, &node("n2"), &mut out));
     // A placement from the other side of a partition arrives during the handoff.
-    let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
+    let other =
+        Placement { node: node("n3"), state: PlacementState::Running(ProcessId(9)), ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
-    core.place_changed(now, &id, Some((at, other.clone())), &mut out);
+    core.placement_changed(now, &id, Some((at, other.clone())), &mut out);
     out.clear();
-    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
-    assert_eq!(start_of(&out), given().as_ref());
+    core.handoff_finished(now, &id, FencingToken(1), Ok(handoff()), &mut out);
+    assert_eq!(start_of(&out), handoff().as_ref());
     out.clear();
-    core.started(now, &id, Fence(1), ProcessId(8), &mut out);
+    core.started(now, &id, FencingToken(1), ProcessId(8), &mut out);
     assert!(loses(&out), "{out:?}");
     assert_eq!(
         core.child("job").unwrap().1.unwrap().node,
@@ -167,21 +169,21 @@ fn state_handed_off_by_a_losing_copy_is_merged_into_the_winner() {
 
 #[test]
 fn state_that_the_destination_did_not_use_is_merged_into_its_copy() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     assert!(core.move_here(now, &id, &node("n2"), &mut out));
-    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    core.handoff_finished(now, &id, FencingToken(1), Ok(handoff()), &mut out);
     let deliver = out.iter().find(|it| matches!(it, Output::Deliver { .. }));
-    let Some(Output::Deliver { ask, .. }) = deliver else { panic!("{out:?}") };
-    let (fence, cause) = (ask.fence, ask.cause.clone());
+    let Some(Output::Deliver { ask: request, .. }) = deliver else { panic!("{out:?}") };
+    let (fence, cause) = (request.fence, request.cause.clone());
     let at = |millis| hlc.now(WallTime::from_millis(millis)).unwrap();
-    let process = PlaceState::Running(ProcessId(9));
-    let there = Place { node: node("n2"), fence, cause, state: process, ..place.clone() };
+    let process = PlacementState::Running(ProcessId(9));
+    let there = Placement { node: node("n2"), fence, cause, state: process, ..placement.clone() };
     // The destination already runs a copy that was started during a partition.
-    let own = Place { cause: Cause::NodeLost(node("n1")), ..there.clone() };
+    let own = Placement { cause: Cause::NodeLost(node("n1")), ..there.clone() };
     out.clear();
     core.delivered(now, &id, Ok((at(4), own)), &mut out);
-    assert_eq!(start_of(&out), given().as_ref());
+    assert_eq!(start_of(&out), handoff().as_ref());
     out.clear();
     core.started(now, &id, fence, ProcessId(8), &mut out);
     assert!(loses(&out), "{out:?}");
@@ -189,35 +191,36 @@ fn state_that_the_destination_did_not_use_is_merged_into_its_copy() {
     // If the destination started from the handed-off state, nothing remains on this node.
     let (mut core, id, ..) = runs_here();
     core.move_here(now, &id, &node("n2"), &mut out);
-    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
+    core.handoff_finished(now, &id, FencingToken(1), Ok(handoff()), &mut out);
     out.clear();
     core.delivered(now, &id, Ok((at(5), there)), &mut out);
-    assert_eq!((start_of(&out), core.here()), (None, 0));
+    assert_eq!((start_of(&out), core.local_count()), (None, 0));
 }
 
 #[test]
 fn a_stopped_side_restarts_nothing_until_all_records_have_arrived() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     core.gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
     core.ended(now, &id, ProcessId(7), &ExitReason::Normal, &mut out);
-    assert_eq!(core.here(), 0);
+    assert_eq!(core.local_count(), 0);
     // The partition heals: the other members are alive, but their records have not arrived.
     core.records_complete(now, false, &mut out);
     out.clear();
     core.gate_changed(now, Gate::Open, &mut out);
-    core.woke(now, &mut out);
+    core.handle_timers(now, &mut out);
     let is_start = |it: &Output| matches!(it, Output::Start { .. });
     assert!(!out.iter().any(is_start), "{out:?}");
     // The first core's child was taken over and must not start. The second core's child restarts.
-    let other = Place { node: node("n3"), state: PlaceState::Running(ProcessId(9)), ..place };
+    let other =
+        Placement { node: node("n3"), state: PlacementState::Running(ProcessId(9)), ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
     let mut both = [core, runs_here().0];
     both[1].gate_changed(now, Gate::Shut("1 of 3 voters".into()), &mut out);
     both[1].ended(now, &id, ProcessId(7), &ExitReason::Normal, &mut out);
     both[1].records_complete(now, false, &mut out);
     both[1].gate_changed(now, Gate::Open, &mut out);
-    both[0].place_changed(now, &id, Some((at, other)), &mut out);
+    both[0].placement_changed(now, &id, Some((at, other)), &mut out);
     let starts = both.map(|mut core| {
         let mut out = Vec::new();
         core.records_complete(now, true, &mut out);
@@ -226,11 +229,11 @@ fn a_stopped_side_restarts_nothing_until_all_records_have_arrived() {
     assert_eq!(starts, [0, 1]);
 }
 
-fn members(core: &mut Core, standings: [(&str, Standing); 2]) -> Vec<Output> {
+fn members(core: &mut Core, standings: [(&str, MemberStatus); 2]) -> Vec<Output> {
     let members = standings.map(|(name, standing)| {
-        let fits = standing == Standing::Present;
+        let fits = standing == MemberStatus::Present;
         let candidate = fits.then(|| Candidate::new(node(name)));
-        Seen { node: node(name), standing, candidate }
+        MemberInfo { node: node(name), standing, candidate }
     });
     let mut out = Vec::new();
     core.members_changed(Instant::ZERO, members.to_vec(), &mut out);
@@ -247,141 +250,142 @@ fn ends(out: &[Output]) -> bool {
 
 #[test]
 fn a_running_copy_does_not_lose_to_a_copy_on_a_lost_node() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
-    let state = PlaceState::Running(ProcessId(9));
-    let there = Place { node: node("n3"), fence: Fence(5), state, ..place };
+    members(&mut core, [("n2", MemberStatus::Present), ("n3", MemberStatus::Down)]);
+    let state = PlacementState::Running(ProcessId(9));
+    let there = Placement { node: node("n3"), fence: FencingToken(5), state, ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
-    core.place_changed(now, &id, Some((at, there)), &mut out);
+    core.placement_changed(now, &id, Some((at, there)), &mut out);
     assert!(!ends(&out), "{out:?}");
     // The local copy keeps its state and gets a fencing token above the other copy's.
     let mine = core.child("job").unwrap().1.unwrap().clone();
-    assert!(mine.node == node("n1") && mine.fence > Fence(5), "{mine:?}");
+    assert!(mine.node == node("n1") && mine.fence > FencingToken(5), "{mine:?}");
     let at = hlc.now(WallTime::from_millis(5)).unwrap();
-    core.place_changed(now, &id, Some((at, mine)), &mut out);
+    core.placement_changed(now, &id, Some((at, mine)), &mut out);
     assert!(hands_off(&out), "{out:?}");
 }
 
 #[test]
 fn a_losing_copy_survives_if_the_winners_node_is_lost() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let state = PlaceState::Running(ProcessId(9));
-    let there = Place { node: node("n3"), state, ..place };
+    let state = PlacementState::Running(ProcessId(9));
+    let there = Placement { node: node("n3"), state, ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
-    core.place_changed(now, &id, Some((at, there)), &mut out);
+    core.placement_changed(now, &id, Some((at, there)), &mut out);
     assert!(core.is_losing("job", ProcessId(7)), "{out:?}");
-    let mut out = members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
+    let mut out = members(&mut core, [("n2", MemberStatus::Present), ("n3", MemberStatus::Down)]);
     let mine = core.child("job").unwrap().1.unwrap().clone();
     assert_eq!(mine.node, node("n1"));
     let at = hlc.now(WallTime::from_millis(9)).unwrap();
-    core.place_changed(now, &id, Some((at, mine)), &mut out);
+    core.placement_changed(now, &id, Some((at, mine)), &mut out);
     assert!(hands_off(&out) && !core.is_losing("job", ProcessId(7)), "{out:?}");
     out.clear();
-    core.handed(now, &id, Fence(1), Ok(given()), &mut out);
-    assert_eq!(start_of(&out), given().as_ref());
+    core.handoff_finished(now, &id, FencingToken(1), Ok(handoff()), &mut out);
+    assert_eq!(start_of(&out), handoff().as_ref());
 }
 
 #[test]
 fn both_copies_run_while_the_state_of_the_other_node_is_unknown() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let state = PlaceState::Running(ProcessId(9));
+    let state = PlacementState::Running(ProcessId(9));
     // n9 is not in the member list, and n3 is down while the split policy is undecided.
     for (who, gate) in [("n9", Gate::Open), ("n3", Gate::Waiting)] {
-        members(&mut core, [("n2", Standing::Present), ("n3", Standing::Down)]);
+        members(&mut core, [("n2", MemberStatus::Present), ("n3", MemberStatus::Down)]);
         core.gate_changed(now, gate, &mut out);
-        let there = Place { node: node(who), state: state.clone(), ..place.clone() };
+        let there = Placement { node: node(who), state: state.clone(), ..placement.clone() };
         let at = hlc.now(WallTime::from_millis(4)).unwrap();
         out.clear();
-        core.place_changed(now, &id, Some((at, there)), &mut out);
+        core.placement_changed(now, &id, Some((at, there)), &mut out);
         assert!(!ends(&out) && !hands_off(&out), "{out:?}");
     }
     // n3 returns, so the local copy loses.
-    let out = members(&mut core, [("n2", Standing::Present), ("n3", Standing::Present)]);
+    let out = members(&mut core, [("n2", MemberStatus::Present), ("n3", MemberStatus::Present)]);
     assert!(out.iter().any(|it| matches!(it, Output::Lose { .. })), "{out:?}");
 }
 
 #[test]
 fn a_running_copy_does_not_lose_to_a_quarantined_copy() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let there = Place { node: node("n2"), state: PlaceState::Quarantined, ..place.clone() };
+    let there =
+        Placement { node: node("n2"), state: PlacementState::Quarantined, ..placement.clone() };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
-    core.place_changed(now, &id, Some((at, there)), &mut out);
+    core.placement_changed(now, &id, Some((at, there)), &mut out);
     assert!(!ends(&out), "{out:?}");
     let mine = core.child("job").unwrap().1.unwrap();
-    assert_eq!(mine.node, place.node);
+    assert_eq!(mine.node, placement.node);
 }
 
 #[test]
 fn a_child_does_not_start_before_its_placement_is_written() {
-    let (mut core, id, _, place) = started();
+    let (mut core, id, _, placement) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let hlc = Hlc::new(&node("n2"));
-    hlc.observe(place.0, WallTime::from_millis(3)).unwrap();
+    hlc.observe(placement.0, WallTime::from_millis(3)).unwrap();
     let since = hlc.now(WallTime::from_millis(4)).unwrap();
-    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    members(&mut core, [("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
     let host = Host { since, kinds: ["exec".into()].into(), cost: None };
     core.host_changed(now, &node("n1"), Some(host));
-    core.place_changed(now, &id, Some(place), &mut out);
+    core.placement_changed(now, &id, Some(placement), &mut out);
     // The child's node is lost, and n1 is the planner.
-    let mut out = members(&mut core, [("n1", Standing::Present), ("n2", Standing::Down)]);
-    let given = out.iter().find_map(|it| match it {
-        Output::Write(_, place) => Some(place.clone()),
+    let mut out = members(&mut core, [("n1", MemberStatus::Present), ("n2", MemberStatus::Down)]);
+    let handoff = out.iter().find_map(|it| match it {
+        Output::Write(_, placement) => Some(placement.clone()),
         _ => None,
     });
-    let given = given.expect("the child is reassigned");
-    assert_eq!(given.node, node("n1"));
+    let handoff = handoff.expect("the child is reassigned");
+    assert_eq!(handoff.node, node("n1"));
     let is_start = |it: &Output| matches!(it, Output::Start { .. });
     // The placement write could still fail, so the child must not start yet.
     assert!(!out.iter().any(is_start), "{out:?}");
     let at = hlc.now(WallTime::from_millis(5)).unwrap();
-    core.place_changed(now, &id, Some((at, given)), &mut out);
+    core.placement_changed(now, &id, Some((at, handoff)), &mut out);
     assert!(out.iter().any(is_start), "{out:?}");
 }
 
 /// Starts a child at n2's request without replicating its spec, then advances to the end of the
 /// provisional period.
-fn unheard_of(n2: Standing) -> (Core, Arc<str>, HlcTimestamp, Vec<Output>) {
+fn unreplicated_child(n2: MemberStatus) -> (Core, Arc<str>, HlcTimestamp, Vec<Output>) {
     let hlc = Hlc::new(&node("n2"));
     let version = hlc.now(WallTime::from_millis(1)).unwrap();
     let mut core = Core::new(node("n1"), CoreConfig::default());
     let (id, now, mut out): (Arc<str>, _, _) = ("job".into(), Instant::ZERO, Vec::new());
-    members(&mut core, [("n1", Standing::Present), ("n2", n2)]);
+    members(&mut core, [("n1", MemberStatus::Present), ("n2", n2)]);
     let options = Arc::new(ChildOptions::default());
     let spec = Arc::new(Spec { kind: "exec".into(), args: Bytes::new(), options });
-    let (fence, restarts, state, cause) = (Fence(1), 0, None, Cause::Asked);
-    let ask = StartHere { version, spec, fence, restarts, state, cause };
-    core.start_here(now, &id, ask, Some(&node("n2")), &mut out);
-    core.started(now, &id, Fence(1), ProcessId(7), &mut out);
+    let (fence, restarts, state, cause) = (FencingToken(1), 0, None, Cause::Asked);
+    let request = StartRequest { version, spec, fence, restarts, state, cause };
+    core.start_here(now, &id, request, Some(&node("n2")), &mut out);
+    core.started(now, &id, FencingToken(1), ProcessId(7), &mut out);
     out.clear();
-    core.woke(now + PROVISIONAL_FOR, &mut out);
+    core.handle_timers(now + PROVISIONAL_FOR, &mut out);
     assert_eq!(core.count(), 1);
     (core, id, version, out)
 }
 
 #[test]
 fn an_unreplicated_child_is_removed_if_its_requester_removed_it() {
-    for (answer, left) in [(Some(true), 1), (None, 1), (Some(false), 0)] {
-        let (mut core, id, version, mut out) = unheard_of(Standing::Present);
+    for (result, left) in [(Some(true), 1), (None, 1), (Some(false), 0)] {
+        let (mut core, id, version, mut out) = unreplicated_child(MemberStatus::Present);
         let asks = out.iter().any(|it| matches!(it, Output::AskAbout { .. }));
         assert!(asks, "{out:?}");
-        core.knows(Instant::ZERO + PROVISIONAL_FOR, &id, version, answer, &mut out);
-        assert_eq!(core.count(), left, "{answer:?}");
+        core.spec_checked(Instant::ZERO + PROVISIONAL_FOR, &id, version, result, &mut out);
+        assert_eq!(core.count(), left, "{result:?}");
     }
 }
 
 #[test]
 fn an_unreplicated_child_outlives_its_requester() {
     for (standing, is_adopted) in [
-        (Standing::Superseded, true),
-        (Standing::Left { drained: true }, true),
+        (MemberStatus::Superseded, true),
+        (MemberStatus::Left { drained: true }, true),
         // A down node may return.
-        (Standing::Down, false),
+        (MemberStatus::Down, false),
     ] {
-        let (_, _, _, out) = unheard_of(standing);
+        let (_, _, _, out) = unreplicated_child(standing);
         let adopts = out.iter().any(|it| matches!(it, Output::Adopt(..)));
         assert_eq!(adopts, is_adopted, "{standing:?} {out:?}");
     }
@@ -389,11 +393,11 @@ fn an_unreplicated_child_outlives_its_requester() {
 
 #[test]
 fn removing_the_spec_overrides_a_placement_from_a_reply() {
-    let (mut core, id, _, place) = started();
+    let (mut core, id, _, placement) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    core.place_answered(now, &id, place, &mut out);
+    core.placement_replied(now, &id, placement, &mut out);
     core.spec_changed(now, &id, None, &mut out);
-    core.place_changed(now, &id, None, &mut out);
+    core.placement_changed(now, &id, None, &mut out);
     assert!(core.child("job").is_none());
     assert_eq!(core.count(), 0);
 }
@@ -406,23 +410,26 @@ fn set_options(core: &mut Core, options: ChildOptions) {
 
 #[test]
 fn a_process_whose_handoff_for_a_greater_token_fails_keeps_running() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    let state = PlaceState::Assigned { refused: Vec::new() };
-    let outdone = Place { fence: Fence(6), state, ..place };
+    let state = PlacementState::Assigned { refused: Vec::new() };
+    let raised = Placement { fence: FencingToken(6), state, ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
-    core.place_changed(now, &id, Some((at, outdone)), &mut out);
-    let mut asked = 0;
+    core.placement_changed(now, &id, Some((at, raised)), &mut out);
+    let mut has_requester = 0;
     while hands_off(&out) {
-        asked += 1;
-        assert!(asked <= HAND_OFFS_MAX, "too many handoff attempts");
+        has_requester += 1;
+        assert!(has_requester <= HAND_OFFS_MAX, "too many handoff attempts");
         out.clear();
         let kept = Err(("state cannot be encoded".into(), true));
-        core.handed(now, &id, Fence(1), kept, &mut out);
+        core.handoff_finished(now, &id, FencingToken(1), kept, &mut out);
     }
-    assert_eq!(asked, HAND_OFFS_MAX);
+    assert_eq!(has_requester, HAND_OFFS_MAX);
     let mine = core.child("job").unwrap().1.unwrap();
-    assert_eq!((&mine.state, mine.fence), (&PlaceState::Running(ProcessId(7)), Fence(6)));
+    assert_eq!(
+        (&mine.state, mine.fence),
+        (&PlacementState::Running(ProcessId(7)), FencingToken(6))
+    );
 }
 
 #[test]
@@ -430,16 +437,16 @@ fn a_failed_handoff_before_sleep_is_retried_after_another_idle_period() {
     let (mut core, id, ..) = runs_here();
     let idle_for = Duration::from_secs(10);
     set_options(&mut core, ChildOptions { idle_for: Some(idle_for), ..ChildOptions::default() });
-    let is_asked = |core: &mut Core, after| {
+    let is_requested = |core: &mut Core, after| {
         let mut out = Vec::new();
         core.probed(Instant::ZERO + after, &id, 0, 0, &mut out);
         hands_off(&out)
     };
-    assert!(is_asked(&mut core, idle_for));
+    assert!(is_requested(&mut core, idle_for));
     let kept = Err(("state of 9 bytes exceeds limit 8".into(), true));
-    core.handed(Instant::ZERO + idle_for, &id, Fence(1), kept, &mut Vec::new());
-    assert!(!is_asked(&mut core, idle_for + idle_for / 2));
-    assert!(is_asked(&mut core, idle_for * 2));
+    core.handoff_finished(Instant::ZERO + idle_for, &id, FencingToken(1), kept, &mut Vec::new());
+    assert!(!is_requested(&mut core, idle_for + idle_for / 2));
+    assert!(is_requested(&mut core, idle_for * 2));
 }
 
 #[test]
@@ -450,15 +457,15 @@ fn children_sleep_sooner_under_memory_pressure() {
     let probes = |out: &[Output]| out.iter().filter(|it| matches!(it, Output::Probe(..))).count();
     let at = |secs| Instant::ZERO + Duration::from_secs(secs);
     let mut out = Vec::new();
-    core.woke(at(9), &mut out);
+    core.handle_timers(at(9), &mut out);
     assert_eq!(probes(&out), 0);
     core.set_short_of_memory(at(9), true);
     assert!(core.wake_at() <= Some(at(9)));
-    core.woke(at(9), &mut out);
+    core.handle_timers(at(9), &mut out);
     assert_eq!(probes(&out), 1);
     core.probed(at(9), &id, 0, 0, &mut out);
     assert!(!hands_off(&out), "it was idle for 9 s of 10");
-    core.woke(at(10), &mut out);
+    core.handle_timers(at(10), &mut out);
     assert_eq!(probes(&out), 2, "the child is probed again after a second");
     core.set_short_of_memory(at(10), false);
     core.probed(at(10), &id, 0, 0, &mut out);
@@ -470,30 +477,30 @@ fn children_sleep_sooner_under_memory_pressure() {
 
 #[test]
 fn a_host_that_joined_during_a_pause_gets_its_share_afterwards() {
-    let (mut core, _, of, (at, place)) = started();
+    let (mut core, _, of, (at, placement)) = started();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let spec = Arc::clone(core.child("job").unwrap().0);
-    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    members(&mut core, [("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
     let host = Host { since: of, kinds: ["exec".into()].into(), cost: None };
     core.host_changed(now, &node("n1"), Some(host.clone()));
     for id in ["a", "b", "c", "d"] {
-        let (id, place) = (id.into(), Place { node: node("n1"), ..place.clone() });
+        let (id, placement) = (id.into(), Placement { node: node("n1"), ..placement.clone() });
         core.spec_changed(now, &id, Some((of, Arc::clone(&spec))), &mut out);
-        core.place_changed(now, &id, Some((at, place)), &mut out);
+        core.placement_changed(now, &id, Some((at, placement)), &mut out);
     }
-    core.woke(now + Duration::from_secs(60), &mut out);
+    core.handle_timers(now + Duration::from_secs(60), &mut out);
     let paused_at = now + Duration::from_secs(100);
     core.set_paused(true);
     core.host_changed(paused_at, &node("n2"), Some(Host { since: at, ..host }));
     let later = paused_at + Duration::from_secs(60);
     out.clear();
-    core.woke(later, &mut out);
+    core.handle_timers(later, &mut out);
     assert!(core.wake_at() > Some(later), "a paused rebalance must set no timer");
     let moves = |out: &[Output]| out.iter().any(|it| matches!(it, Output::RequestMove(_)));
     assert!(!moves(&out), "{out:?}");
     core.set_paused(false);
     assert!(core.wake_at() <= Some(later));
-    core.woke(later, &mut out);
+    core.handle_timers(later, &mut out);
     assert!(moves(&out), "{out:?}");
 }
 
@@ -527,7 +534,7 @@ fn least_loaded_placement_uses_the_reported_costs() {
     let now = Instant::ZERO;
     let config = CoreConfig { strategy: Strategy::LeastLoaded, ..CoreConfig::default() };
     core.configure(now, config);
-    members(&mut core, [("n1", Standing::Present), ("n2", Standing::Present)]);
+    members(&mut core, [("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
     for costs in [[5, 900], [900, 5]] {
         for (name, cost) in ["n1", "n2"].into_iter().zip(costs) {
             let host = Host { since, kinds: ["exec".into()].into(), cost: Some(cost) };
@@ -535,7 +542,11 @@ fn least_loaded_placement_uses_the_reported_costs() {
         }
         let least = if costs[0] < costs[1] { "n1" } else { "n2" };
         for id in ["a", "b", "c", "d"] {
-            assert_eq!(core.choose(id, "exec", &Wish::default()), Ok(node(least)), "{costs:?}");
+            assert_eq!(
+                core.choose(id, "exec", &Constraints::default()),
+                Ok(node(least)),
+                "{costs:?}"
+            );
         }
     }
 }
@@ -561,24 +572,24 @@ fn status(core: &Core, secs: u64) -> String {
 
 #[test]
 fn a_child_runs_only_as_long_as_its_node_is_a_member() {
-    let (mut core, id, _, place) = started();
-    core.place_changed(Instant::ZERO, &id, Some(place.clone()), &mut Vec::new());
-    let since = place.0;
+    let (mut core, id, _, placement) = started();
+    core.placement_changed(Instant::ZERO, &id, Some(placement.clone()), &mut Vec::new());
+    let since = placement.0;
     let host = Host { since, kinds: ["exec".into()].into(), cost: None };
     core.host_changed(Instant::ZERO, &node("n1"), Some(host));
-    members(&mut core, [("n3", Standing::Present), ("n2", Standing::Present)]);
+    members(&mut core, [("n3", MemberStatus::Present), ("n2", MemberStatus::Present)]);
     assert_eq!(status(&core, 0), "running on n2");
     for (standing, text) in [
-        (Standing::Down, "n2 is down, starts on another node now"),
-        (Standing::Left { drained: true }, "n2 has left, starts on another node in 2 s"),
+        (MemberStatus::Down, "n2 is down, starts on another node now"),
+        (MemberStatus::Left { drained: true }, "n2 has left, starts on another node in 2 s"),
     ] {
         // Prevent this node from planning a failover.
         core.records_complete(Instant::ZERO, false, &mut Vec::new());
-        members(&mut core, [("n1", Standing::Present), ("n2", standing)]);
+        members(&mut core, [("n1", MemberStatus::Present), ("n2", standing)]);
         assert_eq!(status(&core, 0), text);
     }
-    let wish = Wish { zone: Some("zone-2".into()), ..Wish::default() };
-    set_options(&mut core, ChildOptions { wish, ..ChildOptions::default() });
+    let constraints = Constraints { zone: Some("zone-2".into()), ..Constraints::default() };
+    set_options(&mut core, ChildOptions { wish: constraints, ..ChildOptions::default() });
     assert_eq!(status(&core, 3), "no node in zone-2");
     core.gate_changed(Instant::ZERO, Gate::Shut("1 of 3 voters".into()), &mut Vec::new());
     assert_eq!(status(&core, 0), "not allowed on this side of a partition: 1 of 3 voters");
@@ -605,10 +616,10 @@ fn a_restarting_child_reports_its_delay_with_the_reason() {
 fn written(core: &mut Core, hlc: &Hlc, now: Instant, out: Vec<Output>) -> Vec<Output> {
     let (mut todo, mut rest) = (VecDeque::from(out), Vec::new());
     while let Some(output) = todo.pop_front() {
-        if let Output::Write(id, place) = output {
+        if let Output::Write(id, placement) = output {
             let at = hlc.now(WallTime::from_millis(10)).unwrap();
             let mut more = Vec::new();
-            core.place_written(now, &id, at, place, &mut more);
+            core.placement_written(now, &id, at, placement, &mut more);
             todo.extend(more);
         } else {
             rest.push(output);
@@ -618,11 +629,11 @@ fn written(core: &mut Core, hlc: &Hlc, now: Instant, out: Vec<Output>) -> Vec<Ou
 }
 
 /// Advances to the next start, which must occur within `most`. Returns its fencing token and time.
-fn next_start(core: &mut Core, hlc: &Hlc, now: Instant, most: Duration) -> (Fence, Instant) {
+fn next_start(core: &mut Core, hlc: &Hlc, now: Instant, most: Duration) -> (FencingToken, Instant) {
     let mut at = now;
     while at <= now + most {
         let mut out = Vec::new();
-        core.woke(at, &mut out);
+        core.handle_timers(at, &mut out);
         for output in written(core, hlc, at, out) {
             if let Output::Start { fence, .. } = output {
                 return (fence, at);
@@ -635,8 +646,8 @@ fn next_start(core: &mut Core, hlc: &Hlc, now: Instant, most: Duration) -> (Fenc
 
 /// As [`runs_here`], on the only node that takes such children.
 fn runs_on_the_only_host() -> (Core, Arc<str>, Hlc) {
-    let (mut core, id, hlc, place) = runs_here();
-    let host = Host { since: place.spec, kinds: ["exec".into()].into(), cost: None };
+    let (mut core, id, hlc, placement) = runs_here();
+    let host = Host { since: placement.spec, kinds: ["exec".into()].into(), cost: None };
     core.host_changed(Instant::ZERO, &node("n1"), Some(host));
     (core, id, hlc)
 }
@@ -654,8 +665,8 @@ fn a_child_is_retried_until_its_dependency_is_available() {
         let mut out = Vec::new();
         core.start_unavailable(now, &id, fence, &KindError::unavailable("no majority"), &mut out);
         written(&mut core, &hlc, now, out);
-        let place = core.child("job").unwrap().1.unwrap();
-        assert!(matches!(place.state, PlaceState::Assigned { .. }), "{place:?}");
+        let placement = core.child("job").unwrap().1.unwrap();
+        assert!(matches!(placement.state, PlacementState::Assigned { .. }), "{placement:?}");
     }
     let (fence, now) = next_start(&mut core, &hlc, now, most);
     core.started(now, &id, fence, ProcessId(8), &mut Vec::new());
@@ -672,7 +683,7 @@ fn each_consecutive_quarantine_lasts_longer() {
     core.ended(now, &id, process, &reason, &mut out);
     written(&mut core, &hlc, now, out);
     for pause in [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600] {
-        assert_eq!(core.child("job").unwrap().1.unwrap().state, PlaceState::Quarantined);
+        assert_eq!(core.child("job").unwrap().1.unwrap().state, PlacementState::Quarantined);
         let (fence, at) = next_start(&mut core, &hlc, now, Duration::from_secs(3_700));
         assert_eq!(at.saturating_since(now), Duration::from_secs(pause));
         (now, process) = (at, ProcessId(process.0 + 1));
@@ -703,14 +714,14 @@ fn a_quarantine_of_an_earlier_release_or_of_a_node_that_was_restarted_ends() {
     for (before, within) in [("n2@1", 30), ("n1@0", 0)] {
         let (mut core, id, hlc) = runs_on_the_only_host();
         core.forget_local(&id);
-        let place = core.child("job").unwrap().1.unwrap().clone();
+        let placement = core.child("job").unwrap().1.unwrap().clone();
         let cause = Cause::Ended("init ended: failed: no majority".into());
         let node = before.parse().unwrap();
-        let place = Place { node, state: PlaceState::Quarantined, cause, ..place };
+        let placement = Placement { node, state: PlacementState::Quarantined, cause, ..placement };
         // Encode it as an earlier release does, without the extra fields.
-        let read = record::decode_place(&record::encode(&place)).unwrap();
+        let read = record::decode_placement(&record::encode(&placement)).unwrap();
         let at = hlc.now(WallTime::from_millis(20)).unwrap();
-        core.place_read(Instant::ZERO, &id, Some((at, read)), &mut Vec::new());
+        core.placement_read(Instant::ZERO, &id, Some((at, read)), &mut Vec::new());
         if within > 0 {
             let text = "quarantined: init ended: failed: no majority, tried again in 30 s";
             assert_eq!(status(&core, 0), text);
@@ -724,44 +735,50 @@ fn a_quarantine_of_an_earlier_release_or_of_a_node_that_was_restarted_ends() {
 fn a_child_that_every_node_refused_is_retried_when_a_host_joins() {
     let (mut core, id, hlc) = runs_on_the_only_host();
     core.forget_local(&id);
-    let place = core.child("job").unwrap().1.unwrap().clone();
+    let placement = core.child("job").unwrap().1.unwrap().clone();
     let cause = Cause::Refused("no user \"web\" here".into());
-    let place = Place { state: PlaceState::Quarantined, cause, ..place };
+    let placement = Placement { state: PlacementState::Quarantined, cause, ..placement };
     let at = hlc.now(WallTime::from_millis(20)).unwrap();
-    core.place_changed(Instant::ZERO, &id, Some((at, place.clone())), &mut Vec::new());
+    core.placement_changed(Instant::ZERO, &id, Some((at, placement.clone())), &mut Vec::new());
     let host = Host { since: at, kinds: ["exec".into()].into(), cost: None };
     let mut out = Vec::new();
     core.host_changed(Instant::ZERO, &node("n2"), Some(host));
-    core.woke(Instant::ZERO, &mut out);
+    core.handle_timers(Instant::ZERO, &mut out);
     written(&mut core, &hlc, Instant::ZERO, out);
-    let place = core.child("job").unwrap().1.unwrap();
-    assert!(matches!(place.state, PlaceState::Assigned { .. }), "{place:?}");
+    let placement = core.child("job").unwrap().1.unwrap();
+    assert!(matches!(placement.state, PlacementState::Assigned { .. }), "{placement:?}");
 }
 
 #[test]
 fn the_state_of_a_sleeping_child_survives_a_slow_failed_start() {
-    let (mut core, id, hlc, place) = runs_here();
+    let (mut core, id, hlc, placement) = runs_here();
     core.forget_local(&id);
-    let asleep = PlaceState::Asleep(given().map(Box::new));
+    let asleep = PlacementState::Asleep(handoff().map(Box::new));
     let at = hlc.now(WallTime::from_millis(20)).unwrap();
-    let place = Place { state: asleep.clone(), ..place };
+    let placement = Placement { state: asleep.clone(), ..placement };
     let (now, mut out) = (Instant::ZERO, Vec::new());
-    core.place_changed(now, &id, Some((at, place.clone())), &mut out);
+    core.placement_changed(now, &id, Some((at, placement.clone())), &mut out);
     let spec = Arc::clone(core.child("job").unwrap().0);
-    let ask = StartHere {
-        version: place.spec,
+    let request = StartRequest {
+        version: placement.spec,
         spec,
-        fence: Fence(9),
+        fence: FencingToken(9),
         restarts: 0,
-        state: given(),
+        state: handoff(),
         cause: Cause::Woken,
     };
-    core.start_here(now, &id, ask, None, &mut out);
+    core.start_here(now, &id, request, None, &mut out);
     let now = now + SLOW_START;
-    core.woke(now, &mut out);
+    core.handle_timers(now, &mut out);
     written(&mut core, &hlc, now, out);
     let mut out = Vec::new();
-    core.start_unavailable(now, &id, Fence(9), &KindError::unavailable("no majority"), &mut out);
+    core.start_unavailable(
+        now,
+        &id,
+        FencingToken(9),
+        &KindError::unavailable("no majority"),
+        &mut out,
+    );
     assert_eq!(core.child("job").unwrap().1.unwrap().state, asleep, "{out:?}");
 }
 
@@ -770,36 +787,42 @@ fn the_reason_for_waiting_is_visible_on_other_nodes() {
     let (mut core, id, hlc, _) = runs_here();
     let (now, mut out) = (Instant::ZERO, Vec::new());
     let needs = Some("a lease: held by n2".into());
-    core.set_needs(now, &id, needs, &mut out);
+    core.set_waiting_for(now, &id, needs, &mut out);
     let text = "waiting for a lease: held by n2";
     assert_eq!(status(&core, 0), text);
-    let Some(Output::Write(_, place)) = out.first() else { panic!("{out:?}") };
-    let bytes = record::encode_place(place, core.outlook("job"));
+    let Some(Output::Write(_, placement)) = out.first() else { panic!("{out:?}") };
+    let bytes = record::encode_placement(placement, core.extras("job"));
     let (mut other, ..) = started();
     let at = hlc.now(WallTime::from_millis(20)).unwrap();
-    let read = record::decode_place(&bytes).unwrap();
+    let read = record::decode_placement(&bytes).unwrap();
     other.me = node("n3");
-    members(&mut other, [("n1", Standing::Present), ("n2", Standing::Present)]);
-    other.place_read(now, &id, Some((at, read)), &mut out);
+    members(&mut other, [("n1", MemberStatus::Present), ("n2", MemberStatus::Present)]);
+    other.placement_read(now, &id, Some((at, read)), &mut out);
     assert_eq!(status(&other, 0), text);
-    core.set_needs(now, &id, None, &mut out);
+    core.set_waiting_for(now, &id, None, &mut out);
     assert_eq!(status(&core, 0), "running on n1");
 }
 
 #[test]
 fn a_failure_does_not_lower_a_raised_fencing_token() {
     for restarts_max in [5, 0] {
-        let (mut core, id, hlc, place) = runs_here();
+        let (mut core, id, hlc, placement) = runs_here();
         let quarantine =
             purlin_process::Intensity { restarts_max, within: Duration::from_secs(60) };
         set_options(&mut core, ChildOptions { quarantine, ..ChildOptions::default() });
         let (now, mut out) = (Instant::ZERO, Vec::new());
-        let state = PlaceState::Assigned { refused: Vec::new() };
-        let outdone = Place { fence: Fence(6), state, ..place };
+        let state = PlacementState::Assigned { refused: Vec::new() };
+        let raised = Placement { fence: FencingToken(6), state, ..placement };
         let at = hlc.now(WallTime::from_millis(4)).unwrap();
-        core.place_changed(now, &id, Some((at, outdone)), &mut out);
-        core.handed(now, &id, Fence(1), Err(("its process has ended".into(), false)), &mut out);
-        let place = core.child("job").unwrap().1.unwrap();
-        assert!(place.fence >= Fence(6), "{place:?}");
+        core.placement_changed(now, &id, Some((at, raised)), &mut out);
+        core.handoff_finished(
+            now,
+            &id,
+            FencingToken(1),
+            Err(("its process has ended".into(), false)),
+            &mut out,
+        );
+        let placement = core.child("job").unwrap().1.unwrap();
+        assert!(placement.fence >= FencingToken(6), "{placement:?}");
     }
 }

@@ -30,29 +30,29 @@ pub struct LostCopy {
 impl Supervisor {
     /// Sets the lease service for [`Policy::Lease`](crate::split::Policy::Lease). Without one, that
     /// policy stops every side of a partition.
-    pub fn ask_leases(&self, leases: Arc<dyn Leases>) {
-        self.room.judge.lock().leases = Some(leases);
+    pub fn set_lease_service(&self, leases: Arc<dyn Leases>) {
+        self.shell.split_state.lock().leases = Some(leases);
     }
 
     /// Excludes a permanently removed `node` from the split policy. See
-    /// [`Split::forget`](crate::split::Split::forget).
+    /// [`SplitResolver::forget`](crate::split::SplitResolver::forget).
     pub fn forget(&self, node: &NodeName) {
-        self.room.judge.lock().forget(node);
-        self.room.judge(&self.hub);
+        self.shell.split_state.lock().forget(node);
+        self.shell.evaluate_split(&self.service);
     }
 
     /// Returns whether this node's side of a partition may run children.
     #[must_use]
     pub fn gate(&self) -> Gate {
-        self.room.state.lock().core.gate().clone()
+        self.shell.state.lock().core.gate().clone()
     }
 
     /// Sets the callback that merges state when a local copy of a child loses a conflict. See
     /// [`Merge`] and [`LostCopy`].
     pub fn on_conflict(&self, merge: impl Merge<LostCopy>) {
-        let callback = move |Conflict { hub, room, id, process, winner }| {
-            merge.merge(LostCopy { id, process, winner, supervisor: Self::new(hub, room) })
+        let callback = move |Conflict { service, shell, id, process, winner }| {
+            merge.merge(LostCopy { id, process, winner, supervisor: Self::new(service, shell) })
         };
-        *self.room.merge.write() = Some(Arc::new(callback));
+        *self.shell.merge.write() = Some(Arc::new(callback));
     }
 }

@@ -16,26 +16,26 @@ impl Supervisor {
     /// Moves nothing.
     #[must_use]
     pub fn plan(&self, limit: usize) -> Vec<Move> {
-        self.room.state.lock().core.plan(limit)
+        self.shell.state.lock().core.plan(limit)
     }
 
     /// Starts rebalancing from this node at the configured rate, and returns the number of planned
     /// moves. While rebalancing is paused, the moves stay queued.
     #[expect(clippy::must_use_candidate, reason = "called for its effect")]
     pub fn rebalance(&self) -> usize {
-        self.room.step(&self.hub, |core, now, out| core.rebalance(now, out))
+        self.shell.step(&self.service, |core, now, out| core.rebalance(now, out))
     }
 
     /// How many moves of this node's plan are still to be made.
     #[must_use]
     pub fn pending_moves(&self) -> usize {
-        self.room.state.lock().core.pending_moves()
+        self.shell.state.lock().core.pending_moves()
     }
 
     /// Whether rebalancing is paused cluster-wide.
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        self.room.state.lock().core.is_paused()
+        self.shell.state.lock().core.is_paused()
     }
 
     /// Pauses rebalancing on all nodes. Failover and drains are unaffected.
@@ -55,12 +55,12 @@ impl Supervisor {
     }
 
     fn set_paused(&self, paused: bool) -> Result<(), SupervisorError> {
-        self.hub.records.check_open()?;
-        let key = RecordKey::Control(Arc::clone(&self.room.name)).to_bytes();
-        self.hub.records.put(key, record::encode(&Control { paused }), None)?;
-        self.room.step(&self.hub, |core, now, out| {
+        self.service.records.check_open()?;
+        let key = RecordKey::Control(Arc::clone(&self.shell.name)).to_bytes();
+        self.service.records.put(key, record::encode(&Control { paused }), None)?;
+        self.shell.step(&self.service, |core, now, out| {
             core.set_paused(paused);
-            core.woke(now, out);
+            core.handle_timers(now, out);
         });
         Ok(())
     }
@@ -71,8 +71,8 @@ impl Supervisor {
     /// The node owns the callback, so capturing a handle to the node would keep the node alive
     /// forever. Use the supervisor in its argument instead.
     pub fn veto(&self, veto: impl Fn(&Self, &Move) -> bool + Send + Sync + 'static) {
-        *self.room.veto.write() = Some(Arc::new(move |hub, room, plan| {
-            veto(&Self::new(Arc::clone(hub), Arc::clone(room)), plan)
+        *self.shell.veto.write() = Some(Arc::new(move |service, shell, plan| {
+            veto(&Self::new(Arc::clone(service), Arc::clone(shell)), plan)
         }));
     }
 
@@ -87,6 +87,6 @@ impl Supervisor {
     pub async fn move_child(&self, id: &str, to: &NodeId) -> Result<bool, SupervisorError> {
         let info = self.which(id).ok_or_else(|| SupervisorError::Absent(id.to_owned()))?;
         let Some(from) = info.node().cloned() else { return Ok(false) };
-        Ok(self.room.move_from(&self.hub, &from, &info.id, to).await)
+        Ok(self.shell.move_from(&self.service, &from, &info.id, to).await)
     }
 }

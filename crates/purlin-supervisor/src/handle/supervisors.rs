@@ -7,12 +7,12 @@ use purlin_net::rpc::ServeError;
 use purlin_replica::{ReplicaConfig, ReplicaSet};
 
 use super::Supervisor;
-use crate::{config::Footing, error::SupervisorError, shell::Hub};
+use crate::{config::Dependencies, error::SupervisorError, shell::Service};
 
 /// The supervisors of a cluster, as this node sees them. Cheap to clone.
 #[derive(Clone)]
 pub struct Supervisors {
-    hub: Arc<Hub>,
+    service: Arc<Service>,
 }
 
 impl fmt::Debug for Supervisors {
@@ -26,14 +26,14 @@ impl Supervisors {
     ///
     /// # Errors
     /// [`ServeError`] if this service is already registered on `rpc`.
-    pub fn start(footing: Footing) -> Result<Self, ServeError> {
-        Ok(Self { hub: Hub::start(footing)? })
+    pub fn start(dependencies: Dependencies) -> Result<Self, ServeError> {
+        Ok(Self { service: Service::start(dependencies)? })
     }
 
     /// Returns the configuration required for the replica set passed to [`Supervisors::start`].
     #[must_use]
     pub fn replica() -> ReplicaConfig {
-        Hub::replica()
+        Service::replica()
     }
 
     /// Returns a handle to the cluster-wide supervisor `name`.
@@ -46,13 +46,13 @@ impl Supervisors {
     /// there are 1,024 supervisors.
     pub fn get(&self, name: &str) -> Result<Supervisor, SupervisorError> {
         check_scope("supervisor", name)?;
-        Ok(Supervisor::new(Arc::clone(&self.hub), self.hub.room(name)?))
+        Ok(Supervisor::new(Arc::clone(&self.service), self.service.shell(name)?))
     }
 
     /// The names of all supervisors that this node knows of, in order.
     #[must_use]
     pub fn names(&self) -> Vec<Arc<str>> {
-        self.hub.rooms.read().keys().cloned().collect()
+        self.service.shells.read().keys().cloned().collect()
     }
 
     /// Sets a soft memory limit. While `used` reports more than `high` bytes, local children sleep
@@ -63,18 +63,18 @@ impl Supervisors {
     /// `used` may measure the process, its cgroup or the allocator. `None` counts as below the
     /// limit.
     pub fn limit_memory(&self, high: u64, used: impl Fn() -> Option<u64> + Send + 'static) {
-        self.hub.limit_memory(high, used);
+        self.service.limit_memory(high, used);
     }
 
     /// Returns the replica set that holds the records, for inspecting its status.
     #[must_use]
     pub fn records(&self) -> &ReplicaSet {
-        &self.hub.records
+        &self.service.records
     }
 
     /// Returns the number of records from other nodes that could not be read.
     #[must_use]
     pub fn malformed(&self) -> u64 {
-        self.hub.malformed.load(std::sync::atomic::Ordering::Relaxed)
+        self.service.malformed.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

@@ -7,15 +7,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of roles, and separately of labels, in a [`Wish`].
-pub const PINS_MAX: usize = 32;
+/// Maximum number of roles, and separately of labels, in a [`Constraints`].
+pub const CONSTRAINTS_MAX: usize = 32;
 
-/// The longest text in a [`Wish`], in bytes.
-pub const WISH_TEXT_BYTES_MAX: usize = 255;
+/// The longest text in a [`Constraints`], in bytes.
+pub const CONSTRAINT_BYTES_MAX: usize = 255;
 
 /// A child's placement constraints and preferences.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Wish {
+pub struct Constraints {
     /// Only in this zone.
     pub zone: Option<String>,
     /// Only in this region.
@@ -31,16 +31,16 @@ pub struct Wish {
     pub apart: Option<String>,
 }
 
-impl Wish {
-    /// Checks the numbers of roles and labels against [`PINS_MAX`], and all string lengths against
-    /// [`WISH_TEXT_BYTES_MAX`].
+impl Constraints {
+    /// Checks the numbers of roles and labels against [`CONSTRAINTS_MAX`], and all string lengths against
+    /// [`CONSTRAINT_BYTES_MAX`].
     ///
     /// # Errors
-    /// [`WishError`] for the first field that exceeds its limit.
-    pub fn check(&self) -> Result<(), WishError> {
+    /// [`ConstraintError`] for the first field that exceeds its limit.
+    pub fn check(&self) -> Result<(), ConstraintError> {
         for (field, len) in [("roles", self.roles.len()), ("labels", self.labels.len())] {
-            if len > PINS_MAX {
-                return Err(WishError::TooMany { field, len });
+            if len > CONSTRAINTS_MAX {
+                return Err(ConstraintError::TooMany { field, len });
             }
         }
         let one = [
@@ -52,19 +52,19 @@ impl Wish {
         let one = one.into_iter().filter_map(|(field, text)| Some((field, text.as_ref()?)));
         let roles = self.roles.iter().map(|text| ("roles", text));
         let labels = self.labels.iter().flat_map(|(k, v)| [("labels", k), ("labels", v)]);
-        match one.chain(roles).chain(labels).find(|(_, text)| text.len() > WISH_TEXT_BYTES_MAX) {
-            Some((field, text)) => Err(WishError::TextTooLong { field, len: text.len() }),
+        match one.chain(roles).chain(labels).find(|(_, text)| text.len() > CONSTRAINT_BYTES_MAX) {
+            Some((field, text)) => Err(ConstraintError::TextTooLong { field, len: text.len() }),
             None => Ok(()),
         }
     }
 
     /// Whether there are no constraints or preferences.
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
 
-impl fmt::Display for Wish {
+impl fmt::Display for Constraints {
     /// Formats the hard constraints, such as `role=gpu zone=a`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let roles = self.roles.iter().map(|role| format!("role={role}"));
@@ -75,12 +75,12 @@ impl fmt::Display for Wish {
     }
 }
 
-/// A [`Wish`] exceeds a limit. Nothing was changed.
+/// A [`Constraints`] exceeds a limit. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum WishError {
+pub enum ConstraintError {
     /// There are too many roles or labels.
-    #[error("placement constraints have {len} {field}, limit {PINS_MAX}")]
+    #[error("placement constraints have {len} {field}, limit {CONSTRAINTS_MAX}")]
     TooMany {
         /// `roles` or `labels`.
         field: &'static str,
@@ -88,7 +88,7 @@ pub enum WishError {
         len: usize,
     },
     /// A string is too long.
-    #[error("placement constraint {field} of {len} bytes exceeds limit {WISH_TEXT_BYTES_MAX}")]
+    #[error("placement constraint {field} of {len} bytes exceeds limit {CONSTRAINT_BYTES_MAX}")]
     TextTooLong {
         /// The invalid field.
         field: &'static str,

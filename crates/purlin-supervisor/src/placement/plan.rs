@@ -8,7 +8,7 @@ use std::{
 use purlin_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{Load, Placer, Wish};
+use super::{Constraints, Load, Placer};
 
 /// The default load difference between two nodes, in percent, that [`Placer::moves`] tolerates. A
 /// guess: smaller values move more children for less benefit.
@@ -16,11 +16,11 @@ pub const SLACK_PERCENT_DEFAULT: u32 = 10;
 
 /// A placed child, as input to [`Placer::moves`].
 #[derive(Debug, Clone, Copy)]
-pub struct Placed<'a> {
+pub struct PlacedChild<'a> {
     /// The child's id.
     pub id: &'a str,
     /// The child's placement constraints.
-    pub wish: &'a Wish,
+    pub wish: &'a Constraints,
     /// The child's current node.
     pub node: &'a NodeId,
     /// Whether the child must stay while its node is a candidate. It still counts as load.
@@ -37,13 +37,13 @@ pub struct Move {
     /// The destination node.
     pub to: NodeId,
     /// The reason for the move.
-    pub why: Why,
+    pub why: MoveReason,
 }
 
 /// The reason for a move. Moves are proposed in the order of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Why {
+pub enum MoveReason {
     /// The node no longer accepts children: it is down, has left, is draining or has weight 0.
     Gone,
     /// The node no longer satisfies the child's hard constraints.
@@ -56,7 +56,7 @@ pub enum Why {
     Load,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for MoveReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Gone => "its node no longer accepts children",
@@ -87,13 +87,13 @@ impl Placer {
     #[must_use]
     pub fn moves<'a>(
         &self,
-        children: impl IntoIterator<Item = Placed<'a>>,
+        children: impl IntoIterator<Item = PlacedChild<'a>>,
         slack_percent: u32,
         limit: usize,
     ) -> Vec<Move> {
         let mut plan = Plan::new(self, children.into_iter().collect());
-        plan.mend(limit);
-        plan.level(slack_percent, limit);
+        plan.satisfy_constraints(limit);
+        plan.balance_load(slack_percent, limit);
         plan.moves
     }
 }
@@ -101,7 +101,7 @@ impl Placer {
 /// A plan under construction, with the counts that result from its moves so far.
 struct Plan<'a> {
     after: Placer,
-    children: Vec<Placed<'a>>,
+    children: Vec<PlacedChild<'a>>,
     /// Each child's planned node, or `None` if that node is not a candidate.
     at: Vec<Option<usize>>,
     moved: Vec<bool>,
@@ -109,9 +109,9 @@ struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn new(placer: &Placer, children: Vec<Placed<'a>>) -> Self {
+    fn new(placer: &Placer, children: Vec<PlacedChild<'a>>) -> Self {
         let mut after = placer.clone();
-        after.elsewhere.clear();
+        after.former_candidates.clear();
         for node in &mut after.nodes {
             node.load = Load::default();
         }
@@ -121,25 +121,25 @@ impl<'a> Plan<'a> {
                 after.add(child.node, child.wish);
             }
         }
-        after.recost();
+        after.update_costs();
         let moved = vec![false; children.len()];
         Self { after, children, at, moved, moves: Vec::new() }
     }
 
     /// Plans the moves that constraints require, most urgent first.
-    fn mend(&mut self, limit: usize) {
+    fn satisfy_constraints(&mut self, limit: usize) {
         let mut by_id: BTreeMap<&str, usize> = BTreeMap::new();
         if self.children.iter().any(|child| child.wish.with.is_some()) {
             by_id.extend((0..).zip(&self.children).map(|(n, child)| (child.id, n)));
         }
-        for rule in [Why::Gone, Why::Unfit, Why::With, Why::Apart] {
+        for rule in [MoveReason::Gone, MoveReason::Unfit, MoveReason::With, MoveReason::Apart] {
             for n in 0..self.children.len() {
                 if self.moves.len() >= limit {
                     return;
                 }
-                let wish = self.children[n].wish;
-                let with = wish.with.as_deref().and_then(|id| self.at[*by_id.get(id)?]);
-                if !self.moved[n] && self.breaks(n, with) == Some(rule) {
+                let constraints = self.children[n].wish;
+                let with = constraints.with.as_deref().and_then(|id| self.at[*by_id.get(id)?]);
+                if !self.moved[n] && self.violation(n, with) == Some(rule) {
                     self.replace(n, with, rule);
                 }
             }
@@ -147,28 +147,29 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the constraint that the child's placement violates, if a move might fix it.
-    fn breaks(&self, n: usize, with: Option<usize>) -> Option<Why> {
+    fn violation(&self, n: usize, with: Option<usize>) -> Option<MoveReason> {
         let child = &self.children[n];
         let Some(at) = self.at[n] else {
-            return Some(Why::Gone);
+            return Some(MoveReason::Gone);
         };
-        if child.stays || child.wish.is_free() {
+        if child.stays || child.wish.is_empty() {
             return None;
         }
         if !self.after.nodes[at].candidate.fits(child.wish) {
-            return Some(Why::Unfit);
+            return Some(MoveReason::Unfit);
         }
         if let Some(with) = with
             && self.after.nodes[with].candidate.fits(child.wish)
         {
-            return (with != at).then_some(Why::With);
+            return (with != at).then_some(MoveReason::With);
         }
-        let crowded = child.wish.apart.as_ref().is_some_and(|tag| self.after.crowd(tag, at).0 > 1);
-        crowded.then_some(Why::Apart)
+        let crowded =
+            child.wish.apart.as_ref().is_some_and(|tag| self.after.tag_counts(tag, at).0 > 1);
+        crowded.then_some(MoveReason::Apart)
     }
 
     /// Places the child again as if it were new, and plans a move if the node differs.
-    fn replace(&mut self, n: usize, with: Option<usize>, why: Why) {
+    fn replace(&mut self, n: usize, with: Option<usize>, why: MoveReason) {
         let child = self.children[n];
         self.after.remove(child.node, child.wish);
         let chosen = self.after.choose(child.id, child.wish, with);
@@ -179,14 +180,14 @@ impl<'a> Plan<'a> {
             && Some(to) != self.at[n]
         {
             // Moving to another node that has the same tag is no improvement.
-            let tag = child.wish.apart.as_ref().filter(|_| why == Why::Apart);
-            if tag.is_none_or(|tag| self.after.crowd(tag, to).0 == 0) {
-                self.go(n, to, why);
+            let tag = child.wish.apart.as_ref().filter(|_| why == MoveReason::Apart);
+            if tag.is_none_or(|tag| self.after.tag_counts(tag, to).0 == 0) {
+                self.record_move(n, to, why);
             }
         }
     }
 
-    fn go(&mut self, n: usize, to: usize, why: Why) {
+    fn record_move(&mut self, n: usize, to: usize, why: MoveReason) {
         let child = self.children[n];
         let node = self.after.nodes[to].candidate.node.clone();
         self.after.remove(child.node, child.wish);
@@ -199,27 +200,27 @@ impl<'a> Plan<'a> {
     ///
     /// Each move's source exceeds its destination by more than one child, so every move narrows the
     /// gap. No child passes through a third node, which minimises the number of moves.
-    fn level(&mut self, slack_percent: u32, limit: usize) {
+    fn balance_load(&mut self, slack_percent: u32, limit: usize) {
         // Do not move affinity targets: all their dependants would have to follow.
-        let leaders: BTreeSet<&str> =
+        let affinity_targets: BTreeSet<&str> =
             self.children.iter().filter_map(|child| child.wish.with.as_deref()).collect();
         let mut donors: Vec<Donor> = self.after.nodes.iter().map(|_| Donor::default()).collect();
         for (n, child) in self.children.iter().enumerate() {
             if !self.moved[n]
                 && !child.stays
                 && child.wish.with.is_none()
-                && !leaders.contains(child.id)
+                && !affinity_targets.contains(child.id)
                 && let Some(at) = self.at[n]
             {
                 donors[at].children.push(n);
             }
         }
         while self.moves.len() < limit {
-            let Some((from, to)) = self.widest(slack_percent, &donors) else { break };
-            match self.fit_for(from, to, &mut donors[from]) {
-                Some(n) => self.go(n, to, Why::Load),
+            let Some((from, to)) = self.widest_gap(slack_percent, &donors) else { break };
+            match self.pick_child(from, to, &mut donors[from]) {
+                Some(n) => self.record_move(n, to, MoveReason::Load),
                 None => {
-                    donors[from].nothing_for.insert(to);
+                    donors[from].exhausted.insert(to);
                 }
             }
         }
@@ -227,29 +228,29 @@ impl<'a> Plan<'a> {
 
     /// Returns the fullest and emptiest nodes whose loads differ by more than the slack, skipping
     /// pairs known to have no movable child.
-    fn widest(&self, slack_percent: u32, donors: &[Donor]) -> Option<(usize, usize)> {
+    fn widest_gap(&self, slack_percent: u32, donors: &[Donor]) -> Option<(usize, usize)> {
         let after = &self.after;
         let sorted = |more| {
             let mut order: Vec<usize> = (0..after.nodes.len()).collect();
-            order.sort_by(|&a, &b| after.by_burden(a, b, more));
+            order.sort_by(|&a, &b| after.compare_load(a, b, more));
             order
         };
         let (from, to) = (sorted(0), sorted(1));
         let wide = |from: usize, to: usize| {
             let weight = |at: usize| u128::from(after.nodes[at].candidate.weight);
-            let then = after.burden(to) + after.unit;
-            after.burden(from) * weight(to) * 100
+            let then = after.estimated_load(to) + after.unit;
+            after.estimated_load(from) * weight(to) * 100
                 > then * weight(from) * (100 + u128::from(slack_percent))
         };
         from.iter().rev().find_map(|&from| {
             let mut wide = to.iter().take_while(|&&to| wide(from, to));
-            Some((from, *wide.find(|to| !donors[from].nothing_for.contains(to))?))
+            Some((from, *wide.find(|to| !donors[from].exhausted.contains(to))?))
         })
     }
 
     /// Picks a child that may move from `from` to `to`. Prefers a child whose home is `to`, and
     /// takes a child whose home is `from` last.
-    fn fit_for(&mut self, from: usize, to: usize, donor: &mut Donor) -> Option<usize> {
+    fn pick_child(&mut self, from: usize, to: usize, donor: &mut Donor) -> Option<usize> {
         donor.find_homes(self);
         let mut cursor = donor.cursors.get(&to).copied().unwrap_or_default();
         let found = loop {
@@ -267,7 +268,7 @@ impl<'a> Plan<'a> {
                 Some(home) if home == from => Pass::AtHome,
                 _ => Pass::Neither,
             };
-            if its_pass == cursor.pass && !self.moved[n] && self.may_go(n, from, to) {
+            if its_pass == cursor.pass && !self.moved[n] && self.may_move(n, from, to) {
                 break Some(n);
             }
         };
@@ -275,21 +276,21 @@ impl<'a> Plan<'a> {
         found
     }
 
-    fn may_go(&self, n: usize, from: usize, to: usize) -> bool {
-        let wish = self.children[n].wish;
-        if wish.is_free() {
+    fn may_move(&self, n: usize, from: usize, to: usize) -> bool {
+        let constraints = self.children[n].wish;
+        if constraints.is_empty() {
             return true;
         }
-        let crowds = wish.apart.as_ref().map(|tag| {
+        let crowds = constraints.apart.as_ref().map(|tag| {
             let ((here, zone_here), (there, zone_there)) =
-                (self.after.crowd(tag, from), self.after.crowd(tag, to));
+                (self.after.tag_counts(tag, from), self.after.tag_counts(tag, to));
             let zone = |at: usize| &self.after.nodes[at].candidate.zone;
             // Exclude the child itself from the source's counts, and from the destination's zone
             // count if the zone is the same.
             let shared = u64::from(zone(from).is_some() && zone(from) == zone(to));
             (there, zone_there - shared) <= (here - 1, zone_here - 1)
         });
-        crowds.unwrap_or(true) && self.after.nodes[to].candidate.fits(wish)
+        crowds.unwrap_or(true) && self.after.nodes[to].candidate.fits(constraints)
     }
 }
 
@@ -300,7 +301,7 @@ struct Donor {
     /// Each child's home node, computed lazily.
     homes: Vec<Option<usize>>,
     cursors: BTreeMap<usize, Cursor>,
-    nothing_for: BTreeSet<usize>,
+    exhausted: BTreeSet<usize>,
 }
 
 impl Donor {

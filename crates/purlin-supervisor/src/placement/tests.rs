@@ -34,26 +34,32 @@ fn ring(load_bound_percent: u32) -> Strategy {
     Strategy::Ring { load_bound_percent }
 }
 
-fn apart(tag: &str) -> Wish {
-    Wish { apart: Some(tag.to_owned()), ..Wish::default() }
+fn apart(tag: &str) -> Constraints {
+    Constraints { apart: Some(tag.to_owned()), ..Constraints::default() }
 }
 
-fn role(role: &str) -> Wish {
-    Wish { roles: BTreeSet::from([role.to_owned()]), ..Wish::default() }
+fn role(role: &str) -> Constraints {
+    Constraints { roles: BTreeSet::from([role.to_owned()]), ..Constraints::default() }
 }
 
 /// Children as a supervisor would keep them.
 #[derive(Clone, Default)]
-struct Children(BTreeMap<String, (Wish, NodeId, bool)>);
+struct Children(BTreeMap<String, (Constraints, NodeId, bool)>);
 
 impl Children {
-    /// Places `count` children with `wish`, one by one.
-    fn start(&mut self, placer: &mut Placer, prefix: &str, count: usize, wish: &Wish) {
+    /// Places `count` children with `constraints`, one by one.
+    fn start(
+        &mut self,
+        placer: &mut Placer,
+        prefix: &str,
+        count: usize,
+        constraints: &Constraints,
+    ) {
         for n in 0..count {
             let id = format!("{prefix}-{n}");
-            let node = placer.place(&id, wish, |other| self.where_is(other)).unwrap();
-            placer.add(&node, wish);
-            self.0.insert(id, (wish.clone(), node, false));
+            let node = placer.place(&id, constraints, |other| self.where_is(other)).unwrap();
+            placer.add(&node, constraints);
+            self.0.insert(id, (constraints.clone(), node, false));
         }
     }
 
@@ -62,8 +68,12 @@ impl Children {
     }
 
     fn moves(&self, placer: &Placer, slack_percent: u32, limit: usize) -> Vec<Move> {
-        let placed =
-            self.0.iter().map(|(id, (wish, node, stays))| Placed { id, wish, node, stays: *stays });
+        let placed = self.0.iter().map(|(id, (constraints, node, stays))| PlacedChild {
+            id,
+            wish: constraints,
+            node,
+            stays: *stays,
+        });
         placer.moves(placed, slack_percent, limit)
     }
 
@@ -85,13 +95,13 @@ fn a_join_moves_only_the_share_of_the_new_node() {
     for strategy in [ring(25), Strategy::Rendezvous, Strategy::LeastLoaded] {
         let mut placer = placer(strategy, nodes(4));
         let mut children = Children::default();
-        children.start(&mut placer, "room", 100_000, &Wish::default());
+        children.start(&mut placer, "room", 100_000, &Constraints::default());
         placer.set_candidates(nodes(5)).unwrap();
 
         let moves = children.moves(&placer, SLACK_PERCENT_DEFAULT, usize::MAX);
 
         assert!((15_000..=25_000).contains(&moves.len()), "{strategy:?} {}", moves.len());
-        assert!(moves.iter().all(|step| step.why == Why::Load));
+        assert!(moves.iter().all(|step| step.why == MoveReason::Load));
         let to_new = moves.iter().filter(|step| step.to == node("n5")).count();
         assert!(to_new * 100 >= moves.len() * 95, "{strategy:?} {to_new} of {}", moves.len());
         children.make(&moves);
@@ -105,10 +115,14 @@ fn a_join_moves_only_the_share_of_the_new_node() {
 fn children_that_hash_to_the_new_node_move_first() {
     let mut placer = placer(ring(25), nodes(4));
     let mut children = Children::default();
-    children.start(&mut placer, "room", 1_000, &Wish::default());
+    children.start(&mut placer, "room", 1_000, &Constraints::default());
     placer.set_candidates(nodes(5)).unwrap();
     for step in children.moves(&placer, 10, 50) {
-        assert_eq!(placer.home(&step.id, &Wish::default()), placer.find(&node("n5")), "{step:?}");
+        assert_eq!(
+            placer.home(&step.id, &Constraints::default()),
+            placer.find(&node("n5")),
+            "{step:?}"
+        );
     }
 }
 
@@ -116,13 +130,13 @@ fn children_that_hash_to_the_new_node_move_first() {
 fn losing_a_node_moves_only_its_children() {
     let mut placer = placer(ring(25), nodes(3));
     let mut children = Children::default();
-    children.start(&mut placer, "room", 999, &Wish::default());
+    children.start(&mut placer, "room", 999, &Constraints::default());
     placer.set_candidates(nodes(2)).unwrap();
     let lost = children.on(&node("n3"));
 
     let moves = children.moves(&placer, 25, usize::MAX);
 
-    assert_eq!(moves.iter().filter(|step| step.why == Why::Gone).count(), lost);
+    assert_eq!(moves.iter().filter(|step| step.why == MoveReason::Gone).count(), lost);
     assert!(moves.iter().all(|step| step.from == node("n3")), "{moves:?}");
     children.make(&moves);
     assert!(children.on(&node("n1")) <= 625 && children.on(&node("n2")) <= 625);
@@ -132,13 +146,16 @@ fn losing_a_node_moves_only_its_children() {
 fn a_new_incarnation_counts_as_another_node() {
     let mut placer = placer(ring(25), nodes(1));
     let mut children = Children::default();
-    children.start(&mut placer, "room", 3, &Wish::default());
-    let reborn: NodeId = "n1@2".parse().unwrap();
-    placer.set_candidates(vec![nodes(1).remove(0), Candidate::new(reborn.clone())]).unwrap();
+    children.start(&mut placer, "room", 3, &Constraints::default());
+    let restarted: NodeId = "n1@2".parse().unwrap();
+    placer.set_candidates(vec![nodes(1).remove(0), Candidate::new(restarted.clone())]).unwrap();
 
     let moves = children.moves(&placer, 10, usize::MAX);
 
-    assert!(moves.iter().all(|step| step.why == Why::Gone && step.to == reborn), "{moves:?}");
+    assert!(
+        moves.iter().all(|step| step.why == MoveReason::Gone && step.to == restarted),
+        "{moves:?}"
+    );
     assert_eq!(moves.len(), 3);
 }
 
@@ -160,12 +177,12 @@ fn a_returning_node_keeps_its_child_count() {
 #[test]
 fn the_error_distinguishes_no_node_from_no_eligible_node() {
     let none = placer(ring(25), vec![]);
-    assert_eq!(none.place("a", &Wish::default(), |_| None), Err(Unplaceable::NoNode));
+    assert_eq!(none.place("a", &Constraints::default(), |_| None), Err(Unplaceable::NoNode));
     let some = placer(ring(25), zoned(&["a", "b"]));
-    let mut wish = role("gpu");
-    wish.zone = Some("a".to_owned());
+    let mut constraints = role("gpu");
+    constraints.zone = Some("a".to_owned());
     assert_eq!(
-        some.place("a", &wish, |_| None).unwrap_err().to_string(),
+        some.place("a", &constraints, |_| None).unwrap_err().to_string(),
         "none of the 2 nodes that accept children has role=gpu zone=a"
     );
 }
@@ -175,11 +192,11 @@ fn a_node_of_weight_zero_holds_no_children() {
     let mut nodes = nodes(2);
     nodes[0].weight = 0;
     let placer = placer(ring(25), nodes);
-    assert_eq!(placer.place("a", &Wish::default(), |_| None).unwrap(), node("n2"));
-    let wish = Wish::default();
-    let child = Placed { id: "a", wish: &wish, node: &node("n1"), stays: true };
+    assert_eq!(placer.place("a", &Constraints::default(), |_| None).unwrap(), node("n2"));
+    let constraints = Constraints::default();
+    let child = PlacedChild { id: "a", wish: &constraints, node: &node("n1"), stays: true };
     let moves = placer.moves([child], 10, 10);
-    assert_eq!((moves.len(), moves[0].why), (1, Why::Gone));
+    assert_eq!((moves.len(), moves[0].why), (1, MoveReason::Gone));
 }
 
 #[test]
@@ -191,7 +208,7 @@ fn pinned_children_do_not_unbalance_the_other_nodes() {
     let mut placer = placer(ring(25), candidates);
     let mut children = Children::default();
     children.start(&mut placer, "gpu", 300, &role("gpu"));
-    children.start(&mut placer, "web", 300, &Wish::default());
+    children.start(&mut placer, "web", 300, &Constraints::default());
 
     let moves = children.moves(&placer, 10, usize::MAX);
 
@@ -210,11 +227,11 @@ fn a_movable_child_leaves_a_node_that_violates_its_constraints() {
     candidates[2].roles.insert("gpu".to_owned());
     let placer = placer(ring(25), candidates);
     let (gpu, on) = (role("gpu"), node("n1"));
-    let child = |id, stays| Placed { id, wish: &gpu, node: &on, stays };
+    let child = |id, stays| PlacedChild { id, wish: &gpu, node: &on, stays };
     let moves = placer.moves([child("a", false), child("b", true)], 10, 10);
     assert_eq!(
         moves,
-        [Move { id: "a".to_owned(), from: on.clone(), to: node("n3"), why: Why::Unfit }]
+        [Move { id: "a".to_owned(), from: on.clone(), to: node("n3"), why: MoveReason::Unfit }]
     );
 }
 
@@ -222,24 +239,28 @@ fn a_movable_child_leaves_a_node_that_violates_its_constraints() {
 fn a_child_follows_its_affinity_target() {
     let mut placer = placer(Strategy::LeastLoaded, nodes(4));
     let mut children = Children::default();
-    children.start(&mut placer, "db", 1, &Wish::default());
-    let near = Wish { with: Some("db-0".to_owned()), ..Wish::default() };
+    children.start(&mut placer, "db", 1, &Constraints::default());
+    let near = Constraints { with: Some("db-0".to_owned()), ..Constraints::default() };
     children.start(&mut placer, "cache", 5, &near);
     let home = children.where_is("db-0").unwrap();
     assert_eq!(children.on(&home), 6);
     assert_eq!(children.moves(&placer, 10, usize::MAX), [], "affinity overrides load");
 
-    let elsewhere = placer.candidates().map(|(c, _)| c.node.clone()).find(|n| *n != home).unwrap();
-    children.0.get_mut("db-0").unwrap().1 = elsewhere.clone();
+    let former_candidates =
+        placer.candidates().map(|(c, _)| c.node.clone()).find(|n| *n != home).unwrap();
+    children.0.get_mut("db-0").unwrap().1 = former_candidates.clone();
     let moves = children.moves(&placer, 10, usize::MAX);
     assert_eq!(moves.len(), 5);
-    assert!(moves.iter().all(|step| step.why == Why::With && step.to == elsewhere), "{moves:?}");
+    assert!(
+        moves.iter().all(|step| step.why == MoveReason::With && step.to == former_candidates),
+        "{moves:?}"
+    );
 }
 
 #[test]
 fn children_with_mutual_affinity_do_not_swap_nodes() {
     let placer = placer(ring(25), nodes(2));
-    let with = |id: &str| Wish { with: Some(id.to_owned()), ..Wish::default() };
+    let with = |id: &str| Constraints { with: Some(id.to_owned()), ..Constraints::default() };
     let mut children = Children::default();
     children.0.insert("a".to_owned(), (with("b"), node("n1"), false));
     children.0.insert("b".to_owned(), (with("a"), node("n2"), false));
@@ -258,12 +279,12 @@ fn a_burst_of_starts_is_spread_despite_unchanged_costs() {
     let mut placer = placer(Strategy::LeastLoaded, candidates.clone());
     for candidate in &candidates {
         for _ in 0..100 {
-            placer.add(&candidate.node, &Wish::default());
+            placer.add(&candidate.node, &Constraints::default());
         }
     }
     placer.set_candidates(candidates).unwrap();
     let mut children = Children::default();
-    children.start(&mut placer, "job", 100, &Wish::default());
+    children.start(&mut placer, "job", 100, &Constraints::default());
     let taken = ["n1", "n2", "n3"].map(|n| children.on(&node(n)));
     assert_eq!(taken[0], 0, "{taken:?}");
     assert!(taken[1].abs_diff(taken[2]) <= 6, "{taken:?}");
@@ -274,15 +295,15 @@ fn child_counts_are_used_while_a_cost_is_unknown() {
     let mut candidates = nodes(2);
     candidates[0].cost = Some(1_000_000);
     let mut placer = placer(Strategy::LeastLoaded, candidates);
-    placer.add(&node("n2"), &Wish::default());
-    assert_eq!(placer.place("a", &Wish::default(), |_| None).unwrap(), node("n1"));
+    placer.add(&node("n2"), &Constraints::default());
+    assert_eq!(placer.place("a", &Constraints::default(), |_| None).unwrap(), node("n1"));
 }
 
 #[test]
 fn a_plan_ends_at_its_limit() {
     let mut placer = placer(ring(25), nodes(4));
     let mut children = Children::default();
-    children.start(&mut placer, "room", 1_000, &Wish::default());
+    children.start(&mut placer, "room", 1_000, &Constraints::default());
     placer.set_candidates(nodes(5)).unwrap();
     assert_eq!(children.moves(&placer, 10, 7).len(), 7);
     assert_eq!(children.moves(&placer, 10, 0).len(), 0);
@@ -291,19 +312,22 @@ fn a_plan_ends_at_its_limit() {
 #[test]
 fn oversized_constraints_are_refused_with_the_field_name() {
     let many = (0..33).map(|n| format!("r{n}")).collect();
-    let wish = Wish { roles: many, ..Wish::default() };
+    let constraints = Constraints { roles: many, ..Constraints::default() };
     assert_eq!(
-        wish.check().unwrap_err().to_string(),
+        constraints.check().unwrap_err().to_string(),
         "placement constraints have 33 roles, limit 32"
     );
-    let wish = apart(&"x".repeat(256));
+    let constraints = apart(&"x".repeat(256));
     assert_eq!(
-        wish.check().unwrap_err().to_string(),
+        constraints.check().unwrap_err().to_string(),
         "placement constraint apart of 256 bytes exceeds limit 255"
     );
-    let wish = Wish { labels: BTreeMap::from([("k".into(), "v".repeat(999))]), ..Wish::default() };
+    let constraints = Constraints {
+        labels: BTreeMap::from([("k".into(), "v".repeat(999))]),
+        ..Constraints::default()
+    };
     assert_eq!(
-        wish.check().unwrap_err().to_string(),
+        constraints.check().unwrap_err().to_string(),
         "placement constraint labels of 999 bytes exceeds limit 255"
     );
     assert_eq!(role("gpu").check(), Ok(()));
@@ -338,14 +362,14 @@ fn clusters() -> impl proptest::strategy::Strategy<Value = Vec<Candidate>> {
     })
 }
 
-fn wishes() -> impl proptest::strategy::Strategy<Value = Wish> {
+fn constraint_sets() -> impl proptest::strategy::Strategy<Value = Constraints> {
     (any::<bool>(), 0..4_usize, 0..4_usize, proptest::option::of(0..20_usize)).prop_map(
-        |(gpu, zone, tag, with)| Wish {
+        |(gpu, zone, tag, with)| Constraints {
             roles: gpu.then(|| "gpu".to_owned()).into_iter().collect(),
             zone: (zone > 2).then(|| "z1".to_owned()),
             apart: (tag > 1).then(|| format!("t{tag}")),
             with: with.map(|n| format!("c-{n}")),
-            ..Wish::default()
+            ..Constraints::default()
         },
     )
 }
@@ -365,7 +389,7 @@ proptest! {
         }
         let mut placer = placer(ring(percent), candidates.clone());
         let mut children = Children::default();
-        children.start(&mut placer, "c", count, &Wish::default());
+        children.start(&mut placer, "c", count, &Constraints::default());
         let all: u32 = weights.iter().sum();
         for candidate in candidates {
             let share = f64::from(candidate.weight) / f64::from(all) * count as f64;
@@ -386,7 +410,7 @@ proptest! {
         }
         let mut placer = placer(Strategy::LeastLoaded, candidates.clone());
         let mut children = Children::default();
-        children.start(&mut placer, "c", count, &Wish::default());
+        children.start(&mut placer, "c", count, &Constraints::default());
         for a in &candidates {
             for b in &candidates {
                 let (on_a, on_b) = (children.on(&a.node) as f64, children.on(&b.node) as f64);
@@ -400,20 +424,20 @@ proptest! {
         strategy in strategies(),
         before in clusters(),
         after in clusters(),
-        wishes in proptest::collection::vec(wishes(), 0..40),
+        constraint_sets in proptest::collection::vec(constraint_sets(), 0..40),
     ) {
         let mut placer = placer(strategy, before.clone());
         let mut children = Children::default();
-        for (n, wish) in wishes.iter().enumerate() {
+        for (n, constraints) in constraint_sets.iter().enumerate() {
             let id = format!("c-{n}");
-            match placer.place(&id, wish, |other| children.where_is(other)) {
+            match placer.place(&id, constraints, |other| children.where_is(other)) {
                 Ok(node) => {
                     let chosen = before.iter().find(|c| c.node == node).unwrap();
-                    prop_assert!(chosen.fits(wish));
-                    placer.add(&node, wish);
-                    children.0.insert(id, (wish.clone(), node, false));
+                    prop_assert!(chosen.fits(constraints));
+                    placer.add(&node, constraints);
+                    children.0.insert(id, (constraints.clone(), node, false));
                 }
-                Err(_) => prop_assert!(!before.iter().any(|c| c.fits(wish))),
+                Err(_) => prop_assert!(!before.iter().any(|c| c.fits(constraints))),
             }
         }
         placer.set_candidates(after.clone()).unwrap();
@@ -423,15 +447,15 @@ proptest! {
             let ids: BTreeSet<_> = moves.iter().map(|step| &step.id).collect();
             prop_assert_eq!(ids.len(), moves.len(), "one child moves twice");
             for step in &moves {
-                let wish = &children.0[&step.id].0;
-                prop_assert!(after.iter().any(|c| c.node == step.to && c.fits(wish)), "{:?}", step);
+                let constraints = &children.0[&step.id].0;
+                prop_assert!(after.iter().any(|c| c.node == step.to && c.fits(constraints)), "{:?}", step);
                 prop_assert_ne!(&step.to, &step.from);
             }
             children.make(&moves);
         }
-        for (wish, node, _) in children.0.values() {
-            let fits = after.iter().any(|c| c.node == *node && c.fits(wish));
-            prop_assert!(fits || !after.iter().any(|c| c.fits(wish)), "{wish:?} left on {node}");
+        for (constraints, node, _) in children.0.values() {
+            let fits = after.iter().any(|c| c.node == *node && c.fits(constraints));
+            prop_assert!(fits || !after.iter().any(|c| c.fits(constraints)), "{constraints:?} left on {node}");
         }
     }
 
@@ -444,11 +468,11 @@ proptest! {
     ) {
         let mut placer = placer(strategy, candidates.clone());
         let mut children = Children::default();
-        children.start(&mut placer, "other", others, &Wish::default());
+        children.start(&mut placer, "other", others, &Constraints::default());
         children.start(&mut placer, "copy", copies, &apart("copies"));
         let mut on: BTreeMap<&NodeId, usize> = BTreeMap::new();
         let mut zones: BTreeMap<&Option<String>, usize> = BTreeMap::new();
-        for (_, node, _) in children.0.values().filter(|(wish, ..)| wish.apart.is_some()) {
+        for (_, node, _) in children.0.values().filter(|(constraints, ..)| constraints.apart.is_some()) {
             let candidate = candidates.iter().find(|c| c.node == *node).unwrap();
             *on.entry(&candidate.node).or_default() += 1;
             *zones.entry(&candidate.zone).or_default() += 1;
@@ -475,7 +499,7 @@ proptest! {
     ) {
         let mut placer = placer(strategy, before.clone());
         let mut children = Children::default();
-        children.start(&mut placer, "c", count, &Wish::default());
+        children.start(&mut placer, "c", count, &Constraints::default());
         // Keep the existing nodes unchanged and add new ones.
         let mut after = before;
         after.extend(joined.into_iter().skip(after.len()));
@@ -507,8 +531,8 @@ proptest! {
         let one = placer(strategy, candidates.clone());
         let other = placer(strategy, candidates.into_iter().rev().collect());
         for id in ids {
-            let wish = Wish::default();
-            prop_assert_eq!(one.place(&id, &wish, |_| None), other.place(&id, &wish, |_| None));
+            let constraints = Constraints::default();
+            prop_assert_eq!(one.place(&id, &constraints, |_| None), other.place(&id, &constraints, |_| None));
         }
     }
 }

@@ -13,10 +13,10 @@ use purlin_process::{
     RemoteServer, RemoteTarget, Server,
 };
 
-use super::{Found, Route};
+use super::{Location, Route};
 use crate::{
     record::Spec,
-    shell::{Hub, Room},
+    shell::{Service, Shell},
 };
 
 /// The address of a supervised child, which stays valid when the child moves.
@@ -42,26 +42,26 @@ impl<S: Server> Clone for Child<S> {
 
 impl<S: Server> fmt::Debug for Child<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({}/{})", S::KIND, self.route.room.name, self.route.id)
+        write!(f, "{}({}/{})", S::KIND, self.route.shell.name, self.route.id)
     }
 }
 
 impl<S: RemoteServer> Child<S> {
     pub(crate) fn new(
-        hub: Arc<Hub>,
-        room: Arc<Room>,
+        service: Arc<Service>,
+        shell: Arc<Shell>,
         id: Arc<str>,
         actor: Option<Arc<Spec>>,
     ) -> Self {
-        let nowhere = Pid { node: hub.me.clone(), process: ProcessId(0) };
+        let placeholder_pid = Pid { node: service.me.clone(), process: ProcessId(0) };
         let route = Arc::new_cyclic(|weak| Route {
             weak: Weak::clone(weak),
-            hub,
-            room,
+            service,
+            shell,
             id,
             actor,
-            nowhere,
-            known: Mutex::new(None),
+            placeholder_pid,
+            cached_pid: Mutex::new(None),
             refusal: Mutex::new(None),
             calls: Mutex::default(),
             next: AtomicU64::new(1),
@@ -79,8 +79,8 @@ impl<S: RemoteServer> Child<S> {
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         match self.route.find() {
-            Found::At(pid) => Some(pid),
-            Found::Wait | Found::Activate | Found::Nowhere => None,
+            Location::At(pid) => Some(pid),
+            Location::Wait | Location::Activate | Location::NotFound => None,
         }
     }
 

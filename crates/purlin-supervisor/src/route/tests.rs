@@ -7,21 +7,21 @@ use crate::core::{Core, CoreConfig};
 fn an_abandoned_call_to_a_missing_child_leaves_no_waiter() {
     let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
     let id = Arc::from("nobody");
-    assert!(matches!(state.find_or_wait(&id, false, None), Ok(Found::Nowhere)));
-    assert!(!state.elsewhere.is_awaited(&id));
+    assert!(matches!(state.find_or_wait(&id, false, None), Ok(Location::NotFound)));
+    assert!(!state.changes.is_awaited(&id));
     // While records are still arriving, the actor may already exist on another node.
     state.core.records_complete(Instant::ZERO, false, &mut Vec::new());
-    let told = state.find_or_wait(&id, true, None).err().unwrap();
-    assert!(state.elsewhere.is_awaited(&id));
-    drop(told);
-    assert!(!state.elsewhere.is_awaited(&id));
+    let changed = state.find_or_wait(&id, true, None).err().unwrap();
+    assert!(state.changes.is_awaited(&id));
+    drop(changed);
+    assert!(!state.changes.is_awaited(&id));
 }
 
 /// A mock remote process that records cancelled requests.
 #[derive(Debug)]
-struct There(Pid, Mutex<Vec<u64>>);
+struct MockTarget(Pid, Mutex<Vec<u64>>);
 
-impl RemoteTarget for There {
+impl RemoteTarget for MockTarget {
     fn pid(&self) -> &Pid {
         &self.0
     }
@@ -47,17 +47,17 @@ impl RemoteTarget for There {
     }
 }
 
-struct Gone;
+struct NoopSlot;
 
-impl ReplySlot for Gone {
+impl ReplySlot for NoopSlot {
     fn complete(&self, _: Result<&[u8], CallError>) {}
 }
 
 #[test]
 fn a_call_that_completes_during_its_send_is_cancelled_remotely() {
     let pid = Pid { node: "n2@1".parse().unwrap(), process: ProcessId(7) };
-    let there = Arc::new(There(pid, Mutex::default()));
-    let call = Routed {
+    let target = Arc::new(MockTarget(pid, Mutex::default()));
+    let call = RoutedCall {
         route: Weak::new(),
         number: 1,
         kind: MessageKind::of("add"),
@@ -65,17 +65,17 @@ fn a_call_that_completes_during_its_send_is_cancelled_remotely() {
         trace: None,
         within: CALL_WITHIN,
         deadline: Instant::ZERO + CALL_WITHIN,
-        slot: Arc::new(Gone),
+        slot: Arc::new(NoopSlot),
         state: Mutex::default(),
     };
-    let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&there) as _, request);
+    let was_sent = |hops, request| call.was_sent(hops, Arc::clone(&target) as _, request);
     was_sent(0, 1);
-    assert!(there.1.lock().is_empty(), "the call is still pending");
+    assert!(target.1.lock().is_empty(), "the call is still pending");
     call.state.lock().hops = 1;
     was_sent(1, 2);
     was_sent(0, 3);
-    assert_eq!(*there.1.lock(), [3], "the call was rerouted during the send");
+    assert_eq!(*target.1.lock(), [3], "the call was rerouted during the send");
     call.complete(None, Err(CallError::Draining));
     was_sent(1, 4);
-    assert_eq!(*there.1.lock(), [3, 4]);
+    assert_eq!(*target.1.lock(), [3, 4]);
 }

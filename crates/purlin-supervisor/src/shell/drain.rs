@@ -8,19 +8,19 @@ use std::{
 use purlin_cluster::drain::{DrainHook, Stage};
 use purlin_core::Deadline;
 
-use super::{Hub, Room};
-use crate::kind::Boxed;
+use super::{Service, Shell};
+use crate::kind::BoxFuture;
 
 /// The part of the drain deadline reserved for later stages.
 const DRAIN_RESERVE: Duration = Duration::from_millis(500);
 /// How long a drain waits while no node can take its children. Long enough for a node to return,
 /// and short enough for an operator who stops the whole cluster with Ctrl-C (guess).
-const NO_TAKER_FOR: Duration = Duration::from_secs(2);
+const NO_DESTINATION_FOR: Duration = Duration::from_secs(2);
 
 /// Hands off all children when the node is drained.
-pub(super) struct HandOver(pub(super) Weak<Hub>);
+pub(super) struct HandoffHook(pub(super) Weak<Service>);
 
-impl DrainHook for HandOver {
+impl DrainHook for HandoffHook {
     fn name(&self) -> &str {
         "supervised children"
     }
@@ -29,16 +29,16 @@ impl DrainHook for HandOver {
         Stage::HandOff
     }
 
-    fn run(&self, deadline: Deadline) -> Boxed<'_, Result<(), String>> {
+    fn run(&self, deadline: Deadline) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let Some(hub) = self.0.upgrade() else { return Ok(()) };
-            for room in hub.all() {
-                room.step(&hub, |core, now, out| core.drain(now, out));
+            let Some(service) = self.0.upgrade() else { return Ok(()) };
+            for shell in service.all() {
+                shell.step(&service, |core, now, out| core.drain(now, out));
             }
             let finishing = || {
-                let all = hub.all();
-                let of = |room: &Arc<Room>| {
-                    let state = room.state.lock();
+                let all = service.all();
+                let of = |shell: &Arc<Shell>| {
+                    let state = shell.state.lock();
                     state.core.finishing().map(ToString::to_string).collect::<Vec<_>>()
                 };
                 all.iter().flat_map(of).collect::<Vec<_>>().join(", ")
@@ -48,19 +48,20 @@ impl DrainHook for HandOver {
                 tracing::info!(children = %waits_for, "the drain waits for children that run once");
             }
             let stop_stranded = || {
-                for room in hub.all() {
-                    room.step(&hub, |core, _, out| core.stop_stranded(out));
+                for shell in service.all() {
+                    shell.step(&service, |core, _, out| core.stop_stranded(out));
                 }
             };
-            let mut emptied_at = hub.clock.now();
+            let mut emptied_at = service.clock.now();
             let mut stranded = None;
             loop {
-                let rooms = hub.all();
-                let here: usize = rooms.iter().map(|room| room.state.lock().core.here()).sum();
+                let shells = service.all();
+                let here: usize =
+                    shells.iter().map(|shell| shell.state.lock().core.local_count()).sum();
                 if here == 0 {
                     return stranded.map_or(Ok(()), Err);
                 }
-                let now = hub.clock.now();
+                let now = service.clock.now();
                 let left = deadline.remaining(now).unwrap_or_default();
                 if left < DRAIN_RESERVE {
                     let interrupted = finishing();
@@ -72,11 +73,11 @@ impl DrainHook for HandOver {
                         "{here} children were not handed off in time and will restart without their state"
                     ));
                 }
-                if rooms.iter().any(|room| room.state.lock().core.is_emptying()) {
+                if shells.iter().any(|shell| shell.state.lock().core.can_drain_progress()) {
                     emptied_at = now;
                 } else if let Some(problem) = stranded {
                     return Err(problem);
-                } else if now.saturating_since(emptied_at) >= NO_TAKER_FOR {
+                } else if now.saturating_since(emptied_at) >= NO_DESTINATION_FOR {
                     stop_stranded();
                     stranded = Some(format!(
                         "{here} children stop with this node: no other node could take them"

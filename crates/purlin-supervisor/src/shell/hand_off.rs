@@ -6,60 +6,62 @@ use purlin_core::{NodeId, Outcome};
 use purlin_process::ProcessId;
 
 use super::{
-    Hub, REQUEST_WITHIN, Room,
+    REQUEST_WITHIN, Service, Shell,
     wire::{MOVE, StartAtError},
 };
 use crate::{
-    core::{StartHere, Then},
-    kind::Fence,
+    core::{AfterHandoff, StartRequest},
+    kind::FencingToken,
     placement,
     record::{self, Cause},
 };
 
 /// Timeout of each attempt to start a successor. Short, because the child is not running meanwhile.
-const DELIVER_AGAIN: Duration = Duration::from_secs(5);
+const DELIVER_WITHIN: Duration = Duration::from_secs(5);
 /// How long to wait for the destination's placement record after a start with unknown outcome.
 const UNKNOWN_FOR: Duration = Duration::from_secs(1);
 
-impl Room {
+impl Shell {
     /// Has the node `from` move its child to `to`. Returns whether the move succeeded.
     pub(crate) async fn move_from(
         self: &Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         from: &NodeId,
         id: &Arc<str>,
         to: &NodeId,
     ) -> bool {
-        if *from == hub.me {
-            return self.move_here(hub, id, to).await;
+        if *from == service.me {
+            return self.move_here(service, id, to).await;
         }
-        let what = (self.name.to_string(), id.to_string(), to.clone());
+        let request = (self.name.to_string(), id.to_string(), to.clone());
         let within = REQUEST_WITHIN;
-        hub.rpc.call(&from.name, MOVE, &what, within).await.unwrap_or(false)
+        service.rpc.call(&from.name, MOVE, &request, within).await.unwrap_or(false)
     }
 
     /// Moves a local child to `to` and waits for the move. Returns whether it succeeded.
     pub(crate) async fn move_here(
         self: &Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: &Arc<str>,
         to: &NodeId,
     ) -> bool {
-        if !self.step(hub, |core, now, out| core.move_here(now, id, to, out)) {
+        if !self.step(service, |core, now, out| core.move_here(now, id, to, out)) {
             return false;
         }
         loop {
             let changed = {
                 let state = self.state.lock();
                 match state.core.child(id) {
-                    Some((_, Some(place))) if place.node == hub.me => {}
-                    Some((_, place)) => return place.is_some_and(|place| place.node == *to),
+                    Some((_, Some(placement))) if placement.node == service.me => {}
+                    Some((_, placement)) => {
+                        return placement.is_some_and(|placement| placement.node == *to);
+                    }
                     None => return false,
                 }
                 if !state.core.is_moving(id) {
                     return false;
                 }
-                state.elsewhere.wait(id)
+                state.changes.wait(id)
             };
             // Every event of the child wakes this waiter, including a failed handoff.
             changed.await.ok();
@@ -68,13 +70,13 @@ impl Room {
 
     pub(super) async fn hand_off(
         self: Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: Arc<str>,
         process: ProcessId,
-        fence: Fence,
-        then: &Then,
+        fence: FencingToken,
+        then: &AfterHandoff,
     ) {
-        let permit = Arc::clone(&hub.handing).acquire_owned().await;
+        let permit = Arc::clone(&service.handoff_permits).acquire_owned().await;
         let kind = {
             let state = self.state.lock();
             let kind = state.core.child(&id).map(|(spec, _)| Arc::clone(&spec.kind));
@@ -83,14 +85,14 @@ impl Room {
         let (bytes_max, within) = {
             let config = self.config.read();
             let bytes_max = match then {
-                Then::Move { .. } => config.state_bytes_max,
-                Then::Sleep => config.state_bytes_max.min(record::ASLEEP_BYTES_MAX),
+                AfterHandoff::Move { .. } => config.state_bytes_max,
+                AfterHandoff::Sleep => config.state_bytes_max.min(record::ASLEEP_BYTES_MAX),
                 // The state stays on this node, so no limit applies.
-                Then::Again => usize::MAX,
+                AfterHandoff::Again => usize::MAX,
             };
             (bytes_max, config.hand_off_within)
         };
-        let given = match (kind, hub.processes.get(process)) {
+        let given = match (kind, service.processes.get(process)) {
             (Some(kind), Some(process)) => {
                 let given = kind.hand_off(process.clone(), bytes_max, within).await;
                 match given {
@@ -102,34 +104,34 @@ impl Room {
                         }
                         Ok(state)
                     }
-                    Err(error) => Err((Cause::words(&error), process.is_alive())),
+                    Err(error) => Err((Cause::truncated(&error), process.is_alive())),
                 }
             }
             (None, Some(process)) => {
-                Err((Cause::words(&"the child was removed"), process.is_alive()))
+                Err((Cause::truncated(&"the child was removed"), process.is_alive()))
             }
-            (_, None) => Err((Cause::words(&"its process has ended"), false)),
+            (_, None) => Err((Cause::truncated(&"its process has ended"), false)),
         };
         drop(permit);
-        self.step(hub, |core, now, out| core.handed(now, &id, fence, given, out));
+        self.step(service, |core, now, out| core.handoff_finished(now, &id, fence, given, out));
     }
 
     pub(super) async fn deliver(
         self: Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: Arc<str>,
         to: NodeId,
-        ask: StartHere,
+        request: StartRequest,
     ) {
-        let end = hub.clock.now() + self.config.read().start_within;
+        let end = service.clock.now() + self.config.read().start_within;
         let outcome = loop {
-            let left = end.saturating_since(hub.clock.now());
-            let within = left.min(DELIVER_AGAIN);
-            let outcome = hub.start_at(&self, &to, &id, ask.clone(), within).await;
+            let left = end.saturating_since(service.clock.now());
+            let within = left.min(DELIVER_WITHIN);
+            let outcome = service.start_at(&self, &to, &id, request.clone(), within).await;
             match &outcome {
                 // Retry: the request is idempotent, and if it was lost the child runs nowhere.
                 Err(StartAtError::Call(error))
-                    if error.outcome() == Outcome::Unknown && left > DELIVER_AGAIN => {}
+                    if error.outcome() == Outcome::Unknown && left > DELIVER_WITHIN => {}
                 _ => break outcome,
             }
         };
@@ -141,17 +143,21 @@ impl Room {
                     // The successor may be running. Allow time for its placement to arrive.
                     tokio::time::sleep(UNKNOWN_FOR).await;
                 }
-                Err(Cause::words(&error))
+                Err(Cause::truncated(&error))
             }
         };
-        self.step(hub, |core, now, out| core.delivered(now, &id, outcome, out));
+        self.step(service, |core, now, out| core.delivered(now, &id, outcome, out));
     }
 
-    pub(super) async fn request_move(self: Arc<Self>, hub: &Arc<Hub>, plan: placement::Move) {
+    pub(super) async fn request_move(
+        self: Arc<Self>,
+        service: &Arc<Service>,
+        plan: placement::Move,
+    ) {
         let veto = self.veto.read().clone();
-        if !veto.is_some_and(|veto| veto(hub, &self, &plan)) {
-            self.move_from(hub, &plan.from, &plan.id.as_str().into(), &plan.to).await;
+        if !veto.is_some_and(|veto| veto(service, &self, &plan)) {
+            self.move_from(service, &plan.from, &plan.id.as_str().into(), &plan.to).await;
         }
-        self.step(hub, |core, now, out| core.move_done(now, out));
+        self.step(service, |core, now, out| core.move_done(now, out));
     }
 }

@@ -5,23 +5,28 @@ use std::{
     time::Duration,
 };
 
-use super::{Hub, Room};
+use super::{Service, Shell};
 
 /// Polling interval for memory usage.
 const EVERY: Duration = Duration::from_secs(1);
 
-impl Hub {
+impl Service {
     /// Polls memory usage against `high` until the node stops.
     pub(crate) fn limit_memory(&self, high: u64, used: impl Fn() -> Option<u64> + Send + 'static) {
-        let hub = Weak::clone(&self.weak);
+        let service = Weak::clone(&self.weak);
         tokio::spawn(async move {
             loop {
                 {
-                    let Some(hub) = hub.upgrade() else { return };
-                    let is_short = used().is_some_and(|used| used > high);
-                    if hub.is_short.swap(is_short, Ordering::SeqCst) != is_short {
-                        tracing::info!(is_short, high, "memory pressure changed");
-                        hub.all().iter().for_each(|room| room.take_memory(&hub));
+                    let Some(service) = service.upgrade() else { return };
+                    let is_low_on_memory = used().is_some_and(|used| used > high);
+                    if service.is_low_on_memory.swap(is_low_on_memory, Ordering::SeqCst)
+                        != is_low_on_memory
+                    {
+                        tracing::info!(is_low_on_memory, high, "memory pressure changed");
+                        service
+                            .all()
+                            .iter()
+                            .for_each(|shell| shell.apply_memory_pressure(&service));
                     }
                 }
                 tokio::time::sleep(EVERY).await;
@@ -30,9 +35,9 @@ impl Hub {
     }
 }
 
-impl Room {
-    pub(super) fn take_memory(&self, hub: &Hub) {
-        let is_short = hub.is_short.load(Ordering::SeqCst);
-        self.step(hub, |core, now, _| core.set_short_of_memory(now, is_short));
+impl Shell {
+    pub(super) fn apply_memory_pressure(&self, service: &Service) {
+        let is_low_on_memory = service.is_low_on_memory.load(Ordering::SeqCst);
+        self.step(service, |core, now, _| core.set_short_of_memory(now, is_low_on_memory));
     }
 }

@@ -6,8 +6,8 @@ use purlin_core::NodeId;
 use purlin_names::merge;
 use purlin_process::{AnyProcess, ExitReason};
 
-use super::{Hub, Room, wire::KNOWS};
-use crate::record::PlaceState;
+use super::{Service, Shell, wire::HAS_SPEC};
+use crate::record::PlacementState;
 
 /// Timeout of each probe of the winner's node. Probes are retried after `REACH_EVERY`.
 const REACH_WITHIN: Duration = Duration::from_secs(1);
@@ -15,18 +15,18 @@ const REACH_EVERY: Duration = Duration::from_millis(100);
 
 /// A conflict that the local copy of a child lost: the input of a merge callback.
 pub(crate) struct Conflict {
-    pub(crate) hub: Arc<Hub>,
-    pub(crate) room: Arc<Room>,
+    pub(crate) service: Arc<Service>,
+    pub(crate) shell: Arc<Shell>,
     pub(crate) id: Arc<str>,
     pub(crate) process: AnyProcess,
     pub(crate) winner: NodeId,
 }
 
-impl Room {
+impl Shell {
     /// Runs the merge callback, then stops the losing copy, unless the winner was lost meanwhile.
     pub(super) async fn lose(
         self: Arc<Self>,
-        hub: Arc<Hub>,
+        service: Arc<Service>,
         id: Arc<str>,
         process: AnyProcess,
         winner: NodeId,
@@ -34,12 +34,12 @@ impl Room {
         let is_losing = || self.state.lock().core.is_losing(&id, process.id());
         let merge = self.merge.read().clone();
         if let Some(merge) = merge {
-            if !self.reach_winner(&hub, &id, &process).await {
+            if !self.reach_winner(&service, &id, &process).await {
                 return;
             }
             let lost = Conflict {
-                hub: Arc::clone(&hub),
-                room: Arc::clone(&self),
+                service: Arc::clone(&service),
+                shell: Arc::clone(&self),
                 id: Arc::clone(&id),
                 process: process.clone(),
                 winner: winner.clone(),
@@ -61,24 +61,27 @@ impl Room {
 
     /// Waits until the winner's node replies, so that a merge can reach it. Returns whether the
     /// local copy is still the loser.
-    async fn reach_winner(&self, hub: &Hub, id: &Arc<str>, process: &AnyProcess) -> bool {
+    async fn reach_winner(&self, service: &Service, id: &Arc<str>, process: &AnyProcess) -> bool {
         loop {
-            let (place, version) = {
+            let (placement, version) = {
                 let state = self.state.lock();
                 if !state.core.is_losing(id, process.id()) {
                     return false;
                 }
-                let place = state.core.child(id).and_then(|(_, place)| place.cloned());
-                (place, state.core.version(id))
+                let placement = state.core.child(id).and_then(|(_, placement)| placement.cloned());
+                (placement, state.core.version(id))
             };
-            let (Some(place), Some(version)) = (place, version) else { return true };
-            let what = (self.name.to_string(), id.to_string(), version);
-            let is_reached = match place.state {
+            let (Some(placement), Some(version)) = (placement, version) else { return true };
+            let request = (self.name.to_string(), id.to_string(), version);
+            let is_reached = match placement.state {
                 // Any node can wake a sleeping winner.
-                PlaceState::Asleep(_) => true,
+                PlacementState::Asleep(_) => true,
                 _ => {
-                    let answer = hub.rpc.call(&place.node.name, KNOWS, &what, REACH_WITHIN).await;
-                    answer.is_ok_and(|(who, _)| who == place.node)
+                    let result = service
+                        .rpc
+                        .call(&placement.node.name, HAS_SPEC, &request, REACH_WITHIN)
+                        .await;
+                    result.is_ok_and(|(responder, _)| responder == placement.node)
                 }
             };
             if is_reached {

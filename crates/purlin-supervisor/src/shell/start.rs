@@ -6,15 +6,15 @@ use purlin_core::{NodeId, NodeName, Outcome};
 use purlin_names::error::check_key;
 
 use super::{
-    Hub, Room,
-    wire::{NotStarted, StartAtError},
+    Service, Shell,
+    wire::{StartAtError, StartRejection},
 };
 use crate::{
-    core::{Gate, Refusal, StartHere},
+    core::{Gate, Refusal, StartRequest},
     error::StartChildError,
     kind::KindError,
     placement::Unplaceable,
-    record::{ARGS_BYTES_MAX, Cause, Place, PlaceState, RecordKey, Spec},
+    record::{ARGS_BYTES_MAX, Cause, Placement, PlacementState, RecordKey, Spec},
 };
 
 /// How long a start waits for an earlier process of the child to end.
@@ -25,7 +25,7 @@ const BUSY_EVERY: Duration = Duration::from_millis(10);
 
 /// How the first node of a child is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum NodeChoice {
     /// By the supervisor's configured strategy.
     Strategy,
     /// By its id: all nodes that see the same hosts choose the same.
@@ -34,15 +34,15 @@ pub(crate) enum By {
     Age,
 }
 
-impl Room {
+impl Shell {
     /// Writes the child's spec and asks a node to start it.
     pub(crate) async fn start_child(
         self: &Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: &Arc<str>,
         spec: Arc<Spec>,
-        by: By,
-    ) -> Result<Place, StartChildError> {
+        by: NodeChoice,
+    ) -> Result<Placement, StartChildError> {
         check_key("child id", id).map_err(StartChildError::Id)?;
         spec.options.wish.check()?;
         if spec.args.len() > ARGS_BYTES_MAX {
@@ -71,53 +71,58 @@ impl Room {
             if count >= children_max {
                 return Err(StartChildError::TooMany { count, max: children_max });
             }
-            let wish = &spec.options.wish;
+            let constraints = &spec.options.wish;
             let first = match by {
-                By::Strategy => state.core.choose(id, &spec.kind, wish)?,
-                By::Id => state.core.choose_fixed(id, &spec.kind, wish, &[])?,
-                By::Age => state.core.choose_oldest(&spec.kind, wish)?,
+                NodeChoice::Strategy => state.core.choose(id, &spec.kind, constraints)?,
+                NodeChoice::Id => state.core.choose_fixed(id, &spec.kind, constraints, &[])?,
+                NodeChoice::Age => state.core.choose_oldest(&spec.kind, constraints)?,
             };
             let key = RecordKey::Spec(Arc::clone(&self.name), Arc::clone(id)).to_bytes();
             let value = spec.to_bytes();
             // Decode the spec again to intern the kind and options that many children share.
             let spec = state.reader.read(&value).map_or(spec, Arc::new);
-            hub.records.check_open()?;
-            let version = hub.records.put(key, value, None)?;
+            service.records.check_open()?;
+            let version = service.records.put(key, value, None)?;
             let known = Some((version, Arc::clone(&spec)));
-            self.step_in(hub, &mut state, |core, now, out| core.spec_changed(now, id, known, out));
-            let fence = state.core.next_fence(id);
+            self.step_locked(service, &mut state, |core, now, out| {
+                core.spec_changed(now, id, known, out)
+            });
+            let fence = state.core.next_token(id);
             (spec, version, fence, first)
         };
-        let ask = StartHere { version, spec, fence, restarts: 0, state: None, cause: Cause::Asked };
-        let started = self.start_somewhere(hub, id, first, ask, within).await;
+        let request =
+            StartRequest { version, spec, fence, restarts: 0, state: None, cause: Cause::Asked };
+        let started = self.start_on_any(service, id, first, request, within).await;
         match &started {
             Ok(_) | Err(StartChildError::Unknown { .. }) => {}
-            Err(_) => drop(self.stop_here(hub, id, version).await),
+            Err(_) => drop(self.stop_here(service, id, version).await),
         }
         started
     }
 
     /// Asks `first` to start the child, and tries other nodes if it refuses.
-    async fn start_somewhere(
+    async fn start_on_any(
         self: &Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: &Arc<str>,
         first: NodeId,
-        ask: StartHere,
+        request: StartRequest,
         within: Duration,
-    ) -> Result<Place, StartChildError> {
+    ) -> Result<Placement, StartChildError> {
         let mut node = first;
         let mut tried: Vec<NodeName> = Vec::new();
         let mut busy_until = None;
         loop {
-            let outcome = hub.start_at(self, &node, id, ask.clone(), within).await;
+            let outcome = service.start_at(self, &node, id, request.clone(), within).await;
             let refusal: StartChildError = match outcome {
-                Ok((version, place)) => {
-                    let known = (version, place.clone());
-                    self.step(hub, |core, now, out| core.place_answered(now, id, known, out));
-                    return Ok(place);
+                Ok((version, placement)) => {
+                    let known = (version, placement.clone());
+                    self.step(service, |core, now, out| {
+                        core.placement_replied(now, id, known, out)
+                    });
+                    return Ok(placement);
                 }
-                Err(StartAtError::Not(NotStarted::Refused(Refusal::Busy))) => {
+                Err(StartAtError::Rejected(StartRejection::Refused(Refusal::Busy))) => {
                     let now = tokio::time::Instant::now();
                     if now < *busy_until.get_or_insert(now + BUSY_FOR) {
                         tokio::time::sleep(BUSY_EVERY).await;
@@ -125,14 +130,14 @@ impl Room {
                     }
                     StartChildError::Refused(Refusal::Busy.to_string())
                 }
-                Err(StartAtError::Not(NotStarted::Refused(Refusal::Removed))) => {
+                Err(StartAtError::Rejected(StartRejection::Refused(Refusal::Removed))) => {
                     return Err(StartChildError::Refused(Refusal::Removed.to_string()));
                 }
                 // Another node may be able to start the child.
-                Err(StartAtError::Not(NotStarted::Kind(error @ KindError::Refused(_)))) => {
-                    error.into()
-                }
-                Err(StartAtError::Not(NotStarted::Kind(error)))
+                Err(StartAtError::Rejected(StartRejection::Kind(
+                    error @ KindError::Refused(_),
+                ))) => error.into(),
+                Err(StartAtError::Rejected(StartRejection::Kind(error)))
                     if !matches!(error, KindError::Unknown(_) | KindError::NoRoom(_)) =>
                 {
                     return Err(error.into());
@@ -143,7 +148,7 @@ impl Room {
                 Err(error) => StartChildError::Refused(error.to_string()),
             };
             tried.push(node.name.clone());
-            let spec = &ask.spec;
+            let spec = &request.spec;
             let next = {
                 let state = self.state.lock();
                 state.core.choose_fixed(id, &spec.kind, &spec.options.wish, &tried)
@@ -158,21 +163,21 @@ impl Room {
     /// A human-readable reason why the child is not running.
     pub(crate) async fn activate(
         self: &Arc<Self>,
-        hub: &Arc<Hub>,
+        service: &Arc<Service>,
         id: &Arc<str>,
         actor: Option<&Arc<Spec>>,
     ) -> Result<(), String> {
         let within = self.config.read().start_within;
-        match (self.to_wake(id), actor) {
-            (ToWake::IsUp, _) => Ok(()),
-            (ToWake::Asleep(node, ask), _) => {
-                let started = self.start_somewhere(hub, id, node, *ask, within).await;
+        match (self.activation(id), actor) {
+            (Activation::Awake, _) => Ok(()),
+            (Activation::Asleep(node, request), _) => {
+                let started = self.start_on_any(service, id, node, *request, within).await;
                 started.map(drop).map_err(|error| error.to_string())
             }
-            (ToWake::Unplaceable(error), _) => Err(error.to_string()),
-            (ToWake::Unknown, None) => Err("the child was removed".to_owned()),
-            (ToWake::Unknown, Some(spec)) => {
-                match self.start_child(hub, id, Arc::clone(spec), By::Id).await {
+            (Activation::Unplaceable(error), _) => Err(error.to_string()),
+            (Activation::Unknown, None) => Err("the child was removed".to_owned()),
+            (Activation::Unknown, Some(spec)) => {
+                match self.start_child(service, id, Arc::clone(spec), NodeChoice::Id).await {
                     Ok(_) | Err(StartChildError::Exists { .. }) => Ok(()),
                     Err(error) => Err(error.to_string()),
                 }
@@ -180,37 +185,37 @@ impl Room {
         }
     }
 
-    fn to_wake(&self, id: &Arc<str>) -> ToWake {
+    fn activation(&self, id: &Arc<str>) -> Activation {
         let state = self.state.lock();
-        let (spec, place) = match state.core.child(id) {
-            None => return ToWake::Unknown,
-            Some((_, None)) => return ToWake::IsUp,
-            Some((spec, Some(place))) => (spec, place),
+        let (spec, placement) = match state.core.child(id) {
+            None => return Activation::Unknown,
+            Some((_, None)) => return Activation::Awake,
+            Some((spec, Some(placement))) => (spec, placement),
         };
-        let PlaceState::Asleep(given) = &place.state else { return ToWake::IsUp };
-        let wish = &spec.options.wish;
-        let node = match state.core.choose_again(id, &spec.kind, wish, &place.node) {
+        let PlacementState::Asleep(given) = &placement.state else { return Activation::Awake };
+        let constraints = &spec.options.wish;
+        let node = match state.core.choose_again(id, &spec.kind, constraints, &placement.node) {
             Ok(node) => node,
-            Err(error) => return ToWake::Unplaceable(error),
+            Err(error) => return Activation::Unplaceable(error),
         };
-        let ask = StartHere {
-            version: place.spec,
+        let request = StartRequest {
+            version: placement.spec,
             spec: Arc::clone(spec),
-            fence: state.core.next_fence(id),
-            restarts: place.restarts,
+            fence: state.core.next_token(id),
+            restarts: placement.restarts,
             state: given.as_deref().cloned(),
             cause: Cause::Woken,
         };
-        ToWake::Asleep(node, Box::new(ask))
+        Activation::Asleep(node, Box::new(request))
     }
 }
 
 /// The action needed to activate a child.
-enum ToWake {
+enum Activation {
     /// The child exists and is not asleep.
-    IsUp,
+    Awake,
     /// The child is asleep, and the given node should wake it.
-    Asleep(NodeId, Box<StartHere>),
+    Asleep(NodeId, Box<StartRequest>),
     /// The child is asleep, and no node is currently eligible.
     Unplaceable(Unplaceable),
     /// There is no such child.

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::kind::Boxed;
+use crate::kind::BoxFuture;
 
 /// Spawns a task, unless the runtime is shutting down.
 pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
@@ -16,15 +16,15 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// A future that runs inline, and continues as a spawned task if it is dropped before completion.
-pub(crate) struct GoesOn<T: Send + 'static>(Option<Boxed<'static, T>>);
+pub(crate) struct DetachOnDrop<T: Send + 'static>(Option<BoxFuture<'static, T>>);
 
-impl<T: Send + 'static> GoesOn<T> {
+impl<T: Send + 'static> DetachOnDrop<T> {
     pub(crate) fn new(work: impl Future<Output = T> + Send + 'static) -> Self {
         Self(Some(Box::pin(work)))
     }
 }
 
-impl<T: Send + 'static> Future for GoesOn<T> {
+impl<T: Send + 'static> Future for DetachOnDrop<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
@@ -38,7 +38,7 @@ impl<T: Send + 'static> Future for GoesOn<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for GoesOn<T> {
+impl<T: Send + 'static> Drop for DetachOnDrop<T> {
     fn drop(&mut self) {
         if let Some(work) = self.0.take() {
             spawn(async move { drop(work.await) });

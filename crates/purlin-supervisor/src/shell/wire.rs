@@ -15,11 +15,11 @@ use purlin_net::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Hub, Room};
+use super::{Service, Shell};
 use crate::{
-    core::{Refusal, StartHere},
-    kind::{Fence, Handed, KindError},
-    record::{Cause, Place},
+    core::{Refusal, StartRequest},
+    kind::{FencingToken, HandoffState, KindError},
+    record::{Cause, Placement},
 };
 
 /// Timeout for asking a member for its version of a child's spec.
@@ -33,15 +33,15 @@ struct WireStart {
     id: String,
     version: HlcTimestamp,
     spec: Bytes,
-    fence: Fence,
+    fence: FencingToken,
     restarts: u32,
-    state: Option<Handed>,
+    state: Option<HandoffState>,
     cause: Cause,
 }
 
 /// Why a node did not start a child.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub(crate) enum NotStarted {
+pub(crate) enum StartRejection {
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
@@ -54,45 +54,45 @@ pub(crate) enum NotStarted {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StartAtError {
     #[error(transparent)]
-    Not(#[from] NotStarted),
+    Rejected(#[from] StartRejection),
     #[error(transparent)]
     Call(#[from] MemberCallError),
 }
 
-pub(super) type Started = Result<(HlcTimestamp, Place), NotStarted>;
+pub(super) type StartResult = Result<(HlcTimestamp, Placement), StartRejection>;
 
-const START: Method<WireStart, Started> = Method::new("supervisor.start");
+const START: Method<WireStart, StartResult> = Method::new("supervisor.start");
 pub(crate) const STOP: Method<(String, String, HlcTimestamp), bool> =
     Method::new("supervisor.stop");
 /// Asks whether the called node has this version of the child's spec, or a later one.
-pub(super) const KNOWS: Method<(String, String, HlcTimestamp), (NodeId, bool)> =
+pub(super) const HAS_SPEC: Method<(String, String, HlcTimestamp), (NodeId, bool)> =
     Method::new("supervisor.knows");
 /// Asks for the called node's version of the child's spec.
 const VERSION: Method<(String, String), Option<HlcTimestamp>> = Method::new("supervisor.version");
 pub(crate) const MOVE: Method<(String, String, NodeId), bool> = Method::new("supervisor.move");
 
-impl Hub {
+impl Service {
     /// Asks `node` to start the child.
     pub(crate) async fn start_at(
         self: &Arc<Self>,
-        room: &Arc<Room>,
+        shell: &Arc<Shell>,
         node: &NodeId,
         id: &Arc<str>,
-        ask: StartHere,
+        request: StartRequest,
         within: Duration,
-    ) -> Result<(HlcTimestamp, Place), StartAtError> {
+    ) -> Result<(HlcTimestamp, Placement), StartAtError> {
         if *node == self.me {
-            return Ok(room.start_here(self, node, id, ask).await?);
+            return Ok(shell.start_here(self, node, id, request).await?);
         }
         let wire = WireStart {
-            supervisor: room.name.to_string(),
+            supervisor: shell.name.to_string(),
             id: id.to_string(),
-            version: ask.version,
-            spec: ask.spec.to_bytes(),
-            fence: ask.fence,
-            restarts: ask.restarts,
-            state: ask.state,
-            cause: ask.cause,
+            version: request.version,
+            spec: request.spec.to_bytes(),
+            fence: request.fence,
+            restarts: request.restarts,
+            state: request.state,
+            cause: request.cause,
         };
         let mut options = CallOptions::from(within);
         if wire.state.as_ref().is_some_and(|state| state.bytes.len() > LARGE_BYTES) {
@@ -102,70 +102,76 @@ impl Hub {
     }
 
     /// The latest version of the child that any member knows.
-    pub(crate) async fn latest_version(&self, room: &Room, id: &Arc<str>) -> Option<HlcTimestamp> {
-        let what = (room.name.to_string(), id.to_string());
-        let answers = self.rpc.multi_call(&Selector::all(), VERSION, &what, VERSION_WITHIN).await;
-        answers.into_iter().filter_map(|(_, answer)| answer.ok().flatten()).max()
+    pub(crate) async fn latest_version(
+        &self,
+        shell: &Shell,
+        id: &Arc<str>,
+    ) -> Option<HlcTimestamp> {
+        let request = (shell.name.to_string(), id.to_string());
+        let replies =
+            self.rpc.multi_call(&Selector::all(), VERSION, &request, VERSION_WITHIN).await;
+        replies.into_iter().filter_map(|(_, result)| result.ok().flatten()).max()
     }
 
     pub(super) fn serve(&self) -> Result<(), ServeError> {
-        let gone = || Rejection::here("this node has shut down");
-        let found = move |hub: Option<Arc<Self>>, supervisor: &str| {
-            let hub = hub.ok_or_else(gone)?;
-            let room = hub.room(supervisor).map_err(|error| Rejection::new(error.to_string()))?;
-            Ok::<_, Rejection>((hub, room))
+        let stopped = || Rejection::here("this node has shut down");
+        let found = move |service: Option<Arc<Self>>, supervisor: &str| {
+            let service = service.ok_or_else(stopped)?;
+            let shell =
+                service.shell(supervisor).map_err(|error| Rejection::new(error.to_string()))?;
+            Ok::<_, Rejection>((service, shell))
         };
         let weak = Weak::clone(&self.weak);
         self.rpc.serve(START, move |context, wire| {
-            let hub = weak.upgrade();
+            let service = weak.upgrade();
             async move {
-                let hub = hub.ok_or_else(gone)?;
-                Ok(hub.start_for(&context.from, wire).await)
+                let service = service.ok_or_else(stopped)?;
+                Ok(service.handle_start(&context.from, wire).await)
             }
         })?;
         let weak = Weak::clone(&self.weak);
-        self.rpc.serve(KNOWS, move |_context, (supervisor, id, version)| {
-            let hub = weak.upgrade();
+        self.rpc.serve(HAS_SPEC, move |_context, (supervisor, id, version)| {
+            let service = weak.upgrade();
             async move {
-                let (hub, room) = found(hub, &supervisor)?;
-                let known = room.state.lock().core.version(&id);
-                Ok((hub.me.clone(), known.is_some_and(|known| known >= version)))
+                let (service, shell) = found(service, &supervisor)?;
+                let known = shell.state.lock().core.version(&id);
+                Ok((service.me.clone(), known.is_some_and(|known| known >= version)))
             }
         })?;
         let weak = Weak::clone(&self.weak);
         self.rpc.serve(VERSION, move |_context, (supervisor, id)| {
-            let hub = weak.upgrade();
+            let service = weak.upgrade();
             async move {
-                let (_, room) = found(hub, &supervisor)?;
-                let state = room.state.lock();
-                Ok(state.core.version(&id).max(state.core.version_here(&id)))
+                let (_, shell) = found(service, &supervisor)?;
+                let state = shell.state.lock();
+                Ok(state.core.version(&id).max(state.core.local_version(&id)))
             }
         })?;
         let weak = Weak::clone(&self.weak);
         self.rpc.serve(STOP, move |_context, (supervisor, id, version)| {
-            let hub = weak.upgrade();
+            let service = weak.upgrade();
             async move {
-                let (hub, room) = found(hub, &supervisor)?;
-                Ok(room.stop_here(&hub, &id.into(), version).await)
+                let (service, shell) = found(service, &supervisor)?;
+                Ok(shell.stop_here(&service, &id.into(), version).await)
             }
         })?;
         let weak = Weak::clone(&self.weak);
         self.rpc.serve(MOVE, move |_context, (supervisor, id, to)| {
-            let hub = weak.upgrade();
+            let service = weak.upgrade();
             async move {
-                let (hub, room) = found(hub, &supervisor)?;
-                Ok(room.move_here(&hub, &id.into(), &to).await)
+                let (service, shell) = found(service, &supervisor)?;
+                Ok(shell.move_here(&service, &id.into(), &to).await)
             }
         })
     }
 
-    async fn start_for(self: Arc<Self>, asker: &NodeId, wire: WireStart) -> Started {
+    async fn handle_start(self: Arc<Self>, requester: &NodeId, wire: WireStart) -> StartResult {
         // Yield, so that the user code below does not run in the connection's reader.
         tokio::task::yield_now().await;
-        let malformed = |text: &dyn fmt::Display| NotStarted::Malformed(text.to_string());
-        let room = self.room(&wire.supervisor).map_err(|error| malformed(&error))?;
-        let spec = room.state.lock().reader.read(&wire.spec).map_err(|error| malformed(&error))?;
-        let ask = StartHere {
+        let malformed = |text: &dyn fmt::Display| StartRejection::Malformed(text.to_string());
+        let shell = self.shell(&wire.supervisor).map_err(|error| malformed(&error))?;
+        let spec = shell.state.lock().reader.read(&wire.spec).map_err(|error| malformed(&error))?;
+        let request = StartRequest {
             version: wire.version,
             spec: Arc::new(spec),
             fence: wire.fence,
@@ -173,6 +179,6 @@ impl Hub {
             state: wire.state,
             cause: wire.cause,
         };
-        room.start_here(&self, asker, &wire.id.into(), ask).await
+        shell.start_here(&self, requester, &wire.id.into(), request).await
     }
 }

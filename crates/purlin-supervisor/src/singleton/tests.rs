@@ -7,9 +7,9 @@ use tokio::sync::Notify;
 
 use super::*;
 
-#[path = "../../../purlin-dist/tests/reached/mod.rs"]
-mod reached;
-use reached::Reached;
+#[path = "../../../purlin-names/tests/flaky_leases/mod.rs"]
+mod flaky_leases;
+use flaky_leases::FlakyLeases;
 
 /// The paused clock of the test's runtime, and for how many seconds the machine was suspended.
 #[derive(Debug)]
@@ -35,11 +35,11 @@ impl Clock for Paused {
     }
 }
 
-fn leases() -> Arc<Reached> {
-    Reached::new(&Arc::new(InMemoryLeases::new(Paused::begin())))
+fn leases() -> Arc<FlakyLeases> {
+    FlakyLeases::new(&Arc::new(InMemoryLeases::new(Paused::begin())))
 }
 
-async fn holder(leases: &Reached) -> Option<NodeId> {
+async fn holder(leases: &FlakyLeases) -> Option<NodeId> {
     leases.holder("singleton/job").await.unwrap()
 }
 
@@ -54,10 +54,10 @@ struct Steps {
 impl Steps {
     fn work(self: &Arc<Self>) -> Arc<Work> {
         let steps = Arc::clone(self);
-        Arc::new(move |turn| {
+        Arc::new(move |run_info| {
             let steps = Arc::clone(&steps);
             Box::pin(async move {
-                steps.tokens.lock().push(turn.token);
+                steps.tokens.lock().push(run_info.token);
                 loop {
                     steps.taken.fetch_add(1, Ordering::Relaxed);
                     steps.go.notified().await;
@@ -75,8 +75,8 @@ fn me() -> NodeId {
     "n1@1".parse().unwrap()
 }
 
-fn turn() -> Turn {
-    Turn { name: "job".into(), token: 0 }
+fn run_info() -> SingletonRun {
+    SingletonRun { name: "job".into(), token: 0 }
 }
 
 /// Yields so that all ready tasks run.
@@ -89,7 +89,7 @@ async fn settle() {
 /// Spawns a fenced run of `steps`. Returns the task and its stop handle.
 fn run(
     steps: &Arc<Steps>,
-    leases: &Arc<Reached>,
+    leases: &Arc<FlakyLeases>,
     last: u64,
 ) -> (JoinHandle<Result<(), String>>, oneshot::Sender<()>) {
     run_by(Paused::begin(), steps, leases, last)
@@ -98,20 +98,21 @@ fn run(
 fn run_by(
     clock: Arc<dyn Clock>,
     steps: &Arc<Steps>,
-    leases: &Arc<Reached>,
+    leases: &Arc<FlakyLeases>,
     mut last: u64,
 ) -> (JoinHandle<Result<(), String>>, oneshot::Sender<()>) {
     let (work, (stop, stopped)) = (steps.work(), oneshot::channel());
     let fencing = Fencing { leases: leases.clone(), ttl: Duration::from_secs(8) };
-    let running =
-        async move { run_fenced(&work, turn(), &me(), &fencing, &clock, &mut last, stopped).await };
+    let running = async move {
+        run_fenced(&work, run_info(), &me(), &fencing, &clock, &mut last, stopped).await
+    };
     (tokio::spawn(running), stop)
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_woken_after_its_lease_expired_takes_no_step() {
     let (leases, steps) = (leases(), Arc::new(Steps::default()));
-    let (turn, _stop) = run(&steps, &leases, 0);
+    let (task, _stop) = run(&steps, &leases, 0);
     settle().await;
     steps.go.notify_one();
     settle().await;
@@ -120,8 +121,8 @@ async fn work_woken_after_its_lease_expired_takes_no_step() {
     // fire.
     steps.go.notify_one();
     tokio::time::advance(Duration::from_secs(7)).await;
-    let over = turn.await.unwrap();
-    assert_eq!(over, Err("the lease could not be renewed in time".to_owned()));
+    let result = task.await.unwrap();
+    assert_eq!(result, Err("the lease could not be renewed in time".to_owned()));
     assert_eq!(steps.taken(), 2);
     assert_eq!(holder(&leases).await, None, "the lease was released");
 }
@@ -129,7 +130,7 @@ async fn work_woken_after_its_lease_expired_takes_no_step() {
 #[tokio::test(start_paused = true)]
 async fn work_takes_no_step_after_a_suspend_longer_than_its_lease() {
     let (leases, steps, clock) = (leases(), Arc::new(Steps::default()), Paused::begin());
-    let (turn, _stop) = run_by(clock.clone(), &steps, &leases, 0);
+    let (task, _stop) = run_by(clock.clone(), &steps, &leases, 0);
     settle().await;
     assert_eq!(steps.taken(), 1);
     // No timer fires when the system resumes.
@@ -137,29 +138,29 @@ async fn work_takes_no_step_after_a_suspend_longer_than_its_lease() {
     steps.go.notify_one();
     settle().await;
     assert_eq!(steps.taken(), 1);
-    assert_eq!(turn.await.unwrap(), Err("the lease could not be renewed in time".to_owned()));
+    assert_eq!(task.await.unwrap(), Err("the lease could not be renewed in time".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn work_survives_a_short_outage_of_the_lease_service() {
     let (leases, steps) = (leases(), Arc::new(Steps::default()));
-    let (turn, stop) = run(&steps, &leases, 0);
+    let (task, stop) = run(&steps, &leases, 0);
     for _ in 0..30 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         steps.go.notify_one();
     }
     settle().await;
     assert_eq!(steps.taken(), 31);
-    leases.cut(true);
+    leases.set_unreachable(true);
     tokio::time::sleep(Duration::from_secs(3)).await;
-    leases.cut(false);
+    leases.set_unreachable(false);
     tokio::time::sleep(Duration::from_secs(20)).await;
     steps.go.notify_one();
     settle().await;
     assert_eq!(steps.taken(), 32);
     // Stopping releases the lease, so the next holder need not wait for it to expire.
     drop(stop);
-    turn.await.unwrap().unwrap_err();
+    task.await.unwrap().unwrap_err();
     assert_eq!(holder(&leases).await, None);
 }
 
@@ -172,7 +173,7 @@ async fn a_run_after_a_killed_local_run_gets_a_greater_token() {
     killed.await.unwrap_err();
     assert_eq!(holder(&leases).await, Some(me()), "the lease was not released");
     let last = steps.tokens.lock()[0];
-    let (_turn, _stop) = run(&steps, &leases, last);
+    let (_task, _stop) = run(&steps, &leases, last);
     settle().await;
     let tokens = steps.tokens.lock().clone();
     assert!(tokens.len() == 2 && tokens[1] > tokens[0], "{tokens:?}");

@@ -171,11 +171,11 @@ impl SplitConfig {
 
 /// Whether `size` is more than half of `voters` and at most all of them.
 fn is_quorum(size: NonZeroU32, voters: usize) -> bool {
-    let size = wide(size);
+    let size = to_usize(size);
     size <= voters && size * 2 > voters
 }
 
-pub(super) fn wide(size: NonZeroU32) -> usize {
+pub(super) fn to_usize(size: NonZeroU32) -> usize {
     usize::try_from(size.get()).unwrap_or(usize::MAX / 2)
 }
 

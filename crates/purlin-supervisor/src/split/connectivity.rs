@@ -7,7 +7,7 @@ use purlin_core::{Instant, NodeName};
 
 /// The attributes of a member that policies use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Fact {
+pub struct MemberAttributes {
     /// The member's start time, comparable between members. Smaller is older.
     pub since: u64,
     /// The member's roles.
@@ -16,11 +16,11 @@ pub struct Fact {
 
 /// One node's view of the cluster at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sight {
+pub struct Connectivity {
     /// The observing node.
     pub me: NodeName,
     /// All members that have not left, reachable or not, including `me`.
-    pub members: BTreeMap<NodeName, Fact>,
+    pub members: BTreeMap<NodeName, MemberAttributes>,
     /// Members known to have left gracefully. A member that was only dropped from the view is not
     /// included, and so still counts.
     pub left: BTreeSet<NodeName>,
@@ -29,7 +29,7 @@ pub struct Sight {
     /// Pairs that do not reach each other directly, as far as it is known here.
     pub broken: BTreeSet<(NodeName, NodeName)>,
     /// The state of the lease, for [`Policy::Lease`](super::Policy::Lease).
-    pub lease: LeaseSight,
+    pub lease: LeaseStatus,
     /// When this node last received a message from any other node.
     pub heard_at: Instant,
 }
@@ -38,7 +38,7 @@ pub struct Sight {
 ///
 /// The caller must reset it to `Unknown` once the lease may have expired.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum LeaseSight {
+pub enum LeaseStatus {
     /// The lease was not requested, or the reply is stale.
     #[default]
     Unknown,
@@ -48,17 +48,18 @@ pub enum LeaseSight {
     Unreachable,
 }
 
-impl Sight {
+impl Connectivity {
     /// Converts a membership view. Alive and suspect members count as reachable, and each suspicion
     /// counts as a broken link.
     #[must_use]
-    pub fn of(view: &View, heard_at: Instant, lease: LeaseSight) -> Self {
+    pub fn of(view: &View, heard_at: Instant, lease: LeaseStatus) -> Self {
         let present = || view.members.iter().filter(|member| member.state != State::Left);
-        let fact = |since, roles: &BTreeSet<String>| Fact { since, roles: roles.clone() };
+        let attributes =
+            |since, roles: &BTreeSet<String>| MemberAttributes { since, roles: roles.clone() };
         Self {
             me: view.me.name.clone(),
             members: present()
-                .map(|m| (m.id.name.clone(), fact(m.id.incarnation.0, &m.meta.roles)))
+                .map(|m| (m.id.name.clone(), attributes(m.id.incarnation.0, &m.meta.roles)))
                 .collect(),
             left: view
                 .members

@@ -9,23 +9,23 @@ use std::{
 use purlin_core::NodeName;
 
 use super::{
-    config::{Policy, SplitConfig, wide},
-    connectivity::{Fact, LeaseSight, Sight},
+    config::{Policy, SplitConfig, to_usize},
+    connectivity::{Connectivity, LeaseStatus, MemberAttributes},
 };
 
 /// A policy's decision for one node, assuming that its view does not change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opinion {
+pub struct Decision {
     /// Whether the node keeps running children.
     pub keeps: bool,
     /// The reason for the decision.
-    pub why: Why,
+    pub why: DecisionReason,
 }
 
 /// The reason why a node keeps running or stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Why {
+pub enum DecisionReason {
     /// All members are reachable.
     Whole,
     /// The policy never stops a side.
@@ -91,7 +91,7 @@ pub enum Why {
     Unstable,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for DecisionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Whole => f.write_str("all members are reachable"),
@@ -115,108 +115,122 @@ impl fmt::Display for Why {
     }
 }
 
-/// Applies the policy in `config` to `sight`. `agreed` holds the members of the last complete view.
-/// Ignores time: [`Split`](super::Split) decides when to act on the result.
+/// Applies the policy in `config` to `connectivity`. `agreed` holds the members of the last complete view.
+/// Ignores time: [`SplitResolver`](super::SplitResolver) decides when to act on the result.
 ///
 /// Under [`Policy::Lease`] with an unknown lease, `keeps` is whether to request it without delay.
 #[must_use]
-pub fn decide(config: &SplitConfig, agreed: &BTreeMap<NodeName, Fact>, sight: &Sight) -> Opinion {
-    let keeps = |keeps, why| Opinion { keeps, why };
+pub fn decide(
+    config: &SplitConfig,
+    agreed: &BTreeMap<NodeName, MemberAttributes>,
+    connectivity: &Connectivity,
+) -> Decision {
+    let keeps = |keeps, why| Decision { keeps, why };
     if config.policy == Policy::None {
-        return keeps(true, Why::NoPolicy);
+        return keeps(true, DecisionReason::NoPolicy);
     }
-    if let Some(to) = sight.cannot_reach(&sight.me) {
-        return keeps(false, Why::Indirect { to: to.clone() });
+    if let Some(to) = connectivity.cannot_reach(&connectivity.me) {
+        return keeps(false, DecisionReason::Indirect { to: to.clone() });
     }
-    let count = Count::new(config, agreed, sight);
-    let is_whole = count.is_everybody_here && sight.reached.len() == sight.fully_connected().len();
+    let count = VoteCount::new(config, agreed, connectivity);
+    let is_healthy =
+        count.is_complete && connectivity.reached.len() == connectivity.fully_connected().len();
     match config.policy {
         Policy::StaticQuorum { size } => count.quorum(size),
-        _ if is_whole => keeps(true, Why::Whole),
-        Policy::None => keeps(true, Why::NoPolicy),
+        _ if is_healthy => keeps(true, DecisionReason::Whole),
+        Policy::None => keeps(true, DecisionReason::NoPolicy),
         Policy::KeepMajority => count.majority(),
         Policy::KeepOldest { down_if_alone } => count.oldest(down_if_alone),
-        Policy::DownAll => keeps(false, Why::All),
-        Policy::Lease => match &sight.lease {
-            LeaseSight::Held(holder) => {
-                keeps(count.connected.contains(holder), Why::Lease { holder: holder.clone() })
-            }
-            LeaseSight::Unknown => keeps(count.majority().keeps, Why::LeaseUnknown),
-            LeaseSight::Unreachable => keeps(false, Why::LeaseUnreachable),
+        Policy::DownAll => keeps(false, DecisionReason::All),
+        Policy::Lease => match &connectivity.lease {
+            LeaseStatus::Held(holder) => keeps(
+                count.connected.contains(holder),
+                DecisionReason::Lease { holder: holder.clone() },
+            ),
+            LeaseStatus::Unknown => keeps(count.majority().keeps, DecisionReason::LeaseUnknown),
+            LeaseStatus::Unreachable => keeps(false, DecisionReason::LeaseUnreachable),
         },
     }
 }
 
 /// The voters, and which of them are on this side.
-struct Count<'a> {
+struct VoteCount<'a> {
     /// Each voter's attributes, or `None` if it was never seen.
-    voters: BTreeMap<&'a NodeName, Option<&'a Fact>>,
+    voters: BTreeMap<&'a NodeName, Option<&'a MemberAttributes>>,
     /// The nodes of this side that reach each other, voters or not.
     connected: BTreeSet<NodeName>,
-    is_everybody_here: bool,
+    is_complete: bool,
 }
 
-impl<'a> Count<'a> {
+impl<'a> VoteCount<'a> {
     fn new(
         config: &'a SplitConfig,
-        agreed: &'a BTreeMap<NodeName, Fact>,
-        sight: &'a Sight,
+        agreed: &'a BTreeMap<NodeName, MemberAttributes>,
+        connectivity: &'a Connectivity,
     ) -> Self {
-        let connected = sight.fully_connected();
+        let connected = connectivity.fully_connected();
         // Prefer the agreed incarnation's age over a newer one's, because the other side uses it.
-        let fact = |node| agreed.get(node).or_else(|| sight.members.get(node));
+        let attributes = |node| agreed.get(node).or_else(|| connectivity.members.get(node));
         let voters: BTreeMap<_, _> = if config.voters.is_empty() {
-            let has_role =
-                |fact: &Fact| config.role.as_ref().is_none_or(|r| fact.roles.contains(r));
-            agreed.iter().filter(|(_, fact)| has_role(fact)).map(|(n, f)| (n, Some(f))).collect()
+            let has_role = |attributes: &MemberAttributes| {
+                config.role.as_ref().is_none_or(|r| attributes.roles.contains(r))
+            };
+            agreed
+                .iter()
+                .filter(|(_, attributes)| has_role(attributes))
+                .map(|(n, f)| (n, Some(f)))
+                .collect()
         } else {
-            config.voters.iter().map(|node| (node, fact(node))).collect()
+            config.voters.iter().map(|node| (node, attributes(node))).collect()
         };
-        let mut everybody = config.voters.iter().chain(agreed.keys());
-        let is_everybody_here = everybody.all(|node| connected.contains(node));
-        Self { voters, connected, is_everybody_here }
+        let mut expected = config.voters.iter().chain(agreed.keys());
+        let is_complete = expected.all(|node| connected.contains(node));
+        Self { voters, connected, is_complete }
     }
 
     fn here(&self) -> usize {
         self.voters.keys().filter(|node| self.connected.contains(**node)).count()
     }
 
-    fn majority(&self) -> Opinion {
+    fn majority(&self) -> Decision {
         let (here, of) = (self.here(), self.voters.len());
         match self.voters.first_key_value() {
-            Some((lowest, _)) if here * 2 == of => Opinion {
+            Some((lowest, _)) if here * 2 == of => Decision {
                 keeps: self.connected.contains(*lowest),
-                why: Why::Half { lowest: (*lowest).clone() },
+                why: DecisionReason::Half { lowest: (*lowest).clone() },
             },
-            _ => Opinion { keeps: here * 2 > of, why: Why::Votes { here, of } },
+            _ => Decision { keeps: here * 2 > of, why: DecisionReason::Votes { here, of } },
         }
     }
 
-    fn quorum(&self, size: NonZeroU32) -> Opinion {
-        let (here, needs, of) = (self.here(), wide(size), self.voters.len());
+    fn quorum(&self, size: NonZeroU32) -> Decision {
+        let (here, needs, of) = (self.here(), to_usize(size), self.voters.len());
         if of >= needs * 2 {
-            return Opinion { keeps: false, why: Why::QuorumTooSmall { needs, of } };
+            return Decision { keeps: false, why: DecisionReason::QuorumTooSmall { needs, of } };
         }
-        Opinion { keeps: here >= needs, why: Why::Quorum { here, needs } }
+        Decision { keeps: here >= needs, why: DecisionReason::Quorum { here, needs } }
     }
 
-    fn oldest(&self, down_if_alone: bool) -> Opinion {
-        if let Some((voter, _)) = self.voters.iter().find(|(_, fact)| fact.is_none()) {
-            return Opinion { keeps: false, why: Why::NeverSeen { voter: (*voter).clone() } };
+    fn oldest(&self, down_if_alone: bool) -> Decision {
+        if let Some((voter, _)) = self.voters.iter().find(|(_, attributes)| attributes.is_none()) {
+            return Decision {
+                keeps: false,
+                why: DecisionReason::NeverSeen { voter: (*voter).clone() },
+            };
         }
-        let age = |(node, fact): &(&&NodeName, &Option<&Fact>)| {
-            (fact.map(|fact| fact.since), (**node).clone())
+        let age = |(node, attributes): &(&&NodeName, &Option<&MemberAttributes>)| {
+            (attributes.map(|attributes| attributes.since), (**node).clone())
         };
         let Some((oldest, _)) = self.voters.iter().min_by_key(age) else {
-            return Opinion { keeps: false, why: Why::Votes { here: 0, of: 0 } };
+            return Decision { keeps: false, why: DecisionReason::Votes { here: 0, of: 0 } };
         };
         let (is_here, here, of) =
             (self.connected.contains(*oldest), self.here(), self.voters.len());
         let is_alone = if is_here { here == 1 } else { here + 1 == of };
         let oldest = (*oldest).clone();
         if down_if_alone && is_alone && of > 1 {
-            return Opinion { keeps: !is_here, why: Why::OldestAlone { oldest } };
+            return Decision { keeps: !is_here, why: DecisionReason::OldestAlone { oldest } };
         }
-        Opinion { keeps: is_here, why: Why::Oldest { oldest } }
+        Decision { keeps: is_here, why: DecisionReason::Oldest { oldest } }
     }
 }

@@ -13,9 +13,17 @@ fn names(text: &str) -> BTreeSet<NodeName> {
 }
 
 /// `n1` to `n{count}`, the first the oldest.
-fn cluster(count: usize) -> BTreeMap<NodeName, Fact> {
+fn cluster(count: usize) -> BTreeMap<NodeName, MemberAttributes> {
     (1..=count)
-        .map(|n| (name(n), Fact { since: u64::try_from(n).unwrap(), ..Fact::default() }))
+        .map(|n| {
+            (
+                name(n),
+                MemberAttributes {
+                    since: u64::try_from(n).unwrap(),
+                    ..MemberAttributes::default()
+                },
+            )
+        })
         .collect()
 }
 
@@ -23,19 +31,19 @@ fn quorum(size: u32) -> Policy {
     Policy::StaticQuorum { size: NonZeroU32::new(size).unwrap() }
 }
 
-fn sides(text: &str) -> Cut {
-    Cut { sides: text.split('/').map(names).collect(), ..Cut::default() }
+fn sides(text: &str) -> FailureScenario {
+    FailureScenario { sides: text.split('/').map(names).collect(), ..FailureScenario::default() }
 }
 
 /// Lists the nodes that keep running under `config` in a cluster of `count` nodes.
-fn keepers(config: &SplitConfig, count: usize, cut: &Cut) -> String {
-    let sides = simulate(config, &cluster(count), cut);
-    let keeps = sides.iter().flat_map(|side| &side.nodes).filter(|(_, opinion)| opinion.keeps);
+fn survivors(config: &SplitConfig, count: usize, scenario: &FailureScenario) -> String {
+    let sides = simulate(config, &cluster(count), scenario);
+    let keeps = sides.iter().flat_map(|side| &side.nodes).filter(|(_, decision)| decision.keeps);
     keeps.map(|(node, _)| node.to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn kept(policy: Policy, count: usize, cut: &str) -> String {
-    keepers(&SplitConfig::new(policy), count, &sides(cut))
+fn kept(policy: Policy, count: usize, scenario: &str) -> String {
+    survivors(&SplitConfig::new(policy), count, &sides(scenario))
 }
 
 #[test]
@@ -49,8 +57,12 @@ fn keep_majority_keeps_the_larger_side_with_ties_broken_by_name() {
 fn configured_voters_count_whether_they_were_ever_seen_or_not() {
     let mut config = SplitConfig::new(Policy::KeepMajority);
     config.voters = names("n1,n2,n3,n4,n5");
-    assert_eq!(keepers(&config, 3, &Cut::default()), "n1,n2,n3");
-    assert_eq!(keepers(&config, 2, &Cut::default()), "", "only two of five voters have joined");
+    assert_eq!(survivors(&config, 3, &FailureScenario::default()), "n1,n2,n3");
+    assert_eq!(
+        survivors(&config, 2, &FailureScenario::default()),
+        "",
+        "only two of five voters have joined"
+    );
 }
 
 #[test]
@@ -62,21 +74,25 @@ fn a_static_quorum_applies_without_a_partition_too() {
 
 #[test]
 fn the_oldest_voter_keeps_running_unless_it_is_alone() {
-    let (careful, stubborn) =
+    let (down_if_alone, even_if_alone) =
         (Policy::KeepOldest { down_if_alone: true }, Policy::KeepOldest { down_if_alone: false });
-    assert_eq!(kept(careful, 5, "n1,n2/n3,n4,n5"), "n1,n2");
-    assert_eq!(kept(careful, 5, "n1/n2,n3,n4,n5"), "n2,n3,n4,n5");
-    assert_eq!(kept(stubborn, 5, "n1/n2,n3,n4,n5"), "n1");
-    assert_eq!(kept(careful, 2, "n1/n2"), "n2");
-    assert_eq!(kept(careful, 3, "n1/n2/n3"), "", "the others cannot know that the oldest is alone");
-    assert_eq!(kept(careful, 1, "n1"), "n1");
+    assert_eq!(kept(down_if_alone, 5, "n1,n2/n3,n4,n5"), "n1,n2");
+    assert_eq!(kept(down_if_alone, 5, "n1/n2,n3,n4,n5"), "n2,n3,n4,n5");
+    assert_eq!(kept(even_if_alone, 5, "n1/n2,n3,n4,n5"), "n1");
+    assert_eq!(kept(down_if_alone, 2, "n1/n2"), "n2");
+    assert_eq!(
+        kept(down_if_alone, 3, "n1/n2/n3"),
+        "",
+        "the others cannot know that the oldest is alone"
+    );
+    assert_eq!(kept(down_if_alone, 1, "n1"), "n1");
 }
 
 #[test]
 fn a_voter_of_unknown_age_may_be_the_oldest() {
     let mut config = SplitConfig::new(Policy::KeepOldest { down_if_alone: true });
     config.voters = names("n1,n2,n9");
-    assert_eq!(keepers(&config, 2, &Cut::default()), "");
+    assert_eq!(survivors(&config, 2, &FailureScenario::default()), "");
 }
 
 #[test]
@@ -98,16 +114,17 @@ fn the_lease_goes_to_one_side_with_a_majority_if_there_is_one() {
 
 #[test]
 fn survivors_treat_a_crash_like_a_partition() {
-    let cut = Cut { crashed: names("n3,n4,n5"), ..Cut::default() };
-    assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 5, &cut), "");
-    assert_eq!(keepers(&SplitConfig::new(Policy::Lease), 5, &cut), "n1,n2");
+    let scenario = FailureScenario { crashed: names("n3,n4,n5"), ..FailureScenario::default() };
+    assert_eq!(survivors(&SplitConfig::new(Policy::KeepMajority), 5, &scenario), "");
+    assert_eq!(survivors(&SplitConfig::new(Policy::Lease), 5, &scenario), "n1,n2");
 }
 
 #[test]
 fn both_ends_of_a_broken_link_stop() {
-    let broken = Cut { broken: [(name(2), name(1))].into(), ..Cut::default() };
-    assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 5, &broken), "n3,n4,n5");
-    assert_eq!(keepers(&SplitConfig::new(Policy::KeepMajority), 3, &broken), "");
+    let broken =
+        FailureScenario { broken: [(name(2), name(1))].into(), ..FailureScenario::default() };
+    assert_eq!(survivors(&SplitConfig::new(Policy::KeepMajority), 5, &broken), "n3,n4,n5");
+    assert_eq!(survivors(&SplitConfig::new(Policy::KeepMajority), 3, &broken), "");
     let sides = simulate(&SplitConfig::new(Policy::KeepMajority), &cluster(5), &broken);
     assert_eq!(sides.len(), 1);
     assert_eq!(
@@ -137,7 +154,7 @@ fn an_invalid_configuration_is_refused_with_the_reason() {
         config.voters = names("n1,n2,n3");
         assert_eq!(config.check(), Ok(()));
         change(&mut config);
-        Split::new(config).unwrap_err().to_string()
+        SplitResolver::new(config).unwrap_err().to_string()
     };
     let no_quorum =
         "invalid quorum of 4 for 3 voters: it must be more than half of them and at most all";
@@ -177,20 +194,20 @@ fn at(seconds: u64) -> Instant {
 }
 
 /// Returns the view of `n{me}`, which reaches `reached` in a cluster of `count` nodes.
-fn seen(me: usize, count: usize, reached: &str) -> Sight {
-    Sight {
+fn seen(me: usize, count: usize, reached: &str) -> Connectivity {
+    Connectivity {
         me: name(me),
         members: cluster(count),
         left: BTreeSet::new(),
         reached: names(reached),
         broken: BTreeSet::new(),
-        lease: LeaseSight::Unknown,
+        lease: LeaseStatus::Unknown,
         heard_at: at(1_000_000),
     }
 }
 
-fn split(policy: Policy) -> Split {
-    Split::new(SplitConfig::new(policy)).unwrap()
+fn split(policy: Policy) -> SplitResolver {
+    SplitResolver::new(SplitConfig::new(policy)).unwrap()
 }
 
 fn is_keep(verdict: &Verdict) -> bool {
@@ -220,7 +237,10 @@ fn the_losing_side_stops_before_the_winning_side_takes_over() {
     assert!(
         matches!(many.step(at(15), &both), Verdict::Undecided { until, .. } if until == at(20))
     );
-    assert_eq!(many.step(at(20), &both), Verdict::Keep { why: Why::Votes { here: 2, of: 3 } });
+    assert_eq!(
+        many.step(at(20), &both),
+        Verdict::Keep { why: DecisionReason::Votes { here: 2, of: 3 } }
+    );
     assert!(is_keep(&few.step(at(30), &seen(1, 3, "n1,n2,n3"))), "healed");
 }
 
@@ -237,7 +257,7 @@ fn a_node_that_loses_members_one_by_one_stops_before_the_takeover() {
     let verdict = few.step(at(13), &seen(1, 5, "n1,n5"));
     assert!(matches!(verdict, Verdict::Undecided { until, .. } if until == at(18)), "{verdict:?}");
     let verdict = few.step(at(18), &seen(1, 5, "n1"));
-    assert_eq!(verdict, Verdict::Stop { why: Why::Votes { here: 1, of: 5 } });
+    assert_eq!(verdict, Verdict::Stop { why: DecisionReason::Votes { here: 1, of: 5 } });
     assert!(!is_keep(&many.step(at(19), &others)));
     assert!(is_keep(&many.step(at(20), &others)));
 }
@@ -245,20 +265,20 @@ fn a_node_that_loses_members_one_by_one_stops_before_the_takeover() {
 #[test]
 fn a_node_that_receives_nothing_considers_itself_isolated() {
     let mut split = split(Policy::KeepMajority);
-    let heard = |seconds| Sight { heard_at: at(seconds), ..seen(1, 3, "n1,n2,n3") };
-    assert!(is_keep(&split.step(at(10), &heard(10))));
-    assert!(is_keep(&split.step(at(12), &heard(10))));
+    let received_at = |seconds| Connectivity { heard_at: at(seconds), ..seen(1, 3, "n1,n2,n3") };
+    assert!(is_keep(&split.step(at(10), &received_at(10))));
+    assert!(is_keep(&split.step(at(12), &received_at(10))));
     // The node was paused, and receives messages again before the deadline.
-    assert!(!is_stop(&split.step(at(100), &heard(10))));
-    assert!(is_keep(&split.step(at(101), &heard(101))));
+    assert!(!is_stop(&split.step(at(100), &received_at(10))));
+    assert!(is_keep(&split.step(at(101), &received_at(101))));
     // Now the node is isolated, but its view does not show that yet.
-    let verdict = split.step(at(104), &heard(101));
-    assert!(matches!(verdict, Verdict::Undecided { leaning: Opinion { keeps: false, .. }, .. }));
+    let verdict = split.step(at(104), &received_at(101));
+    assert!(matches!(verdict, Verdict::Undecided { leaning: Decision { keeps: false, .. }, .. }));
     // The later view change does not postpone the stop.
-    let verdict = split.step(at(105), &Sight { heard_at: at(101), ..seen(1, 3, "n1") });
+    let verdict = split.step(at(105), &Connectivity { heard_at: at(101), ..seen(1, 3, "n1") });
     assert!(!is_stop(&verdict));
-    let verdict = split.step(at(107), &heard(101));
-    assert_eq!(verdict, Verdict::Stop { why: Why::Votes { here: 1, of: 3 } });
+    let verdict = split.step(at(107), &received_at(101));
+    assert_eq!(verdict, Verdict::Stop { why: DecisionReason::Votes { here: 1, of: 3 } });
 }
 
 #[test]
@@ -269,7 +289,7 @@ fn nodes_that_join_during_a_partition_do_not_make_a_majority() {
     // Three nodes join the minority side and stay for a long time.
     split.step(at(11), &seen(1, 8, "n1,n2,n6,n7,n8"));
     let verdict = split.step(at(100), &seen(1, 8, "n1,n2,n6,n7,n8"));
-    assert_eq!(verdict, Verdict::Stop { why: Why::Votes { here: 2, of: 5 } });
+    assert_eq!(verdict, Verdict::Stop { why: DecisionReason::Votes { here: 2, of: 5 } });
 }
 
 #[test]
@@ -288,9 +308,9 @@ fn members_dropped_from_the_view_count_until_they_are_forgotten() {
 fn a_member_that_left_no_longer_counts() {
     let mut split = split(Policy::KeepMajority);
     split.step(at(0), &seen(1, 3, "n1,n2,n3"));
-    let mut sight = seen(1, 1, "n1");
-    sight.left = names("n2,n3");
-    assert!(is_keep(&split.step(at(1), &sight)));
+    let mut connectivity = seen(1, 1, "n1");
+    connectivity.left = names("n2,n3");
+    assert!(is_keep(&split.step(at(1), &connectivity)));
 }
 
 #[test]
@@ -298,7 +318,7 @@ fn an_unstable_view_stops_the_node_if_so_configured() {
     let flapping = |stop_when_unstable| {
         let mut config = SplitConfig::new(Policy::KeepMajority);
         config.stop_when_unstable = stop_when_unstable;
-        let mut split = Split::new(config).unwrap();
+        let mut split = SplitResolver::new(config).unwrap();
         split.step(at(0), &seen(1, 3, "n1,n2,n3"));
         let views = ["n1,n2", "n1,n3"];
         (10..30)
@@ -307,7 +327,7 @@ fn an_unstable_view_stops_the_node_if_so_configured() {
     };
     let verdicts = flapping(true);
     assert!(verdicts[..8].iter().all(|v| !is_stop(v)), "{verdicts:?}");
-    assert!(verdicts[9..].iter().all(|v| *v == Verdict::Stop { why: Why::Unstable }));
+    assert!(verdicts[9..].iter().all(|v| *v == Verdict::Stop { why: DecisionReason::Unstable }));
     assert!(flapping(false).iter().all(|v| matches!(v, Verdict::Undecided { .. })));
 }
 
@@ -345,21 +365,21 @@ fn the_majority_side_gets_the_first_chance_at_the_lease() {
     assert!(asks(many.step(at(15), &both)));
     assert!(!asks(few.step(at(15), &alone)));
     assert!(asks(few.step(at(18), &alone)));
-    alone.lease = LeaseSight::Held(name(2));
-    both.lease = LeaseSight::Held(name(2));
+    alone.lease = LeaseStatus::Held(name(2));
+    both.lease = LeaseStatus::Held(name(2));
     assert!(is_stop(&few.step(at(18), &alone)));
     assert!(is_keep(&many.step(at(20), &both)));
-    both.lease = LeaseSight::Unreachable;
-    assert_eq!(many.step(at(30), &both), Verdict::Stop { why: Why::LeaseUnreachable });
+    both.lease = LeaseStatus::Unreachable;
+    assert_eq!(many.step(at(30), &both), Verdict::Stop { why: DecisionReason::LeaseUnreachable });
 }
 
 #[test]
 fn a_node_that_starts_alone_waits_for_the_configured_voters() {
     let mut config = SplitConfig::new(Policy::KeepMajority);
     config.voters = names("n1,n2,n3");
-    let mut split = Split::new(config).unwrap();
+    let mut split = SplitResolver::new(config).unwrap();
     let first = split.step(at(1), &seen(1, 1, "n1"));
-    assert!(matches!(first, Verdict::Undecided { leaning: Opinion { keeps: false, .. }, .. }));
+    assert!(matches!(first, Verdict::Undecided { leaning: Decision { keeps: false, .. }, .. }));
     assert!(is_stop(&split.step(at(10), &seen(1, 1, "n1"))));
     let enough = seen(1, 2, "n1,n2");
     assert!(!is_keep(&split.step(at(11), &enough)));
@@ -386,15 +406,15 @@ proptest! {
         scope in 0..3_usize,
     ) {
         let mut cluster = cluster(count);
-        for (fact, has_role) in cluster.values_mut().zip(&roles) {
-            fact.roles = has_role.then(|| "voter".to_owned()).into_iter().collect();
+        for (attributes, has_role) in cluster.values_mut().zip(&roles) {
+            attributes.roles = has_role.then(|| "voter".to_owned()).into_iter().collect();
         }
-        let mut cut = Cut { sides: vec![BTreeSet::new(); 3], ..Cut::default() };
+        let mut scenario = FailureScenario { sides: vec![BTreeSet::new(); 3], ..FailureScenario::default() };
         for (node, side) in cluster.keys().zip(&sides) {
-            cut.sides[*side].insert(node.clone());
+            scenario.sides[*side].insert(node.clone());
         }
-        cut.broken = broken.into_iter().map(|(a, b)| (name(a), name(b))).filter(|(a, b)| a != b).collect();
-        cut.crashed = crashed.into_iter().map(name).collect();
+        scenario.broken = broken.into_iter().map(|(a, b)| (name(a), name(b))).filter(|(a, b)| a != b).collect();
+        scenario.crashed = crashed.into_iter().map(name).collect();
         for policy in safe_policies(count) {
             let mut config = SplitConfig::new(policy);
             match scope {
@@ -402,13 +422,13 @@ proptest! {
                 1 => config.voters = (1..=count).map(name).collect(),
                 _ => {}
             }
-            let sides = simulate(&config, &cluster, &cut);
+            let sides = simulate(&config, &cluster, &scenario);
             let nodes: Vec<_> = sides.iter().flat_map(|side| &side.nodes).collect();
-            prop_assert_eq!(nodes.len(), cluster.len() - cut.crashed.iter().filter(|n| cluster.contains_key(*n)).count());
-            let keepers: Vec<_> = nodes.iter().filter(|(_, o)| o.keeps).map(|(node, _)| node).collect();
-            for a in &keepers {
-                for b in &keepers {
-                    prop_assert!(a == b || cut.reaches(a, b), "{policy}: {a} and {b} both keep running");
+            prop_assert_eq!(nodes.len(), cluster.len() - scenario.crashed.iter().filter(|n| cluster.contains_key(*n)).count());
+            let survivors: Vec<_> = nodes.iter().filter(|(_, o)| o.keeps).map(|(node, _)| node).collect();
+            for a in &survivors {
+                for b in &survivors {
+                    prop_assert!(a == b || scenario.reaches(a, b), "{policy}: {a} and {b} both keep running");
                 }
             }
         }

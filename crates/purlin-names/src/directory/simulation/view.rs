@@ -1,21 +1,21 @@
-//! A simulated membership view. The including module must have `Standing` in scope.
+//! A simulated membership view. The including module must have `MemberStatus` in scope.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use purlin_core::{Instant, NodeId, NodeName};
 
-use super::Standing;
+use super::MemberStatus;
 
 /// How long a view keeps a down node. Short, so that nodes are dropped during a partition.
 const FORGET_AFTER: Duration = Duration::from_secs(15);
 
 /// One node's membership view: each member's state and when it entered that state.
 #[derive(Default)]
-pub(crate) struct View(pub(crate) BTreeMap<NodeName, (NodeId, Standing, Instant)>);
+pub(crate) struct View(pub(crate) BTreeMap<NodeName, (NodeId, MemberStatus, Instant)>);
 
 impl View {
     /// Updates the state of `node`. Returns whether it changed.
-    pub(crate) fn look_at(
+    pub(crate) fn update(
         &mut self,
         node: &NodeId,
         has_left: bool,
@@ -24,18 +24,18 @@ impl View {
     ) -> bool {
         let seen = self.0.get(&node.name);
         let next = match seen {
-            _ if reaches => Some((node.clone(), Standing::Present)),
+            _ if reaches => Some((node.clone(), MemberStatus::Present)),
             Some((it, ..)) if has_left && it == node => {
-                Some((node.clone(), Standing::Left { drained: false }))
+                Some((node.clone(), MemberStatus::Left { drained: false }))
             }
-            Some((it, Standing::Down, since)) => {
-                (now - *since < FORGET_AFTER).then(|| (it.clone(), Standing::Down))
+            Some((it, MemberStatus::Down, since)) => {
+                (now - *since < FORGET_AFTER).then(|| (it.clone(), MemberStatus::Down))
             }
-            Some((it, Standing::Present, _)) => Some((it.clone(), Standing::Down)),
-            Some((it, standing, _)) => Some((it.clone(), *standing)),
+            Some((it, MemberStatus::Present, _)) => Some((it.clone(), MemberStatus::Down)),
+            Some((it, status, _)) => Some((it.clone(), *status)),
             None => None,
         };
-        if next.as_ref().map(|(id, standing)| (id, standing)) == seen.map(|(id, it, _)| (id, it)) {
+        if next.as_ref().map(|(id, status)| (id, status)) == seen.map(|(id, it, _)| (id, it)) {
             return false;
         }
         match next {

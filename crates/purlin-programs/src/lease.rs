@@ -1,4 +1,4 @@
-//! Leases for singleton programs. A turn is one run of a program under its lease.
+//! Leases for singleton programs.
 //!
 //! The node renews the lease and stops the program if renewal fails. A paused node can do neither,
 //! so the guard also receives the lease's remaining time and enforces it with its own clock.
@@ -12,54 +12,54 @@ use std::{
 use parking_lot::Mutex;
 use purlin_core::{Clock, NodeId};
 use purlin_services::lease::{Fencing, HeldLease};
-use purlin_supervisor::{Needs, report_lease_waits};
+use purlin_supervisor::{WaitReporter, report_lease_waits};
 use tokio::sync::OwnedMutexGuard;
 
-use crate::run::{Holds, Watched};
+use crate::run::{Watchdog, WeakProgram};
 
 /// How long a start waits for the lease. Long enough for a crashed node's lease to expire, and
 /// shorter than the start timeout.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
 /// Timeout for releasing a lease.
-const GIVE_BACK_WITHIN: Duration = Duration::from_secs(1);
+const RELEASE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Prefix of the lease names.
-const LEASED_AS: &str = "program/";
+const LEASE_PREFIX: &str = "program/";
 
 /// Manages the leases of one node's singleton programs.
 ///
 /// Each start of a singleton requires a new lease, whose fencing token is greater than that of
 /// every earlier start on any node.
 #[derive(Debug)]
-pub struct Turns {
+pub struct SingletonLeases {
     fencing: Fencing,
     /// The token of each program's last lease on this node, or 0 once it is released. The inner
     /// lock is held until the program exits.
     last: Mutex<BTreeMap<Arc<str>, Arc<tokio::sync::Mutex<u64>>>>,
     /// Publishes why a program is waiting for its lease.
-    needs: OnceLock<Needs>,
+    reporter: OnceLock<WaitReporter>,
 }
 
 /// The lease for one run of a program.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct RunLease {
     lease: Arc<HeldLease>,
     last: OwnedMutexGuard<u64>,
 }
 
-impl Turns {
+impl SingletonLeases {
     /// Creates a manager that acquires leases from `fencing`.
     #[must_use]
     pub fn new(fencing: Fencing) -> Self {
-        Self { fencing: fencing.checked(), last: Mutex::default(), needs: OnceLock::new() }
+        Self { fencing: fencing.checked(), last: Mutex::default(), reporter: OnceLock::new() }
     }
 
-    /// Sets `needs` as the channel that reports to all nodes why a program is waiting for its
+    /// Sets `reporter` as the channel that reports to all nodes why a program is waiting for its
     /// lease.
-    pub(crate) fn explain(&self, needs: Needs) {
+    pub(crate) fn set_reporter(&self, reporter: WaitReporter) {
         // Once per node.
-        self.needs.set(needs).ok();
+        self.reporter.set(reporter).ok();
     }
 
     fn last_of(&self, name: &Arc<str>) -> Arc<tokio::sync::Mutex<u64>> {
@@ -75,31 +75,31 @@ impl Turns {
     ///
     /// # Errors
     /// The reason why the lease was not acquired within [`WAIT_MAX`].
-    pub(crate) async fn take(
+    pub(crate) async fn acquire(
         &self,
         name: &Arc<str>,
         holder: &NodeId,
         clock: &Arc<dyn Clock>,
-    ) -> Result<Turn, String> {
-        let leased = format!("{LEASED_AS}{name}");
+    ) -> Result<RunLease, String> {
+        let leased = format!("{LEASE_PREFIX}{name}");
         let awaited = Arc::new(Mutex::new("the previous run on this node to exit".to_owned()));
-        let (needs, program, latest) =
-            (self.needs.get().cloned(), Arc::clone(name), Arc::clone(&awaited));
+        let (reporter, program, latest) =
+            (self.reporter.get().cloned(), Arc::clone(name), Arc::clone(&awaited));
         let fencing = report_lease_waits(self.fencing.clone(), move |missing| {
             if let Some(missing) = missing {
                 missing.clone_into(&mut latest.lock());
             }
-            if let Some(needs) = &needs {
-                needs.set(&program, missing);
+            if let Some(reporter) = &reporter {
+                reporter.set(&program, missing);
             }
         });
         let waiting = async {
             // Wait for the previous run, which may just have been killed.
             let mut last = self.last_of(name).lock_owned().await;
-            let asked = HeldLease::acquire(&fencing, clock, &leased, holder, *last);
-            let lease = Arc::new(asked.await);
+            let acquiring = HeldLease::acquire(&fencing, clock, &leased, holder, *last);
+            let lease = Arc::new(acquiring.await);
             *last = lease.token();
-            Turn { lease, last }
+            RunLease { lease, last }
         };
         tokio::time::timeout(WAIT_MAX, waiting)
             .await
@@ -107,20 +107,20 @@ impl Turns {
     }
 }
 
-impl Turn {
+impl RunLease {
     /// Returns the fencing token, which is passed in `PURLIN_FENCE`.
     pub(crate) fn token(&self) -> u64 {
         self.lease.token()
     }
 
     /// Returns the program's deadline, which each renewal extends.
-    pub(crate) fn holds(&self) -> Holds {
-        Holds::Leased(Arc::clone(&self.lease))
+    pub(crate) fn watchdog(&self) -> Watchdog {
+        Watchdog::Leased(Arc::clone(&self.lease))
     }
 
     /// Renews the lease until the program exits, then releases it. Stops the program if the lease
     /// is lost.
-    pub(crate) async fn last(self, mut program: Watched, lost: impl FnOnce(&str)) {
+    pub(crate) async fn hold(self, mut program: WeakProgram, lost: impl FnOnce(&str)) {
         let why = tokio::select! {
             biased;
             () = program.ended() => None,
@@ -130,17 +130,21 @@ impl Turn {
             lost(&why);
             program.end_within(self.lease.grace_period()).await;
         }
-        self.give_back().await;
+        self.release().await;
     }
 
     /// Releases the lease. The program must not be running.
-    pub(crate) async fn give_back(mut self) {
+    pub(crate) async fn release(mut self) {
         // If the release fails, the lease expires, and `last` keeps its token for the next run. Use
         // a timeout because the next run waits for this one, and a service without quorum replies
         // slowly.
         let released = self.lease.release();
-        if matches!(tokio::time::timeout(GIVE_BACK_WITHIN, released).await, Ok(Ok(()))) {
+        if matches!(tokio::time::timeout(RELEASE_WITHIN, released).await, Ok(Ok(()))) {
             *self.last = 0;
         }
     }
 }
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Turns;

@@ -7,13 +7,13 @@ use purlin_process::ProcessId;
 
 use super::{Child, Core, Gate, Stage, lifecycle::quarantined_for};
 use crate::{
-    kind::{Fence, Handed},
-    record::{Host, Outlook, Place, PlaceState, Spec},
+    kind::{FencingToken, HandoffState},
+    record::{Host, Placement, PlacementExtras, PlacementState, Spec},
 };
 
 /// What is left on this node of a child that was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Remains {
+pub(crate) enum RemainingWork {
     /// The child has no local process.
     Nothing,
     /// A start in progress. Its process is stopped as soon as it exists.
@@ -27,7 +27,7 @@ pub(crate) enum Remains {
 impl Child {
     /// Returns the duration of the child's current quarantine.
     pub(super) fn quarantined_for(&self) -> Duration {
-        let pause = self.outlook.as_ref().and_then(|outlook| outlook.pause);
+        let pause = self.extras.as_ref().and_then(|extras| extras.pause);
         // Earlier releases do not record the duration.
         pause.unwrap_or_else(|| quarantined_for(1))
     }
@@ -37,11 +37,11 @@ impl Child {
 impl Core {
     /// Returns the spec and current placement of the child `id`, if it exists.
     #[must_use]
-    pub fn child(&self, id: &str) -> Option<(&Arc<Spec>, Option<&Place>)> {
+    pub fn child(&self, id: &str) -> Option<(&Arc<Spec>, Option<&Placement>)> {
         let child = self.children.get(id)?;
         let (version, spec) = child.spec.as_ref()?;
-        let place = child.place.as_ref().map(|(_, place)| place);
-        Some((spec, place.filter(|place| place.spec == *version)))
+        let placement = child.placement.as_ref().map(|(_, placement)| placement);
+        Some((spec, placement.filter(|placement| placement.spec == *version)))
     }
 
     /// The version of the spec of `id`.
@@ -51,13 +51,13 @@ impl Core {
     }
 
     /// Returns the version of the placement of `id`.
-    pub(crate) fn place_version(&self, id: &str) -> Option<HlcTimestamp> {
-        self.children.get(id)?.place.as_ref().map(|(version, _)| *version)
+    pub(crate) fn placement_version(&self, id: &str) -> Option<HlcTimestamp> {
+        self.children.get(id)?.placement.as_ref().map(|(version, _)| *version)
     }
 
     /// Returns the extra fields stored with the placement of `id`.
-    pub(crate) fn outlook(&self, id: &str) -> Option<&Outlook> {
-        self.children.get(id)?.outlook.as_deref()
+    pub(crate) fn extras(&self, id: &str) -> Option<&PlacementExtras> {
+        self.children.get(id)?.extras.as_deref()
     }
 
     /// Iterates in id order over the children whose ids begin with `prefix`, after `after`.
@@ -65,15 +65,15 @@ impl Core {
         &'a self,
         prefix: &'a str,
         after: Option<&str>,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Spec>, Option<&'a Place>)> {
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Arc<Spec>, Option<&'a Placement>)> {
         let from = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
         let ids = self.children.ids_from(from);
         ids.take_while(move |id| id.starts_with(prefix)).filter_map(|id| {
-            let (spec, place) = self.child(id)?;
-            Some((id, spec, place))
+            let (spec, placement) = self.child(id)?;
+            Some((id, spec, placement))
         })
     }
 
@@ -96,7 +96,7 @@ impl Core {
 
     /// Returns the number of children that have a local process or are waiting for one.
     #[must_use]
-    pub fn here(&self) -> usize {
+    pub fn local_count(&self) -> usize {
         self.children.values().filter(|child| child.local.is_some()).count()
     }
 
@@ -105,7 +105,10 @@ impl Core {
     pub fn is_moving(&self, id: &str) -> bool {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
         local.is_some_and(|local| {
-            matches!(local.stage, Stage::Handing(..) | Stage::Leaving(..) | Stage::Delivering(..))
+            matches!(
+                local.stage,
+                Stage::HandingOff(..) | Stage::Leaving(..) | Stage::Delivering(..)
+            )
         })
     }
 
@@ -135,14 +138,14 @@ impl Core {
 
     /// Returns a fencing token above those of all known starts of `id`.
     #[must_use]
-    pub fn next_fence(&self, id: &str) -> Fence {
-        let Some(child) = self.children.get(id) else { return Fence(1) };
+    pub fn next_token(&self, id: &str) -> FencingToken {
+        let Some(child) = self.children.get(id) else { return FencingToken(1) };
         // Start from the spec's timestamp, so that tokens keep increasing when a removed id is
         // reused.
         let first = child.spec.as_ref().map_or(0, |(version, _)| version.millis().as_millis());
-        let placed = child.place.as_ref().map_or(0, |(_, place)| place.fence.0);
+        let placed = child.placement.as_ref().map_or(0, |(_, placement)| placement.fence.0);
         let local = child.local.as_ref().map_or(0, |local| local.fence.0);
-        Fence(first.max(placed.max(local).saturating_add(1)))
+        FencingToken(first.max(placed.max(local).saturating_add(1)))
     }
 
     /// Whether the records of all members have arrived, so that an unknown child can be assumed
@@ -153,24 +156,24 @@ impl Core {
     }
 
     /// Returns the spec version of the child's local process, also while a removed child stops.
-    pub(crate) fn version_here(&self, id: &str) -> Option<HlcTimestamp> {
+    pub(crate) fn local_version(&self, id: &str) -> Option<HlcTimestamp> {
         Some(self.children.get(id)?.local.as_ref()?.spec)
     }
 
     /// What is left here of the child `id` that was removed as of `version`.
-    pub(crate) fn remains(&self, id: &str, version: HlcTimestamp) -> Remains {
+    pub(crate) fn remaining_work(&self, id: &str, version: HlcTimestamp) -> RemainingWork {
         let local = self.children.get(id).and_then(|child| child.local.as_ref());
         match local.filter(|local| local.spec <= version).map(|local| &local.stage) {
-            None | Some(Stage::Waiting) => Remains::Nothing,
-            Some(Stage::Starting | Stage::Stopping(None)) => Remains::Start,
+            None | Some(Stage::Waiting) => RemainingWork::Nothing,
+            Some(Stage::Starting | Stage::Stopping(None)) => RemainingWork::Start,
             Some(
                 Stage::Running(process)
                 | Stage::Stopping(Some(process))
                 | Stage::Losing(process)
-                | Stage::Handing(process, _)
+                | Stage::HandingOff(process, _)
                 | Stage::Leaving(process, ..),
-            ) => Remains::Process(*process),
-            Some(Stage::Delivering(..)) => Remains::Successor,
+            ) => RemainingWork::Process(*process),
+            Some(Stage::Delivering(..)) => RemainingWork::Successor,
         }
     }
 
@@ -185,7 +188,7 @@ impl Core {
     }
 
     pub(super) fn node_of(&self, id: &str) -> Option<&NodeId> {
-        self.child(id)?.1.map(|place| &place.node)
+        self.child(id)?.1.map(|placement| &placement.node)
     }
 
     pub(super) fn idle_for(&self, id: &str) -> Option<Duration> {
@@ -193,32 +196,36 @@ impl Core {
     }
 
     /// Whether the child is recorded as assigned to or running on this node.
-    pub(super) fn is_mine(&self, id: &str) -> bool {
-        self.child(id).is_some_and(|(_, place)| {
-            place.is_some_and(|place| {
-                let runs =
-                    matches!(place.state, PlaceState::Running(_) | PlaceState::Assigned { .. });
-                place.node == self.me && runs
+    pub(super) fn is_placed_here(&self, id: &str) -> bool {
+        self.child(id).is_some_and(|(_, placement)| {
+            placement.is_some_and(|placement| {
+                let runs = matches!(
+                    placement.state,
+                    PlacementState::Running(_) | PlacementState::Assigned { .. }
+                );
+                placement.node == self.me && runs
             })
         })
     }
 
     pub(super) fn runs_elsewhere(&self, id: &str) -> bool {
-        let Some((_, Some(place))) = self.child(id) else { return false };
-        let runs = matches!(place.state, PlaceState::Running(_) | PlaceState::Assigned { .. });
-        runs && place.node != self.me && self.lost_from(&place.node).is_none()
+        let Some((_, Some(placement))) = self.child(id) else { return false };
+        let runs =
+            matches!(placement.state, PlacementState::Running(_) | PlacementState::Assigned { .. });
+        runs && placement.node != self.me && self.lost_from(&placement.node).is_none()
     }
 
-    pub(super) fn asleep_state(&self, id: &str) -> Option<Handed> {
+    pub(super) fn asleep_state(&self, id: &str) -> Option<HandoffState> {
         match &self.child(id)?.1?.state {
-            PlaceState::Asleep(state) => state.as_deref().cloned(),
+            PlacementState::Asleep(state) => state.as_deref().cloned(),
             _ => None,
         }
     }
 
     pub(super) fn refusals(&self, id: &str) -> Vec<NodeName> {
-        match self.child(id).and_then(|(_, place)| place).map(|place| &place.state) {
-            Some(PlaceState::Assigned { refused } | PlaceState::Refused { refused }) => {
+        match self.child(id).and_then(|(_, placement)| placement).map(|placement| &placement.state)
+        {
+            Some(PlacementState::Assigned { refused } | PlacementState::Refused { refused }) => {
                 refused.clone()
             }
             _ => Vec::new(),

@@ -16,30 +16,30 @@ use super::{
 
 /// One node's connection to a shared lease service.
 #[derive(Debug)]
-pub(crate) struct Reached {
+pub(crate) struct FlakyLeases {
     leases: Arc<InMemoryLeases>,
-    is_cut: AtomicBool,
+    is_unreachable: AtomicBool,
 }
 
-impl Reached {
+impl FlakyLeases {
     pub(crate) fn new(leases: &Arc<InMemoryLeases>) -> Arc<Self> {
-        Arc::new(Self { leases: Arc::clone(leases), is_cut: AtomicBool::new(false) })
+        Arc::new(Self { leases: Arc::clone(leases), is_unreachable: AtomicBool::new(false) })
     }
 
     /// Sets whether requests fail as unreachable, without taking effect.
-    pub(crate) fn cut(&self, is_cut: bool) {
-        self.is_cut.store(is_cut, Ordering::SeqCst);
+    pub(crate) fn set_unreachable(&self, is_unreachable: bool) {
+        self.is_unreachable.store(is_unreachable, Ordering::SeqCst);
     }
 
     fn leases(&self) -> Result<&InMemoryLeases, LeaseError> {
-        match self.is_cut.load(Ordering::SeqCst) {
-            true => Err(LeaseError::Unreachable("this node is cut off".to_owned())),
+        match self.is_unreachable.load(Ordering::SeqCst) {
+            true => Err(LeaseError::Unreachable("this node is isolated".to_owned())),
             false => Ok(&self.leases),
         }
     }
 }
 
-impl Leases for Reached {
+impl Leases for FlakyLeases {
     fn acquire<'a>(
         &'a self,
         name: &'a str,

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Weak};
 
-use super::{Hub, Room};
+use super::{Service, Shell};
 use crate::record::Cause;
 
 /// Lets a supervisor's local children report what they are waiting for, such as a lease. All nodes
@@ -10,28 +10,30 @@ use crate::record::Cause;
 ///
 /// Does not keep the node alive. Cheap to clone.
 #[derive(Clone)]
-pub struct Needs {
-    hub: Weak<Hub>,
-    room: Weak<Room>,
+pub struct WaitReporter {
+    service: Weak<Service>,
+    shell: Weak<Shell>,
 }
 
-impl fmt::Debug for Needs {
+impl fmt::Debug for WaitReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Needs").finish_non_exhaustive()
     }
 }
 
-impl Needs {
-    pub(crate) fn new(room: &Room) -> Self {
-        Self { hub: Weak::clone(&room.hub), room: Weak::clone(&room.weak) }
+impl WaitReporter {
+    pub(crate) fn new(shell: &Shell) -> Self {
+        Self { service: Weak::clone(&shell.service), shell: Weak::clone(&shell.weak) }
     }
 
     /// Reports what the local child `id` is waiting for, such as `a lease: held by n1`, or `None`
     /// once it is ready. Every change is replicated to all nodes, so omit details that change
     /// often.
-    pub fn set(&self, id: &str, what: Option<&str>) {
-        let (Some(hub), Some(room)) = (self.hub.upgrade(), self.room.upgrade()) else { return };
-        let (id, what) = (id.into(), what.map(|what| Cause::words(&what)));
-        room.step(&hub, |core, now, out| core.set_needs(now, &id, what, out));
+    pub fn set(&self, id: &str, reason: Option<&str>) {
+        let (Some(service), Some(shell)) = (self.service.upgrade(), self.shell.upgrade()) else {
+            return;
+        };
+        let (id, reason) = (id.into(), reason.map(|reason| Cause::truncated(&reason)));
+        shell.step(&service, |core, now, out| core.set_waiting_for(now, &id, reason, out));
     }
 }
