@@ -28,8 +28,8 @@ pub struct DistConfig {
     /// 1,000.
     pub presences_per_key_max: usize,
     /// Maximum metadata size of an entry, in bytes. Capped at
-    /// [`METADATA_BYTES_LIMIT`](crate::row::METADATA_BYTES_LIMIT), above which other nodes reject the row.
-    /// Default 4 KiB.
+    /// [`METADATA_BYTES_LIMIT`](crate::row::METADATA_BYTES_LIMIT), above which other nodes reject
+    /// the row. Default 4 KiB.
     pub metadata_bytes_max: usize,
     /// How many events are kept for watchers that come later or fall behind. Default 16,384.
     pub events_max: usize,
@@ -54,7 +54,8 @@ impl Default for DistConfig {
 }
 
 impl DistConfig {
-    /// Returns the configuration required for the replica set passed to [`Dist::start`](crate::Dist::start).
+    /// Returns the configuration required for the replica set passed to
+    /// [`Dist::start`](crate::Dist::start).
     #[must_use]
     pub fn replica() -> ReplicaConfig {
         let mut config = ReplicaConfig::new(ROWS, "rows");

@@ -13,8 +13,8 @@
 //!
 //! # Engines
 //! Any implementation of [`Leases`](crate::lease::Leases). `purlin-services` provides
-//! [`InMemoryLeases`](crate::lease::InMemoryLeases), for one OS process. Safety across nodes, partitions
-//! and restarts requires consensus, as in `Node::leases` of the `purlin` crate.
+//! [`InMemoryLeases`](crate::lease::InMemoryLeases), for one OS process. Safety across nodes,
+//! partitions and restarts requires consensus, as in `Node::leases` of the `purlin` crate.
 //!
 //! # Source
 //! Leases: Gray and Cheriton 1989. Tokens: Burrows 2006 ("sequencers"); Kleppmann 2016.

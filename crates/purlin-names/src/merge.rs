@@ -7,8 +7,8 @@ use tokio::{task::JoinSet, time::timeout};
 /// Timeout of one merge, after which the conflict is resolved without it.
 const MERGE_WITHIN: Duration = Duration::from_secs(5);
 
-/// A callback for a lost conflict over a name ([`NameConflict`](crate::NameConflict)) or between copies of a child
-/// (the supervisor's `LostCopy`). Runs on the loser's node before the loser is
+/// A callback for a lost conflict over a name ([`NameConflict`](crate::NameConflict)) or between
+/// copies of a child (the supervisor's `LostCopy`). Runs on the loser's node before the loser is
 /// stopped.
 ///
 /// Use it to read the state of the loser, which is still running, and send that state to the

@@ -147,8 +147,8 @@ impl Presence {
     /// renews the lease and replaces the metadata. Use it for clients that have no local process.
     ///
     /// # Units and limits
-    /// As [`Presence::track`]; `session` has at most 255 bytes and tells apart several presences of
-    /// one key. The lease runs on this node's monotonic clock.
+    /// As [`Presence::track`]; `session` has at most 255 bytes and distinguishes several presences
+    /// of one key. The lease runs on this node's monotonic clock.
     ///
     /// # Errors
     /// As [`Presence::track`].
@@ -233,11 +233,11 @@ impl Presence {
     /// Calls `handler` with each future diff of `topic`, until the returned handle is dropped.
     ///
     /// Pending changes are combined into one [`Diff`]. Leaves of drained nodes are held back for
-    /// `leave_delay` ([`DRAIN_LEAVE_DELAY`] is a good default), and a key that rejoins in time is reported as
-    /// an update. Calls run one at a time in a separate task and never affect other readers. A slow
-    /// handler receives larger diffs, and eventually diffs marked as `missed`. If the handler's
-    /// future panics, the handler is called again with the next diff. If the future never
-    /// completes, no more calls are made, and it is dropped with the handle.
+    /// `leave_delay` ([`DRAIN_LEAVE_DELAY`] is a good default), and a key that rejoins in time is
+    /// reported as an update. Calls run one at a time in a separate task and never affect other
+    /// readers. A slow handler receives larger diffs, and eventually diffs marked as `missed`. If
+    /// the handler's future panics, the handler is called again with the next diff. If the future
+    /// never completes, no more calls are made, and it is dropped with the handle.
     ///
     /// # Units and limits
     /// A diff has at most about 1,000 changes. A slow handler's backlog consists of the node's

@@ -41,7 +41,8 @@ impl Reservations {
         Some(Reservation { all: Arc::downgrade(&self.0), name })
     }
 
-    /// Requests the release of `name`, if a process holds it. The receiver closes after the release.
+    /// Requests the release of `name`, if a process holds it. The receiver closes after the
+    /// release.
     pub(crate) fn request_release(&self, name: &Name) -> Option<watch::Receiver<bool>> {
         let all = self.0.lock();
         let slot = all.get(name).filter(|slot| slot.holder.is_some())?;

@@ -427,7 +427,7 @@ fn prepare(settings: &Settings, program: &mut Command) -> Result<(), String> {
     }
     env::set_current_dir(&settings.cwd)
         .map_err(|error| format!("cannot start in {:?}: {error}", settings.cwd))?;
-    os::die_with(settings.guard)?;
+    os::exit_with_parent(settings.guard)?;
     // Set this limit last, because it also applies to the launcher.
     settings.address_space_max.map_or(Ok(()), os::limit_address_space)
 }

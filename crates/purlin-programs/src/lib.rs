@@ -17,7 +17,8 @@
 //! - [`spec`]: the program specification (pure)
 //! - `lines`, [`log`]: line splitting and one bounded log (pure); [`logs`]: all logs of a node and
 //!   their files
-//! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`lease`]: singleton leases
+//! - [`server`]: [`Exec`]; `run`: the node's side of a guard connection; [`lease`]: singleton
+//!   leases
 //! - [`programs`]: [`Programs`], the cluster-wide API
 //! - `wire`: the protocol between node and guard; [`guard`](mod@guard): the guard process
 //! - `os`: system calls

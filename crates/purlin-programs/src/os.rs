@@ -37,7 +37,7 @@ pub(crate) fn adopt_orphans() {
 
 /// Asks the kernel to kill this process when `parent` exits. Call it after changing user, which
 /// clears the setting.
-pub(crate) fn die_with(parent: i32) -> Result<(), String> {
+pub(crate) fn exit_with_parent(parent: i32) -> Result<(), String> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)
         .map_err(|error| format!("cannot set the parent-death signal: {error}"))?;

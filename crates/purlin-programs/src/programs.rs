@@ -85,12 +85,12 @@ impl Kind for ExecKind {
 /// once the membership declares that node down. Without a split policy, both sides of a partition
 /// run it, and the copy placed later survives the heal. With a policy, the losing side stops its
 /// programs and the winning side starts them after a delay. Every start has a greater
-/// `PURLIN_FENCE`. If [`SingletonLeases`](crate::SingletonLeases) are configured, a singleton runs only on the node
-/// that holds its lease: at most one copy runs at a time, and none on a side that cannot reach the
-/// lease service. Programs are not rebalanced when a node joins, because they have no state to hand
-/// off and a move would only interrupt them. A drain moves all programs except run-once programs
-/// ([`ExecRestart::Never`]), which have until the drain deadline to finish. A run-once program that
-/// was stopped early is listed as interrupted and restarts only on request.
+/// `PURLIN_FENCE`. If [`SingletonLeases`](crate::SingletonLeases) are configured, a singleton runs
+/// only on the node that holds its lease: at most one copy runs at a time, and none on a side that
+/// cannot reach the lease service. Programs are not rebalanced when a node joins, because they have
+/// no state to hand off and a move would only interrupt them. A drain moves all programs except
+/// run-once programs ([`ExecRestart::Never`]), which have until the drain deadline to finish. A
+/// run-once program that was stopped early is listed as interrupted and restarts only on request.
 #[derive(Clone)]
 pub struct Programs {
     supervisor: Supervisor,

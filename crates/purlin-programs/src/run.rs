@@ -178,8 +178,9 @@ impl Watchdog {
     }
 }
 
-/// Spawns `guard`, sends it `launch`, and returns once the program runs. `watchdog` sets the heartbeat
-/// timeout. `on_exit` is called after the program has exited and its output and exit are logged.
+/// Spawns `guard`, sends it `launch`, and returns once the program runs. `watchdog` sets the
+/// heartbeat timeout. `on_exit` is called after the program has exited and its output and exit are
+/// logged.
 ///
 /// # Cancel safety
 /// Dropping the future kills what was started.

@@ -46,8 +46,9 @@ pub struct ExecSpec {
     /// CPU limit in thousandths of a core, 10 to 1,024,000. Requires a cgroup.
     pub cpu_millis: Option<u32>,
     /// Whether two copies must not run at once. A singleton runs only on the node that holds its
-    /// lease ([`SingletonLeases`](crate::SingletonLeases)). Without a lease service, it is killed if its node sends no
-    /// heartbeat for [`HEARTBEAT_TIMEOUT`](crate::guard::HEARTBEAT_TIMEOUT), for example while paused.
+    /// lease ([`SingletonLeases`](crate::SingletonLeases)). Without a lease service, it is killed
+    /// if its node sends no heartbeat for [`HEARTBEAT_TIMEOUT`](crate::guard::HEARTBEAT_TIMEOUT),
+    /// for example while paused.
     pub singleton: bool,
 }
 
@@ -234,8 +235,8 @@ impl SpecError {
 /// [`SpecError::Name`].
 pub fn check_name(name: &str) -> Result<(), SpecError> {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let begins_well = name.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
-    if begins_well && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_word) {
+    let has_valid_start = name.bytes().next().is_some_and(|byte| byte.is_ascii_alphanumeric());
+    if has_valid_start && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_word) {
         Ok(())
     } else {
         Err(SpecError::Name(name.chars().take(NAME_BYTES_MAX).collect()))
@@ -386,8 +387,8 @@ mod tests {
     fn each_spec_error_names_its_field() {
         let good = ExecSpec::new("/bin/true").args(["a b", ""]);
         assert_eq!(good.check(), Ok(()));
-        type Spoil = fn(&mut ExecSpec);
-        let cases: [(&str, Spoil); 14] = [
+        type Invalidate = fn(&mut ExecSpec);
+        let cases: [(&str, Invalidate); 14] = [
             ("command", |spec| spec.command.clear()),
             ("command", |spec| spec.command.push('\0')),
             ("args", |spec| spec.args.push("a\0b".into())),
@@ -403,9 +404,9 @@ mod tests {
             ("memory_max in bytes", |spec| spec.memory_max = Some(MEMORY_MIN - 1)),
             ("cpus in thousandths", |spec| spec.cpu_millis = Some(0)),
         ];
-        for (field, spoil) in cases {
+        for (field, invalidate) in cases {
             let mut spec = good.clone();
-            spoil(&mut spec);
+            invalidate(&mut spec);
             let error = spec.check().unwrap_err();
             assert_eq!(error.field(), field, "{error}");
         }

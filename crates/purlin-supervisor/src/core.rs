@@ -94,7 +94,7 @@ const QUARANTINE_MAX: Duration = Duration::from_secs(3_600);
 pub(crate) const SLOW_START: Duration = Duration::from_millis(500);
 /// Maximum handoff attempts per child. After that, a drain leaves the child to failover, and a
 /// process that needs a greater fencing token keeps running without a restart.
-const HAND_OFFS_MAX: u32 = 3;
+const HANDOFFS_MAX: u32 = 3;
 /// How many moves a plan may hold.
 const MOVES_MAX: usize = 100_000;
 
@@ -262,7 +262,8 @@ pub enum Output {
     Look(Arc<str>),
     /// Read the process's message counters, then call [`Core::probed`].
     Probe(Arc<str>, ProcessId),
-    /// Ask a node whether this version of the child should still run, then call [`Core::spec_checked`].
+    /// Ask a node whether this version of the child should still run, then call
+    /// [`Core::spec_checked`].
     AskAbout {
         /// The child's id.
         id: Arc<str>,
@@ -453,7 +454,7 @@ struct LocalChild {
     consecutive_failures: u32,
     failures: VecDeque<Instant>,
     handled: u64,
-    hand_offs: u32,
+    handoffs: u32,
     /// Consecutive failed handoffs for a restart with a greater fencing token.
     failed_token_handoffs: u32,
     /// Consecutive quarantines before this start. If non-zero, a single failure quarantines it
@@ -584,7 +585,7 @@ impl LocalChild {
             consecutive_failures: 0,
             failures: VecDeque::new(),
             handled: 0,
-            hand_offs: 0,
+            handoffs: 0,
             failed_token_handoffs: 0,
             quarantines: 0,
             needs: None,

@@ -301,7 +301,7 @@ pub struct HandoffState {
 
 /// The reason why a process's state could not be exported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HandOffError {
+pub(crate) enum HandoffError {
     /// The request timed out, or the process exited first.
     #[error(transparent)]
     Call(#[from] CallError),
@@ -352,7 +352,7 @@ pub(crate) trait AnyKind: Send + Sync {
         process: AnyProcess,
         bytes_max: usize,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>>;
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandoffError>>;
 }
 
 impl fmt::Debug for dyn AnyKind {
@@ -410,9 +410,9 @@ impl<K: Kind> AnyKind for K {
         process: AnyProcess,
         bytes_max: usize,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>> {
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandoffError>> {
         Box::pin(async move {
-            let process = process.downcast::<K::Server>().ok_or(HandOffError::KindMismatch)?;
+            let process = process.downcast::<K::Server>().ok_or(HandoffError::KindMismatch)?;
             let (sender, mut receiver) = oneshot::channel();
             let visited = process.visit(
                 move |server, ctx| {
@@ -447,11 +447,11 @@ impl<K: Kind> AnyKind for K {
 }
 
 /// Encodes handed-off state without ever buffering more than `max` bytes.
-fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandOffError> {
+fn encode_state<T: Serialize>(state: &T, max: usize) -> Result<Bytes, HandoffError> {
     let bounded = BoundedBuffer { buffer: Vec::new(), bytes: 0, max };
     let BoundedBuffer { buffer, bytes, max } = postcard::serialize_with_flavor(state, bounded)
-        .map_err(|error| HandOffError::Encode(error.to_string()))?;
-    if bytes > max { Err(HandOffError::TooLarge { bytes, max }) } else { Ok(buffer.into()) }
+        .map_err(|error| HandoffError::Encode(error.to_string()))?;
+    if bytes > max { Err(HandoffError::TooLarge { bytes, max }) } else { Ok(buffer.into()) }
 }
 
 /// An encoder output that buffers up to `max` bytes and only counts beyond that.
@@ -576,17 +576,17 @@ mod tests {
         let late = loop {
             match hand_off(1_000, Duration::from_millis(50)).await {
                 // The request expired before the handoff began, so retry.
-                Err(HandOffError::Call(CallError::Expired(_))) => {}
+                Err(HandoffError::Call(CallError::Expired(_))) => {}
                 receiver => break receiver,
             }
         };
-        assert!(matches!(late, Err(HandOffError::Call(CallError::NoReply(_)))), "{late:?}");
+        assert!(matches!(late, Err(HandoffError::Call(CallError::NoReply(_)))), "{late:?}");
         let patience = Duration::from_secs(60);
         proceed.send(()).unwrap();
         assert_eq!(process.visit(|_, _| "still running", patience).await, Ok("still running"));
         proceed.send(()).unwrap();
         let large = hand_off(100, patience).await;
-        assert_eq!(large, Err(HandOffError::TooLarge { bytes: 101, max: 100 }));
+        assert_eq!(large, Err(HandoffError::TooLarge { bytes: 101, max: 100 }));
         proceed.send(()).unwrap();
         let (reason, receiver) = tokio::join!(process.exited(), hand_off(101, patience));
         let state = receiver.unwrap().unwrap();

@@ -22,7 +22,8 @@ impl fmt::Debug for ReportingLeases {
 /// Wraps the service of `fencing` so that each acquire attempt calls `report` with the reason for
 /// waiting, such as `a lease: held by n1`, or with `None` on success.
 ///
-/// Pass the reason to [`WaitReporter::set`](crate::WaitReporter::set) to show it in a child's status.
+/// Pass the reason to [`WaitReporter::set`](crate::WaitReporter::set) to show it in a child's
+/// status.
 pub fn report_lease_waits(
     fencing: Fencing,
     report: impl Fn(Option<&str>) + Send + Sync + 'static,

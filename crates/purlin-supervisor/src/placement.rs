@@ -166,8 +166,8 @@ pub struct TooManyCandidates {
 /// [`remove`](Self::remove) when it is unassigned. [`place`](Self::place) does not change them. The
 /// caller also supplies the live nodes.
 ///
-/// Uses a small, fixed amount of memory per node and per [`apart`](Constraints::apart) tag on a node, and
-/// none per child.
+/// Uses a small, fixed amount of memory per node and per [`apart`](Constraints::apart) tag on a
+/// node, and none per child.
 ///
 /// ```
 /// # mod purlin { pub mod dist { pub use purlin_supervisor::{self as supervisor, singleton}; } }
@@ -281,7 +281,8 @@ impl Placer {
         }
     }
 
-    /// Removes a child with `constraints` from the count of `node`. Does nothing if the count is zero.
+    /// Removes a child with `constraints` from the count of `node`. Does nothing if the count is
+    /// zero.
     pub fn remove(&mut self, node: &NodeId, constraints: &Constraints) {
         let load = match self.find(node) {
             Some(at) => &mut self.nodes[at].load,

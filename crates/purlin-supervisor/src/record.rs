@@ -117,7 +117,8 @@ pub(crate) struct PlacementExtras {
     pub(crate) quarantines: u32,
     /// What the child's process is waiting for.
     pub(crate) needs: Option<Arc<str>>,
-    /// Set only in encoded records: [`PlacementState::Quarantined`] stands for [`PlacementState::Interrupted`].
+    /// Set only in encoded records: [`PlacementState::Quarantined`] stands for
+    /// [`PlacementState::Interrupted`].
     pub(crate) is_interrupted: bool,
 }
 

@@ -93,7 +93,7 @@ const DISCOVERY_WAIT: Duration = Duration::from_secs(3);
 /// the longest terminate timeout of the registered kinds.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// Maximum concurrent state exports per node.
-const HAND_OFFS_AT_ONCE: usize = 64;
+const HANDOFFS_AT_ONCE: usize = 64;
 /// Timeout of a request to another node to move a child.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(60);
 
@@ -191,7 +191,7 @@ impl Service {
             processes,
             records,
             shells: RwLock::default(),
-            handoff_permits: Arc::new(Semaphore::new(HAND_OFFS_AT_ONCE)),
+            handoff_permits: Arc::new(Semaphore::new(HANDOFFS_AT_ONCE)),
             follower: task.handle(),
             sync_progress: Mutex::default(),
             discovery_until,

@@ -23,7 +23,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use crate::{
     ChildInfo, ChildOptions, ChildStatus, HandoffState, KindError, StartChildError, StartContext,
     StopOutcome, Supervisor, SupervisorError, Supervisors, WaitReporter,
-    kind::{AnyKind, BoxFuture, HandOffError, StartFailure},
+    kind::{AnyKind, BoxFuture, HandoffError, StartFailure},
     lease_wait::report_lease_waits,
 };
 
@@ -216,7 +216,7 @@ impl AnyKind for SingletonKind {
         process: AnyProcess,
         _bytes_max: usize,
         within: Duration,
-    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandOffError>> {
+    ) -> BoxFuture<'static, Result<Option<HandoffState>, HandoffError>> {
         Box::pin(async move {
             process.stop(ExitReason::stopped(crate::kind::MOVED));
             // The next run must not start until this one has exited.

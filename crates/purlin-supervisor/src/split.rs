@@ -223,10 +223,10 @@ impl SplitResolver {
         let stable_at = self.changed_at + self.config.stable_after;
         if decision.why == DecisionReason::LeaseUnknown {
             // A minority side delays its request, so that the majority side gets the lease first.
-            let ask_at =
+            let request_at =
                 if decision.keeps { stable_at } else { stable_at + self.config.takeover_after / 2 };
-            let ask_lease = now >= ask_at;
-            let until = if ask_lease { now + self.config.stable_after } else { ask_at };
+            let ask_lease = now >= request_at;
+            let until = if ask_lease { now + self.config.stable_after } else { request_at };
             return Verdict::Undecided { until, leaning: decision, ask_lease };
         }
         let at = if decision.keeps { stable_at + self.config.takeover_after } else { stable_at };

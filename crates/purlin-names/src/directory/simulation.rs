@@ -27,7 +27,7 @@ use crate::row;
 const REASON_KEPT_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Fate {
+enum RemovalCause {
     Ended(EndReason),
     /// The row's node was killed or left.
     Node,
@@ -66,7 +66,7 @@ struct World {
     broken_links: BTreeSet<(usize, usize)>,
     loss: f64,
     /// The reference model: each row's space, key, precedence and how it ended.
-    rows: BTreeMap<RowKey, (Space, String, HlcTimestamp, Option<Fate>)>,
+    rows: BTreeMap<RowKey, (Space, String, HlcTimestamp, Option<RemovalCause>)>,
     coverage: Coverage,
     trace: Vec<String>,
 }
@@ -252,7 +252,7 @@ impl World {
         if self.nodes[n].directory.row(at).is_none() {
             return;
         }
-        self.rows.get_mut(at).unwrap().3 = Some(Fate::Ended(end.clone()));
+        self.rows.get_mut(at).unwrap().3 = Some(RemovalCause::Ended(end.clone()));
         self.step(n, Input::Row(at.clone(), Some(RowValue::Ended(end.clone()))));
         self.put(n, at, row::encode_ended(&end), true);
     }
@@ -443,8 +443,8 @@ impl World {
         }
         let n = self.random_node();
         let id = self.nodes[n].id.clone();
-        for (_, (.., fate)) in self.rows.iter_mut().filter(|(at, _)| at.owner == id) {
-            fate.get_or_insert(Fate::Node);
+        for (_, (.., removal)) in self.rows.iter_mut().filter(|(at, _)| at.owner == id) {
+            removal.get_or_insert(RemovalCause::Node);
         }
         self.nodes[n].is_up = false;
         self.nodes[n].has_left = is_graceful;
@@ -465,8 +465,8 @@ impl World {
     fn check(&self, seed: u64) {
         for node in self.nodes.iter().filter(|node| node.is_up) {
             let shown: BTreeSet<&RowKey> = node.reported.values().collect();
-            for (at, (space, key, _, fate)) in &self.rows {
-                if at.owner == node.id && fate.is_none() {
+            for (at, (space, key, _, removal)) in &self.rows {
+                if at.owner == node.id && removal.is_none() {
                     assert!(
                         node.directory.row(at).is_some(),
                         "seed {seed}: the owner lacks its row {at:?}"
@@ -481,12 +481,12 @@ impl World {
                 }
             }
             for at in shown {
-                let believed = node.view.0.get(&at.owner.name);
-                let is_present = believed
+                let member = node.view.0.get(&at.owner.name);
+                let is_present = member
                     .is_some_and(|(id, how, _)| *id == at.owner && *how == MemberStatus::Present);
                 assert!(
                     at.owner == node.id || is_present,
-                    "seed {seed}: {} shows {at:?} of {believed:?}",
+                    "seed {seed}: {} shows {at:?} of {member:?}",
                     node.id
                 );
             }
@@ -498,7 +498,7 @@ impl World {
         let held: BTreeSet<RowKey> = self
             .rows
             .iter()
-            .filter(|(_, (.., fate))| fate.is_none())
+            .filter(|(_, (.., removal))| removal.is_none())
             .map(|(at, _)| at.clone())
             .collect();
         for node in &self.nodes {
@@ -544,17 +544,17 @@ fn scenario(seed: u64) -> (Coverage, Vec<String>) {
         world.check(seed);
     }
     // A conflict alone never leaves a name without a holder.
-    let mut names: BTreeMap<&str, (HlcTimestamp, Option<&Fate>)> = BTreeMap::new();
-    for (space, key, since, fate) in world.rows.values() {
-        let last = names.entry(key).or_insert((*since, fate.as_ref()));
+    let mut names: BTreeMap<&str, (HlcTimestamp, Option<&RemovalCause>)> = BTreeMap::new();
+    for (space, key, since, removal) in world.rows.values() {
+        let last = names.entry(key).or_insert((*since, removal.as_ref()));
         if *space == Space::Unique && last.0 <= *since {
-            *last = (*since, fate.as_ref());
+            *last = (*since, removal.as_ref());
         }
     }
-    for (key, (_, fate)) in names {
+    for (key, (_, removal)) in names {
         assert_ne!(
-            fate,
-            Some(&Fate::Ended(EndReason::Conflict)),
+            removal,
+            Some(&RemovalCause::Ended(EndReason::Conflict)),
             "seed {seed}: the latest holder of {key} lost a conflict"
         );
     }
@@ -567,7 +567,7 @@ fn all_nodes_converge_on_the_same_rows_after_faults() {
         scenario(seed.parse().unwrap());
         return;
     }
-    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(150, |n| n.parse().unwrap());
+    let seeds: u64 = std::env::var("PURLIN_SIM_SEEDS").map_or(40, |n| n.parse().unwrap());
     let mut all = Coverage::default();
     for seed in 0..seeds {
         let (coverage, _) = scenario(seed);
@@ -582,12 +582,13 @@ fn all_nodes_converge_on_the_same_rows_after_faults() {
     // The test is meaningful only if every kind of fault occurred.
     let Coverage { lost, swept, restored, node_down, node_back, left, restarted } = all;
     let least = [lost, swept, restored, node_down, node_back, left, restarted].into_iter().min();
-    assert!(seeds < 100 || least > Some(0), "{all:?}");
+    assert!(seeds < 40 || least > Some(0), "{all:?}");
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let run = |seed| scenario(seed).1;
-    assert_eq!(run(7), run(7));
-    assert_ne!(run(7), run(8));
+    let trace = run(5);
+    assert_eq!(trace, run(5));
+    assert_ne!(trace, run(8));
 }

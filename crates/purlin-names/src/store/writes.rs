@@ -293,7 +293,8 @@ impl RowStore {
         }
     }
 
-    /// Replicates the reason why a row ended. A failed write is queued in `unreplicated` for a retry.
+    /// Replicates the reason why a row ended. A failed write is queued in `unreplicated` for a
+    /// retry.
     pub(super) fn replicate_end(&self, state: &mut State, number: u64, end: EndReason) {
         let at = RowKey { owner: self.me.clone(), number };
         // The tombstone expires on every node, so no second message is needed to delete it.

@@ -82,7 +82,7 @@ impl Core {
     }
 
     pub(super) fn candidates(&self, kind: &str) -> impl Iterator<Item = &Candidate> {
-        let able = |member: &&MemberInfo| {
+        let is_eligible = |member: &&MemberInfo| {
             let is_host = |host: &Host| host.kinds.contains(kind);
             // The member list shows this node's drain only after a delay.
             let is_leaving = self.draining && member.node == self.me;
@@ -90,7 +90,7 @@ impl Core {
                 && !is_leaving
                 && self.hosts.get(&member.node).is_some_and(is_host)
         };
-        self.members.values().filter(able).filter_map(|member| member.candidate.as_ref())
+        self.members.values().filter(is_eligible).filter_map(|member| member.candidate.as_ref())
     }
 
     /// Updates the placers' counts to match the records of `id`.

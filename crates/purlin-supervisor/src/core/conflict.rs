@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use purlin_core::Instant;
 
-use super::{AfterHandoff, Core, EventKind, Gate, HAND_OFFS_MAX, Output, Stage, event_here};
+use super::{AfterHandoff, Core, EventKind, Gate, HANDOFFS_MAX, Output, Stage, event_here};
 use crate::{
     kind::{FencingToken, HandoffState},
     record::{Cause, Placement, PlacementState},
@@ -25,7 +25,7 @@ impl Core {
         let Stage::Running(process) = local.stage else { return };
         if placement.fence > local.fence {
             local.cause = placement.cause.clone();
-            if local.failed_token_handoffs < HAND_OFFS_MAX && !is_once {
+            if local.failed_token_handoffs < HANDOFFS_MAX && !is_once {
                 // Restart it: a system that saw the greater token would reject this process.
                 out.push(local.hand_off(id, process, AfterHandoff::Again));
                 return;

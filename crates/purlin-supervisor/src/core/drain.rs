@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use purlin_core::Instant;
 
-use super::{AfterHandoff, Core, HAND_OFFS_MAX, Output, Stage, StopReason};
+use super::{AfterHandoff, Core, HANDOFFS_MAX, Output, Stage, StopReason};
 use crate::record::{Cause, PlacementState, Spec};
 
 /// Draining.
@@ -83,8 +83,8 @@ impl Core {
         match local.stage {
             // A run-once child never moves.
             Stage::Running(_) if is_once => {}
-            Stage::Running(process) if local.hand_offs < HAND_OFFS_MAX => {
-                local.hand_offs += 1;
+            Stage::Running(process) if local.handoffs < HANDOFFS_MAX => {
+                local.handoffs += 1;
                 out.push(local.hand_off(id, process, AfterHandoff::Move { to, cause }));
             }
             Stage::Waiting => {

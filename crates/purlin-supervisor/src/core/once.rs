@@ -118,7 +118,7 @@ mod tests {
                 Some((spec, Arc::new(job))),
                 &mut fixture.out,
             );
-            fixture.place_is(fixture.placement.clone());
+            fixture.set_placement(fixture.placement.clone());
             if on == "n1" {
                 fixture.core.started(
                     NOW,
@@ -129,7 +129,7 @@ mod tests {
                 );
             }
             let running = PlacementState::Running(ProcessId(7));
-            fixture.place_is(Placement { state: running, ..fixture.placement.clone() });
+            fixture.set_placement(Placement { state: running, ..fixture.placement.clone() });
             fixture.out.clear();
             fixture
         }
@@ -138,7 +138,7 @@ mod tests {
             self.hlc.now(WallTime::from_millis(2)).unwrap()
         }
 
-        fn place_is(&mut self, placement: Placement) {
+        fn set_placement(&mut self, placement: Placement) {
             let at = self.stamp();
             self.core.placement_changed(NOW, &self.id, Some((at, placement)), &mut self.out);
         }
@@ -251,7 +251,7 @@ mod tests {
     fn a_run_once_child_wrongly_considered_lost_keeps_running() {
         let mut fixture = Fixture::new("n1");
         let cause = Cause::Interrupted("n1 is down".into());
-        fixture.place_is(Placement {
+        fixture.set_placement(Placement {
             state: PlacementState::Interrupted,
             cause,
             ..fixture.placement.clone()

@@ -92,8 +92,8 @@ impl Core {
                 match &child.placement {
                     Some((known, _)) if *known == version => return,
                     // The known placement is newer and has yet to reach the replica. Without
-                    // `is_in_transit`, it was removed by a node that had not seen this older one, which
-                    // then applies.
+                    // `is_in_transit`, it was removed by a node that had not seen this older one,
+                    // which then applies.
                     Some((known, _)) if *known > version && is_in_transit => return,
                     _ => {}
                 }
@@ -388,7 +388,8 @@ impl Core {
         let placement = Placement { spec, node, fence, restarts, state, cause };
         let child = self.children.get_or_default(id);
         (child.unwritten, child.extras) = (true, None);
-        // Apply the placement now under the old version. `placement_written` supplies the new version.
+        // Apply the placement now under the old version. `placement_written` supplies the new
+        // version.
         let before =
             self.placement_version(id).unwrap_or_else(|| HlcTimestamp::from_bytes([0; 16]));
         self.set_placement(id, before, placement.clone(), out);

@@ -416,15 +416,15 @@ fn a_process_whose_handoff_for_a_greater_token_fails_keeps_running() {
     let raised = Placement { fence: FencingToken(6), state, ..placement };
     let at = hlc.now(WallTime::from_millis(4)).unwrap();
     core.placement_changed(now, &id, Some((at, raised)), &mut out);
-    let mut has_requester = 0;
+    let mut attempts = 0;
     while hands_off(&out) {
-        has_requester += 1;
-        assert!(has_requester <= HAND_OFFS_MAX, "too many handoff attempts");
+        attempts += 1;
+        assert!(attempts <= HANDOFFS_MAX, "too many handoff attempts");
         out.clear();
         let kept = Err(("state cannot be encoded".into(), true));
         core.handoff_finished(now, &id, FencingToken(1), kept, &mut out);
     }
-    assert_eq!(has_requester, HAND_OFFS_MAX);
+    assert_eq!(attempts, HANDOFFS_MAX);
     let mine = core.child("job").unwrap().1.unwrap();
     assert_eq!(
         (&mine.state, mine.fence),

@@ -32,8 +32,8 @@ pub struct Constraints {
 }
 
 impl Constraints {
-    /// Checks the numbers of roles and labels against [`CONSTRAINTS_MAX`], and all string lengths against
-    /// [`CONSTRAINT_BYTES_MAX`].
+    /// Checks the numbers of roles and labels against [`CONSTRAINTS_MAX`], and all string lengths
+    /// against [`CONSTRAINT_BYTES_MAX`].
     ///
     /// # Errors
     /// [`ConstraintError`] for the first field that exceeds its limit.

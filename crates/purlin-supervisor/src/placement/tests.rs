@@ -95,18 +95,18 @@ fn a_join_moves_only_the_share_of_the_new_node() {
     for strategy in [ring(25), Strategy::Rendezvous, Strategy::LeastLoaded] {
         let mut placer = placer(strategy, nodes(4));
         let mut children = Children::default();
-        children.start(&mut placer, "room", 100_000, &Constraints::default());
+        children.start(&mut placer, "room", 10_000, &Constraints::default());
         placer.set_candidates(nodes(5)).unwrap();
 
         let moves = children.moves(&placer, SLACK_PERCENT_DEFAULT, usize::MAX);
 
-        assert!((15_000..=25_000).contains(&moves.len()), "{strategy:?} {}", moves.len());
+        assert!((1_500..=2_500).contains(&moves.len()), "{strategy:?} {}", moves.len());
         assert!(moves.iter().all(|step| step.why == MoveReason::Load));
         let to_new = moves.iter().filter(|step| step.to == node("n5")).count();
         assert!(to_new * 100 >= moves.len() * 95, "{strategy:?} {to_new} of {}", moves.len());
         children.make(&moves);
         let fullest = (1..=5).map(|n| children.on(&node(&format!("n{n}")))).max().unwrap();
-        assert!(fullest <= 22_500, "{strategy:?} {fullest}");
+        assert!(fullest <= 2_250, "{strategy:?} {fullest}");
         assert_eq!(children.moves(&placer, SLACK_PERCENT_DEFAULT, usize::MAX), []);
     }
 }

@@ -6,7 +6,7 @@ use crate::core::{Core, CoreConfig};
 #[test]
 fn an_abandoned_call_to_a_missing_child_leaves_no_waiter() {
     let mut state = State::new(Core::new("n1@1".parse().unwrap(), CoreConfig::default()));
-    let id = Arc::from("nobody");
+    let id = Arc::from("absent");
     assert!(matches!(state.find_or_wait(&id, false, None), Ok(Location::NotFound)));
     assert!(!state.changes.is_awaited(&id));
     // While records are still arriving, the actor may already exist on another node.

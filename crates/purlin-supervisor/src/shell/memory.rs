@@ -8,7 +8,7 @@ use std::{
 use super::{Service, Shell};
 
 /// Polling interval for memory usage.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Polls memory usage against `high` until the node stops.
@@ -29,7 +29,7 @@ impl Service {
                             .for_each(|shell| shell.apply_memory_pressure(&service));
                     }
                 }
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }

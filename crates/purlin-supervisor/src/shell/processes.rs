@@ -88,8 +88,8 @@ impl Shell {
         waiter.await.unwrap_or(Err(StartRejection::Refused(Refusal::Draining)))
     }
 
-    /// Removes the child here and waits until nothing of it is left on this node. Returns whether its
-    /// last process ended here; if not, another node may have one.
+    /// Removes the child here and waits until nothing of it is left on this node. Returns whether
+    /// its last process ended here; if not, another node may have one.
     ///
     /// The removal may have arrived here before the request: then its process is ending already.
     pub(crate) async fn stop_here(

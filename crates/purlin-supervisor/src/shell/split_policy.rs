@@ -1,5 +1,5 @@
-//! Applies the split policy: re-evaluates [`SplitResolver`] on each change to decide whether this side of a
-//! partition may run children.
+//! Applies the split policy: re-evaluates [`SplitResolver`] on each change to decide whether this
+//! side of a partition may run children.
 
 use std::{sync::Arc, time::Duration};
 

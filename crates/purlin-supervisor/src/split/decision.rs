@@ -115,8 +115,9 @@ impl fmt::Display for DecisionReason {
     }
 }
 
-/// Applies the policy in `config` to `connectivity`. `agreed` holds the members of the last complete view.
-/// Ignores time: [`SplitResolver`](super::SplitResolver) decides when to act on the result.
+/// Applies the policy in `config` to `connectivity`. `agreed` holds the members of the last
+/// complete view. Ignores time: [`SplitResolver`](super::SplitResolver) decides when to act on the
+/// result.
 ///
 /// Under [`Policy::Lease`] with an unknown lease, `keeps` is whether to request it without delay.
 #[must_use]

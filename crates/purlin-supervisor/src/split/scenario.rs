@@ -46,8 +46,8 @@ impl Side {
     }
 }
 
-/// Computes each side's decision under `config` after `scenario` hits a healthy `cluster` and the views
-/// on each side have converged.
+/// Computes each side's decision under `config` after `scenario` hits a healthy `cluster` and the
+/// views on each side have converged.
 ///
 /// Returns the sides largest first. The lease goes to the first side that requests it, which is the
 /// majority side if there is one. All sides are assumed to reach the lease service.
