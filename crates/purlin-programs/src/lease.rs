@@ -1,0 +1,150 @@
+//! Leases for singleton programs.
+//!
+//! The node renews the lease and stops the program if renewal fails. A paused node can do neither,
+//! so the guard also receives the lease's remaining time and enforces it with its own clock.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use purlin_core::{Clock, NodeId};
+use purlin_services::lease::{Fencing, HeldLease};
+use purlin_supervisor::{WaitReporter, report_lease_waits};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::run::{Watchdog, WeakProgram};
+
+/// How long a start waits for the lease. Long enough for a crashed node's lease to expire, and
+/// shorter than the start timeout.
+const WAIT_MAX: Duration = Duration::from_secs(25);
+
+/// Timeout for releasing a lease.
+const RELEASE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Prefix of the lease names.
+const LEASE_PREFIX: &str = "program/";
+
+/// Manages the leases of one node's singleton programs.
+///
+/// Each start of a singleton requires a new lease, whose fencing token is greater than that of
+/// every earlier start on any node.
+#[derive(Debug)]
+pub struct SingletonLeases {
+    fencing: Fencing,
+    /// The token of each program's last lease on this node, or 0 once it is released. The inner
+    /// lock is held until the program exits.
+    last: Mutex<BTreeMap<Arc<str>, Arc<tokio::sync::Mutex<u64>>>>,
+    /// Publishes why a program is waiting for its lease.
+    reporter: OnceLock<WaitReporter>,
+}
+
+/// The lease for one run of a program.
+#[derive(Debug)]
+pub(crate) struct RunLease {
+    lease: Arc<HeldLease>,
+    last: OwnedMutexGuard<u64>,
+}
+
+impl SingletonLeases {
+    /// Creates a manager that acquires leases from `fencing`.
+    #[must_use]
+    pub fn new(fencing: Fencing) -> Self {
+        Self { fencing: fencing.checked(), last: Mutex::default(), reporter: OnceLock::new() }
+    }
+
+    /// Sets `reporter` as the channel that reports to all nodes why a program is waiting for its
+    /// lease.
+    pub(crate) fn set_reporter(&self, reporter: WaitReporter) {
+        // Once per node.
+        self.reporter.set(reporter).ok();
+    }
+
+    fn last_of(&self, name: &Arc<str>) -> Arc<tokio::sync::Mutex<u64>> {
+        let mut all = self.last.lock();
+        // Drop the entries of programs that are not running and whose last lease was released.
+        all.retain(|_, last| {
+            Arc::strong_count(last) > 1 || last.try_lock().is_ok_and(|token| *token > 0)
+        });
+        Arc::clone(all.entry(Arc::clone(name)).or_default())
+    }
+
+    /// Waits until the node `holder` has acquired the lease of `name`.
+    ///
+    /// # Errors
+    /// The reason why the lease was not acquired within [`WAIT_MAX`].
+    pub(crate) async fn acquire(
+        &self,
+        name: &Arc<str>,
+        holder: &NodeId,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<RunLease, String> {
+        let leased = format!("{LEASE_PREFIX}{name}");
+        let awaited = Arc::new(Mutex::new("the previous run on this node to exit".to_owned()));
+        let (reporter, program, latest) =
+            (self.reporter.get().cloned(), Arc::clone(name), Arc::clone(&awaited));
+        let fencing = report_lease_waits(self.fencing.clone(), move |missing| {
+            if let Some(missing) = missing {
+                missing.clone_into(&mut latest.lock());
+            }
+            if let Some(reporter) = &reporter {
+                reporter.set(&program, missing);
+            }
+        });
+        let waiting = async {
+            // Wait for the previous run, which may just have been killed.
+            let mut last = self.last_of(name).lock_owned().await;
+            let acquiring = HeldLease::acquire(&fencing, clock, &leased, holder, *last);
+            let lease = Arc::new(acquiring.await);
+            *last = lease.token();
+            RunLease { lease, last }
+        };
+        tokio::time::timeout(WAIT_MAX, waiting)
+            .await
+            .map_err(|_late| format!("timed out after {WAIT_MAX:?} waiting for {}", awaited.lock()))
+    }
+}
+
+impl RunLease {
+    /// Returns the fencing token, which is passed in `PURLIN_FENCE`.
+    pub(crate) fn token(&self) -> u64 {
+        self.lease.token()
+    }
+
+    /// Returns the program's deadline, which each renewal extends.
+    pub(crate) fn watchdog(&self) -> Watchdog {
+        Watchdog::Leased(Arc::clone(&self.lease))
+    }
+
+    /// Renews the lease until the program exits, then releases it. Stops the program if the lease
+    /// is lost.
+    pub(crate) async fn hold(self, mut program: WeakProgram, lost: impl FnOnce(&str)) {
+        let why = tokio::select! {
+            biased;
+            () = program.ended() => None,
+            why = self.lease.keep() => Some(why.to_string()),
+        };
+        if let Some(why) = why {
+            lost(&why);
+            program.end_within(self.lease.grace_period()).await;
+        }
+        self.release().await;
+    }
+
+    /// Releases the lease. The program must not be running.
+    pub(crate) async fn release(mut self) {
+        // If the release fails, the lease expires, and `last` keeps its token for the next run. Use
+        // a timeout because the next run waits for this one, and a service without quorum replies
+        // slowly.
+        let released = self.lease.release();
+        if matches!(tokio::time::timeout(RELEASE_WITHIN, released).await, Ok(Ok(()))) {
+            *self.last = 0;
+        }
+    }
+}
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "released names")]
+pub use crate::deprecated::Turns;
