@@ -35,7 +35,7 @@ pub(crate) use self::value::Raw;
 pub use self::{
     error::{ConfigError, Problem},
     key::{Key, Kind},
-    log_filter::{LOG_LEVELS, parse_log_filter},
+    log_filter::{LOG_LEVELS, expand_log_filter, parse_log_filter},
     show::Shown,
     source::{Origin, Sources},
     value::parse_duration,
@@ -171,7 +171,7 @@ pub enum Loopback {
     Token,
 }
 
-/// The `[tls]` section: paths of PEM files. Set all three or none.
+/// The `[tls]` section: paths of PEM files. Set all of `ca`, `cert` and `key`, or none.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct TlsSection {
@@ -181,6 +181,8 @@ pub struct TlsSection {
     pub cert: Option<PathBuf>,
     /// The certificate's private key.
     pub key: Option<PathBuf>,
+    /// Directory with `ca.pem` and `ca.key`. If set, this node issues certificates to `purlin join`.
+    pub ca_dir: Option<PathBuf>,
 }
 
 /// The `[gossip]` section: the keys that authenticate datagrams.
@@ -410,6 +412,7 @@ impl Config {
                 ca: settings.path("tls.ca"),
                 cert: settings.path("tls.cert"),
                 key: settings.path("tls.key"),
+                ca_dir: settings.path("tls.ca_dir"),
             },
             gossip: GossipSection { key_file: settings.path("gossip.key_file") },
             limits: LimitsSection {

@@ -83,6 +83,8 @@ mod local;
 mod mail;
 mod memory;
 mod node;
+#[cfg(feature = "otel")]
+pub mod otel;
 #[cfg(unix)]
 mod programs;
 mod raft;

@@ -7,7 +7,7 @@ use purlin_cluster::{
     swim::MetaError,
 };
 use purlin_core::{Clock as _, NameError, NodeName, SystemClock, WallTime, text};
-use purlin_net::{CertError, GossipKeys, TlsIdentity};
+use purlin_net::{Authority, CertError, GossipKeys, TlsIdentity};
 
 use super::{Config, ConfigError, Problem};
 use crate::{DataDirError, builder};
@@ -40,6 +40,9 @@ impl Config {
         }
         if let Some(path) = &self.http.token_file {
             problems.extend(unreadable(path).map(|why| self.problem("http.token_file", why)));
+        }
+        if let Some(Err(error)) = self.tls.ca_dir.as_deref().map(Authority::load) {
+            problems.push(self.problem("tls.ca_dir", error.to_string()));
         }
         let dir = &self.node.data_dir;
         if dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {

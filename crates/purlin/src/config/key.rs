@@ -232,6 +232,13 @@ const KEYS: &[Key] = &[
         doc: "PEM private key of this node",
     },
     Key {
+        section: "tls",
+        name: "ca_dir",
+        kind: Kind::Path,
+        default: None,
+        doc: "directory with ca.pem and ca.key; if set, this node issues certificates to `purlin join`",
+    },
+    Key {
         section: "gossip",
         name: "key_file",
         kind: Kind::Path,

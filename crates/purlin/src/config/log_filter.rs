@@ -7,6 +7,18 @@ pub const LOG_LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "tra
 const CRATES: [&str; 9] =
     ["axum", "h2", "hyper", "openraft", "reqwest", "rustls", "tokio", "tonic", "tower"];
 
+/// Module paths of release 0.1.0, each with the paths that now hold its code. The first match
+/// applies.
+const MOVED: [(&str, &[&str]); 7] = [
+    ("purlin_dist::supervisor", &["purlin_supervisor"]),
+    ("purlin_dist::exec", &["purlin_programs"]),
+    ("purlin_dist::lease", &["purlin_services"]),
+    ("purlin_dist", &["purlin_names", "purlin_supervisor", "purlin_programs", "purlin_services"]),
+    ("purlin_raft::client", &["purlin_coordination"]),
+    ("purlin_raft::coordination", &["purlin_coordination"]),
+    ("purlin_raft", &["purlin_consensus", "purlin_coordination", "purlin_services"]),
+];
+
 /// Parses a level or a filter such as `info,purlin_net=debug`, and normalizes its levels to
 /// [`LOG_LEVELS`]. For example, `WARNING` becomes `warn`.
 ///
@@ -33,6 +45,26 @@ pub fn parse_log_filter(text: &str) -> Result<String, String> {
         return Err(format!("there is no level; levels are {}", LOG_LEVELS.join(", ")));
     }
     Ok(directives.join(","))
+}
+
+/// Extends a filter so that its directives for `purlin_raft` and `purlin_dist` also match the
+/// crates that those two re-export. Pass the result to the `tracing` subscriber.
+///
+/// The added directives come first, so an explicit directive for the same crate overrides them.
+#[must_use]
+pub fn expand_log_filter(filter: &str) -> String {
+    let mut directives = Vec::new();
+    for directive in split(filter) {
+        let moved = MOVED.iter().find_map(|(old, new)| {
+            let rest = directive.trim().strip_prefix(old)?;
+            (rest.is_empty() || rest.starts_with([':', '=', '['])).then_some((new, rest))
+        });
+        if let Some((paths, rest)) = moved {
+            directives.extend(paths.iter().map(|path| format!("{path}{rest}")));
+        }
+    }
+    directives.push(filter.to_owned());
+    directives.join(",")
 }
 
 /// Splits at commas outside brackets and quotes. Span fields can contain commas too.
@@ -97,6 +129,20 @@ fn level(word: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_filter_for_a_released_crate_matches_the_crates_that_replaced_it() {
+        for (filter, added) in [
+            ("info,purlin_net=debug,purlin_distance", ""),
+            ("info,purlin_dist::exec::run=debug", "purlin_programs::run=debug,"),
+            (
+                "purlin_raft=off",
+                "purlin_consensus=off,purlin_coordination=off,purlin_services=off,",
+            ),
+        ] {
+            assert_eq!(expand_log_filter(filter), format!("{added}{filter}"));
+        }
+    }
 
     #[test]
     fn usual_spellings_of_levels_are_accepted_in_any_letter_case() {
