@@ -9,6 +9,9 @@ use purlin_core::Rng;
 use purlin_net::ChannelName;
 use purlin_store::disk::Step;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::deprecated::Struck;
 use crate::{Failure, World, ms, secs};
 
 /// A kind of fault that [`Chaos`] may choose.
@@ -82,12 +85,12 @@ impl Fault {
             Self::Delay => "delays",
             Self::Duplicate => "duplications",
             Self::Partition => "partitions",
-            Self::OneWay => "one-way cuts",
-            Self::Partial => "partial cuts",
-            Self::Channel => "channel cuts",
+            Self::OneWay => "one-way partitions",
+            Self::Partial => "partial partitions",
+            Self::Channel => "blocked channels",
             Self::Pause => "pauses",
             Self::Slow => "slow hosts",
-            Self::Skew => "wrong clocks",
+            Self::Skew => "skewed clocks",
             Self::Crash => "crashes",
             Self::PowerLoss => "power losses",
             Self::DiskLoss => "lost disks",
@@ -104,9 +107,9 @@ const INTERRUPTED_WITHIN: Duration = ms(300);
 
 /// The effect of a fault on a host, for scenarios that track expected state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Struck {
+pub enum HostChange {
     /// No host crashed, lost its disk or restarted.
-    Nobody,
+    Unchanged,
     /// This host crashed. It keeps its disk.
     Died(String),
     /// This host is down and has lost its disk.
@@ -117,7 +120,7 @@ pub enum Struck {
 
 /// Chooses from a seed which faults to inject, on which hosts, and when to heal them.
 ///
-/// Crashed hosts restart eventually. If a host is down, `strike` restarts one with probability 0.3.
+/// Crashed hosts restart eventually. If a host is down, `inject` restarts one with probability 0.3.
 /// Otherwise it heals the world with probability 0.1.
 #[derive(Debug)]
 pub struct Chaos {
@@ -160,8 +163,8 @@ impl Chaos {
     /// Excludes these fault kinds.
     #[must_use]
     pub fn without(mut self, faults: impl IntoIterator<Item = Fault>) -> Self {
-        let not: BTreeSet<Fault> = faults.into_iter().collect();
-        self.faults.retain(|fault| !not.contains(fault));
+        let excluded: BTreeSet<Fault> = faults.into_iter().collect();
+        self.faults.retain(|fault| !excluded.contains(fault));
         self
     }
 
@@ -181,18 +184,18 @@ impl Chaos {
         self.keep_disks.insert(name.into());
     }
 
-    fn any(&mut self) -> String {
+    fn any_host(&mut self) -> String {
         let at = self.rng.below(self.names.len());
         self.names[at].clone()
     }
 
-    fn two(&mut self) -> (String, String) {
+    fn two_hosts(&mut self) -> (String, String) {
         let mut names = self.names.clone();
         self.rng.shuffle(&mut names);
         (names[0].clone(), names[1 % names.len()].clone())
     }
 
-    fn share(&mut self, of: f64) -> f64 {
+    fn probability(&mut self, of: f64) -> f64 {
         let percent = u32::try_from(self.rng.below(100)).expect("below 100");
         of * f64::from(percent + 1) / 100.0
     }
@@ -201,39 +204,39 @@ impl Chaos {
     ///
     /// # Errors
     /// [`Failure`] if a node fails to restart.
-    pub fn strike(&mut self, world: &mut World) -> Result<Struck, Failure> {
+    pub fn inject(&mut self, world: &mut World) -> Result<HostChange, Failure> {
         let down: Vec<String> =
             self.names.iter().filter(|name| !world.is_running(name)).cloned().collect();
         if !down.is_empty() && self.rng.chance(0.3) {
             let name = down[self.rng.below(down.len())].clone();
-            return self.bring_back(world, name);
+            return self.restart(world, name);
         }
         if self.rng.chance(0.1) || self.faults.is_empty() {
             world.heal();
-            return Ok(Struck::Nobody);
+            return Ok(HostChange::Unchanged);
         }
         let fault = self.faults[self.rng.below(self.faults.len())];
         if fault == Fault::Interruption {
             return self.interrupt(world);
         }
-        Ok(self.let_loose(fault, world))
+        Ok(self.apply(fault, world))
     }
 
     /// Picks a background job step that a random host has reached before, and crashes the host if
     /// it reaches that step again within `INTERRUPTED_WITHIN`.
-    fn interrupt(&mut self, world: &mut World) -> Result<Struck, Failure> {
-        let name = self.any();
+    fn interrupt(&mut self, world: &mut World) -> Result<HostChange, Failure> {
+        let name = self.any_host();
         let steps: Vec<Step> = world.disk(&name).steps().into_keys().collect();
         if !world.is_running(&name) || steps.is_empty() {
-            return Ok(Struck::Nobody);
+            return Ok(HostChange::Unchanged);
         }
         let step = steps[self.rng.below(steps.len())];
         if !world.interrupt(&name, step, INTERRUPTED_WITHIN)? {
-            return Ok(Struck::Nobody);
+            return Ok(HostChange::Unchanged);
         }
         self.happened.insert(Fault::Interruption);
         world.tally(Fault::Interruption.as_str(), 1);
-        Ok(Struck::Died(name))
+        Ok(HostChange::Died(name))
     }
 
     /// Heals the world, restarts all hosts that are down, and returns their names. Clock skew is
@@ -243,45 +246,45 @@ impl Chaos {
     /// [`Failure`] if a node fails to restart.
     pub fn end(&mut self, world: &mut World) -> Result<Vec<String>, Failure> {
         world.heal();
-        let mut back = Vec::new();
+        let mut restarted = Vec::new();
         for name in self.names.clone() {
             if !world.is_running(&name) {
-                self.bring_back(world, name.clone())?;
-                back.push(name);
+                self.restart(world, name.clone())?;
+                restarted.push(name);
             }
         }
-        Ok(back)
+        Ok(restarted)
     }
 
-    fn bring_back(&mut self, world: &mut World, name: String) -> Result<Struck, Failure> {
+    fn restart(&mut self, world: &mut World, name: String) -> Result<HostChange, Failure> {
         // Clear disk faults first: a node refuses to start on a full or failing disk.
         world.disk(&name).limit(u64::MAX);
         world.disk(&name).fail_syncs(0);
         world.restart(&name)?;
         self.diskless.remove(&name);
-        Ok(Struck::Restarted(name))
+        Ok(HostChange::Restarted(name))
     }
 
-    fn let_loose(&mut self, fault: Fault, world: &mut World) -> Struck {
+    fn apply(&mut self, fault: Fault, world: &mut World) -> HostChange {
         self.happened.insert(fault);
         world.tally(fault.as_str(), 1);
-        let (a, b) = self.two();
+        let (a, b) = self.two_hosts();
         match fault {
             Fault::Loss if self.rng.chance(0.5) => {
-                let share = self.share(0.3);
-                world.loss(share);
+                let probability = self.probability(0.3);
+                world.loss(probability);
             }
             Fault::Loss => {
-                let share = self.share(0.3);
-                world.loss_between(&a, &b, share);
+                let probability = self.probability(0.3);
+                world.loss_between(&a, &b, probability);
             }
             Fault::Delay => {
                 let (by, jitter) = (self.rng.jitter(ms(50)), self.rng.jitter(ms(100)));
                 world.delay(by, jitter);
             }
             Fault::Duplicate => {
-                let share = self.share(0.2);
-                world.duplicate(share);
+                let probability = self.probability(0.2);
+                world.duplicate(probability);
             }
             Fault::Partition => self.partition(world),
             Fault::OneWay => drop(world.cut_one_way(&a, &b)),
@@ -289,7 +292,7 @@ impl Chaos {
             Fault::Partial => drop(world.cut_streams(&a, &b)),
             Fault::Channel => {
                 let channel = ["control", "rpc", "stream", "bulk"][self.rng.below(4)];
-                let channel = ChannelName::parse(channel).expect("built in");
+                let channel = ChannelName::parse(channel).expect("the channel is built in");
                 if world.is_running(&a) && world.is_running(&b) {
                     world.cut_channel(&a, &b, &channel);
                 }
@@ -303,7 +306,7 @@ impl Chaos {
                 world.slow(&a, every);
             }
             Fault::Skew => {
-                let off = i64::try_from(self.rng.below(6_001)).expect("small") - 3_000;
+                let off = i64::try_from(self.rng.below(6_001)).expect("the value fits") - 3_000;
                 let ahead = self.ahead.entry(a.clone()).or_default();
                 *ahead = off.max(*ahead);
                 let off = if self.diskless.contains(&a) { *ahead } else { off };
@@ -311,15 +314,15 @@ impl Chaos {
             }
             Fault::Crash if world.is_running(&a) => {
                 world.crash(&a);
-                return Struck::Died(a);
+                return HostChange::Died(a);
             }
             Fault::PowerLoss if world.is_running(&a) => {
                 world.power_off(&a);
-                return Struck::Died(a);
+                return HostChange::Died(a);
             }
             Fault::DiskLoss if !self.keep_disks.contains(&a) => {
                 self.lose_disk(world, &a);
-                return Struck::LostDisk(a);
+                return HostChange::LostDisk(a);
             }
             Fault::Crash | Fault::PowerLoss | Fault::DiskLoss | Fault::Interruption => {}
             Fault::DiskFull => drop(world.fill_disk(&a)),
@@ -329,7 +332,7 @@ impl Chaos {
             }
             Fault::FlushFailure => drop(world.fail_flushes(&a, 1)),
         }
-        Struck::Nobody
+        HostChange::Unchanged
     }
 
     /// Powers off the host `name` and erases its disk. For scenarios that choose the host
@@ -345,7 +348,7 @@ impl Chaos {
         self.rng.shuffle(&mut names);
         match self.rng.below(4) {
             0 => {
-                let alone = self.any();
+                let alone = self.any_host();
                 world.isolate(&alone);
             }
             // A ring: only neighbours see each other.

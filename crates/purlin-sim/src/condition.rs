@@ -74,26 +74,31 @@ pub fn reachable(node: &Node) -> BTreeSet<String> {
 pub fn members<S: AsRef<str>>(these: impl IntoIterator<Item = S>) -> Condition {
     let these = names(these);
     let wanted: BTreeSet<String> = these.iter().cloned().collect();
-    Condition::new(format!("each of {} to see exactly these", these.join(", ")), move |world| {
-        for name in &these {
-            let seen = world.at(name, reachable).ok_or_else(|| format!("{name} is down"))?;
-            if seen != wanted {
-                return Err(format!("{name} sees {}", Vec::from_iter(seen).join(", ")));
+    Condition::new(
+        format!("each of {} to see exactly these members", these.join(", ")),
+        move |world| {
+            for name in &these {
+                let seen = world.at(name, reachable).ok_or_else(|| format!("{name} is down"))?;
+                if seen != wanted {
+                    return Err(format!("{name} sees {}", Vec::from_iter(seen).join(", ")));
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        },
+    )
 }
 
-/// Holds when `other` is unreachable or absent in the membership view of `seer`.
+/// Holds when `other` is unreachable or absent in the membership view of `observer`.
 #[must_use]
-pub fn down(seer: &str, other: &str) -> Condition {
-    let (seer, other) = (seer.to_owned(), other.to_owned());
-    Condition::new(format!("{seer} to see {other} down"), move |world| {
-        match world.at(&seer, reachable) {
-            Some(seen) if seen.contains(&other) => Err(format!("{seer} sees {other} as there")),
+pub fn down(observer: &str, other: &str) -> Condition {
+    let (observer, other) = (observer.to_owned(), other.to_owned());
+    Condition::new(format!("{observer} to see {other} down"), move |world| {
+        match world.at(&observer, reachable) {
+            Some(seen) if seen.contains(&other) => {
+                Err(format!("{observer} sees {other} as reachable"))
+            }
             Some(_) => Ok(()),
-            None => Err(format!("{seer} is down")),
+            None => Err(format!("{observer} is down")),
         }
     })
 }
@@ -113,7 +118,7 @@ fn difference(
         these.iter().filter(missing).take(3).map(|entry| format!("{entry:?}")).collect::<Vec<_>>()
     };
     let (mine, yours) = (only(&ours, &theirs), only(&theirs, &ours));
-    Err(format!("{one} alone has {}; {other} alone has {}", mine.join(", "), yours.join(", ")))
+    Err(format!("only {one} has {}; only {other} has {}", mine.join(", "), yours.join(", ")))
 }
 
 /// Holds when all running nodes have equal replicated data: named state, ephemeral values and

@@ -35,7 +35,7 @@ const KEY_BYTES: usize = 32;
 static RING: LazyLock<CryptoProvider> = LazyLock::new(ring::default_provider);
 
 thread_local! {
-    static KNOWN: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+    static VERIFIED: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Returns the TLS provider for simulated nodes. It supports only Ed25519, the key type of
@@ -43,35 +43,35 @@ thread_local! {
 pub(crate) fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![TLS13_AES_128_GCM_SHA256],
-        kx_groups: vec![&Open],
+        kx_groups: vec![&XorKeyExchange],
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
-            all: &[&Remembering],
-            mapping: &[(SignatureScheme::ED25519, &[&Remembering])],
+            all: &[&CachedEd25519],
+            mapping: &[(SignatureScheme::ED25519, &[&CachedEd25519])],
         },
         secure_random: RING.secure_random,
-        key_provider: &Remembering,
+        key_provider: &CachedEd25519,
     }
 }
 
 /// Returns the hash of a signed message and its slot in the cache.
-fn mark(key: &[u8], message: &[u8], signature: &[u8]) -> (u64, usize) {
+fn fingerprint(key: &[u8], message: &[u8], signature: &[u8]) -> (u64, usize) {
     let mut hasher = DefaultHasher::new();
     (key, message, signature).hash(&mut hasher);
-    let mark = hasher.finish();
-    let at = mark % u64::try_from(SIGNATURES_MAX).expect("small");
-    (mark, usize::try_from(at).expect("below SIGNATURES_MAX"))
+    let fingerprint = hasher.finish();
+    let at = fingerprint % u64::try_from(SIGNATURES_MAX).expect("the value fits");
+    (fingerprint, usize::try_from(at).expect("below SIGNATURES_MAX"))
 }
 
-fn remember((mark, at): (u64, usize)) {
-    KNOWN.with_borrow_mut(|known| {
+fn cache_signature((fingerprint, at): (u64, usize)) {
+    VERIFIED.with_borrow_mut(|known| {
         known.resize(SIGNATURES_MAX, 0);
-        known[at] = mark;
+        known[at] = fingerprint;
     });
 }
 
 /// ring's Ed25519 with a cache of valid signatures.
 #[derive(Debug)]
-struct Remembering;
+struct CachedEd25519;
 
 fn ed25519() -> &'static dyn SignatureVerificationAlgorithm {
     let known = RING.signature_verification_algorithms.mapping;
@@ -79,19 +79,19 @@ fn ed25519() -> &'static dyn SignatureVerificationAlgorithm {
     found.expect("ring has Ed25519").1[0]
 }
 
-impl SignatureVerificationAlgorithm for Remembering {
+impl SignatureVerificationAlgorithm for CachedEd25519 {
     fn verify_signature(
         &self,
         public_key: &[u8],
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let mark = mark(public_key, message, signature);
-        if KNOWN.with_borrow(|known| known.get(mark.1) == Some(&mark.0)) {
+        let fingerprint = fingerprint(public_key, message, signature);
+        if VERIFIED.with_borrow(|known| known.get(fingerprint.1) == Some(&fingerprint.0)) {
             return Ok(());
         }
         ed25519().verify_signature(public_key, message, signature)?;
-        remember(mark);
+        cache_signature(fingerprint);
         Ok(())
     }
 
@@ -104,26 +104,27 @@ impl SignatureVerificationAlgorithm for Remembering {
     }
 }
 
-impl KeyProvider for Remembering {
+impl KeyProvider for CachedEd25519 {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         let key = RING.key_provider.load_private_key(der)?;
-        let public = key.public_key().ok_or(Error::General("a key without a public one".into()))?;
+        let public =
+            key.public_key().ok_or(Error::General("the private key has no public key".into()))?;
         let start = public.len().saturating_sub(KEY_BYTES);
         let public = public[start..].into();
-        Ok(Arc::new(Key { key, public }))
+        Ok(Arc::new(CachingKey { key, public }))
     }
 }
 
 #[derive(Debug)]
-struct Key {
+struct CachingKey {
     key: Arc<dyn SigningKey>,
     public: Arc<[u8]>,
 }
 
-impl SigningKey for Key {
+impl SigningKey for CachingKey {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
         let signer = self.key.choose_scheme(offered)?;
-        Some(Box::new(Signing { signer, public: Arc::clone(&self.public) }))
+        Some(Box::new(CachingSigner { signer, public: Arc::clone(&self.public) }))
     }
 
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
@@ -136,15 +137,15 @@ impl SigningKey for Key {
 }
 
 #[derive(Debug)]
-struct Signing {
+struct CachingSigner {
     signer: Box<dyn Signer>,
     public: Arc<[u8]>,
 }
 
-impl Signer for Signing {
+impl Signer for CachingSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         let signature = self.signer.sign(message)?;
-        remember(mark(&self.public, message, &signature));
+        cache_signature(fingerprint(&self.public, message, &signature));
         Ok(signature)
     }
 
@@ -155,15 +156,15 @@ impl Signer for Signing {
 
 /// An insecure XOR key exchange with the name and key sizes of X25519.
 #[derive(Debug)]
-struct Open;
+struct XorKeyExchange;
 
-struct Share([u8; KEY_BYTES]);
+struct KeyShare([u8; KEY_BYTES]);
 
-impl SupportedKxGroup for Open {
+impl SupportedKxGroup for XorKeyExchange {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         let mut share = [0; KEY_BYTES];
         RING.secure_random.fill(&mut share)?;
-        Ok(Box::new(Share(share)))
+        Ok(Box::new(KeyShare(share)))
     }
 
     fn name(&self) -> NamedGroup {
@@ -171,7 +172,7 @@ impl SupportedKxGroup for Open {
     }
 }
 
-impl ActiveKeyExchange for Share {
+impl ActiveKeyExchange for KeyShare {
     fn complete(self: Box<Self>, theirs: &[u8]) -> Result<SharedSecret, Error> {
         if theirs.len() != KEY_BYTES {
             return Err(PeerMisbehaved::InvalidKeyShare.into());
@@ -198,23 +199,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_believed_only_for_the_message_and_the_key_it_was_made_for() {
+    fn the_cache_accepts_no_invalid_signature() {
         let authority = Authority::timeless(&ClusterName::parse("sim").unwrap()).unwrap();
         let name = NodeName::parse("n1").unwrap();
         let issued = authority.issue(&name, TIMELESS.0, TIMELESS.1).unwrap();
         let der = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
-        let key = Remembering.load_private_key(der).unwrap();
+        let key = CachedEd25519.load_private_key(der).unwrap();
         let envelope = key.public_key().unwrap();
         let public = &envelope[envelope.len() - KEY_BYTES..];
         let signer = key.choose_scheme(&[SignatureScheme::ED25519]).unwrap();
         let signature = signer.sign(b"hello").unwrap();
-        let verify = |key: &[u8], message| Remembering.verify_signature(key, message, &signature);
+        let verify = |key: &[u8], message| CachedEd25519.verify_signature(key, message, &signature);
         for _ in 0..2 {
             assert!(verify(public, b"hello").is_ok());
             assert!(verify(public, b"hullo").is_err());
             assert!(verify(&[7; KEY_BYTES], b"hello").is_err());
             // Clear the cache, so that the second round really verifies the signature.
-            KNOWN.with_borrow_mut(Vec::clear);
+            VERIFIED.with_borrow_mut(Vec::clear);
         }
     }
 }

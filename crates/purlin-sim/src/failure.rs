@@ -43,7 +43,7 @@ impl fmt::Display for Failure {
         let Inner { what, at, notes, replay } = &*self.0;
         write!(f, "after {:.3} s of virtual time: {what}", at.as_secs_f64())?;
         if !notes.is_empty() {
-            write!(f, "\n  what was done before, last at the bottom:")?;
+            write!(f, "\n  recent actions, oldest first:")?;
         }
         for note in notes {
             write!(f, "\n  {note}")?;

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    net::{HostNetwork, SharedNet, Wake},
+    net::{HostNetwork, SharedNet, Wakers},
     time::{HostClock, HostTime, Running, Skew},
     trace::HostId,
 };
@@ -53,23 +53,23 @@ pub(crate) struct Host {
     pub(crate) skew: Arc<Skew>,
     /// `None` for a host without a node.
     pub(crate) setup: Option<Setup>,
-    pub(crate) program: Option<Program>,
+    pub(crate) programs: Vec<Program>,
     pub(crate) pace: Pace,
-    pub(crate) life: Option<Life>,
+    pub(crate) process: Option<HostProcess>,
     /// Rules that block single channels. They are reapplied after a restart.
     pub(crate) channel_cuts: Vec<FaultRule>,
 }
 
 impl fmt::Debug for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, addr, pace, life, .. } = self;
-        let life = life.as_ref().map(|life| life.number);
-        write!(f, "host {name} at {addr}, {pace:?}, life {life:?}")
+        let Self { name, addr, pace, process, .. } = self;
+        let process = process.as_ref().map(|process| process.number);
+        write!(f, "host {name} at {addr}, {pace:?}, incarnation {process:?}")
     }
 }
 
 /// One incarnation of the process on a host.
-pub(crate) struct Life {
+pub(crate) struct HostProcess {
     pub(crate) number: u64,
     net: SharedNet,
     host: HostId,
@@ -81,13 +81,13 @@ pub(crate) struct Life {
     pub(crate) disk: Arc<dyn purlin_store::Disk>,
 }
 
-impl Life {
+impl HostProcess {
     pub(crate) fn begin(number: u64, host: &Host, net: &SharedNet, now: Duration) -> Self {
         let runtime = RuntimeBuilder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build()
-            .expect("a runtime without IO asks the system for nothing");
+            .expect("a runtime without an I/O driver needs no system resources");
         let time = Arc::new(HostTime::new(number, now));
         {
             let _inside = runtime.enter();
@@ -136,10 +136,10 @@ impl Life {
 
     /// Runs the host's tasks until virtual time `end`. If the host last ran before `from`, its
     /// clock first jumps to `from`, as for a resumed process.
-    pub(crate) fn step(&self, from: Duration, end: Duration, wake: &mut Wake) {
+    pub(crate) fn step(&self, from: Duration, end: Duration, wake: &mut Wakers) {
         let _running = Running::enter(self.number);
         self.runtime.block_on(async {
-            let missed = from.saturating_sub(self.time.stood());
+            let missed = from.saturating_sub(self.time.last_ran());
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
             }
@@ -157,9 +157,9 @@ impl Life {
                 now = next.map_or(end, |next| up_to_millis(next).min(end));
                 tokio::time::sleep_until(self.time.reading(now)).await;
             }
-            debug_assert_eq!(self.time.now(), end, "a paused clock goes from timer to timer");
+            debug_assert_eq!(self.time.now(), end, "the paused clock stops at the end of the step");
         });
-        self.time.stand(end);
+        self.time.set_last_ran(end);
     }
 
     /// Drops the process and all its tasks without a graceful shutdown.

@@ -45,6 +45,7 @@
 pub mod chaos;
 pub mod condition;
 mod crypto;
+mod deprecated;
 mod failure;
 mod host;
 mod link;

@@ -24,7 +24,10 @@ impl Latency {
     #[must_use]
     pub fn new(min: Duration, max: Duration) -> Self {
         let whole = min.subsec_nanos().is_multiple_of(1_000_000) && !min.is_zero();
-        assert!(whole, "a latency of at least {min:?} is no whole number of milliseconds");
+        assert!(
+            whole,
+            "the minimum latency {min:?} is not a positive whole number of milliseconds"
+        );
         assert!(min <= max, "a latency from {min:?} to {max:?} is an empty range");
         Self { min, max }
     }
@@ -39,7 +42,7 @@ impl Default for Latency {
 
 /// The faults on a link. The default has none.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(crate) struct Wrong {
+pub(crate) struct LinkFaults {
     pub(crate) streams_cut: bool,
     pub(crate) datagrams_cut: bool,
     pub(crate) loss: f64,
@@ -48,7 +51,7 @@ pub(crate) struct Wrong {
     pub(crate) jitter: Duration,
 }
 
-impl Wrong {
+impl LinkFaults {
     fn and(&self, other: &Self) -> Self {
         Self {
             streams_cut: self.streams_cut || other.streams_cut,
@@ -70,42 +73,42 @@ impl Wrong {
 #[derive(Debug)]
 pub(crate) struct Links {
     latency: Latency,
-    pub(crate) everywhere: Wrong,
-    ways: BTreeMap<(HostId, HostId), Wrong>,
+    pub(crate) global: LinkFaults,
+    links: BTreeMap<(HostId, HostId), LinkFaults>,
 }
 
 impl Links {
     pub(crate) fn new(latency: Latency) -> Self {
-        Self { latency, everywhere: Wrong::default(), ways: BTreeMap::new() }
+        Self { latency, global: LinkFaults::default(), links: BTreeMap::new() }
     }
 
-    pub(crate) fn way(&mut self, from: HostId, to: HostId) -> &mut Wrong {
-        self.ways.entry((from, to)).or_default()
+    pub(crate) fn link(&mut self, from: HostId, to: HostId) -> &mut LinkFaults {
+        self.links.entry((from, to)).or_default()
     }
 
     pub(crate) fn heal(&mut self) {
-        self.everywhere = Wrong::default();
-        self.ways.clear();
+        self.global = LinkFaults::default();
+        self.links.clear();
     }
 
     /// Returns the link's faults combined with the global faults. A host always reaches itself.
-    pub(crate) fn wrong(&self, from: HostId, to: HostId) -> Wrong {
+    pub(crate) fn faults(&self, from: HostId, to: HostId) -> LinkFaults {
         if from == to {
-            return Wrong::default();
+            return LinkFaults::default();
         }
-        match self.ways.get(&(from, to)) {
-            None => self.everywhere,
-            Some(wrong) => wrong.and(&self.everywhere),
+        match self.links.get(&(from, to)) {
+            None => self.global,
+            Some(faults) => faults.and(&self.global),
         }
     }
 
     /// Draws the latency of one message.
-    pub(crate) fn delay(&self, wrong: &Wrong, rng: &mut Rng) -> Duration {
+    pub(crate) fn delay(&self, faults: &LinkFaults, rng: &mut Rng) -> Duration {
         let usual = self.latency.min + rng.jitter(self.latency.max - self.latency.min);
-        if wrong.jitter.is_zero() {
-            usual + wrong.delay
+        if faults.jitter.is_zero() {
+            usual + faults.delay
         } else {
-            usual + wrong.delay + rng.jitter(wrong.jitter)
+            usual + faults.delay + rng.jitter(faults.jitter)
         }
     }
 }
@@ -116,23 +119,23 @@ mod tests {
     use crate::World;
 
     #[test]
-    fn a_way_adds_its_own_faults_to_those_everywhere() {
+    fn link_faults_add_to_the_global_faults() {
         let mut links = Links::new(Latency::default());
         let (a, b) = (HostId(0), HostId(1));
-        links.everywhere.loss = 0.5;
-        links.way(a, b).loss = 0.5;
-        links.way(a, b).cut();
-        let wrong = links.wrong(a, b);
-        assert!(wrong.streams_cut && wrong.datagrams_cut);
-        assert!((wrong.loss - 0.75).abs() < 1e-9);
-        assert!(!links.wrong(b, a).streams_cut, "the other way is another one");
-        assert_eq!(links.wrong(a, a), Wrong::default());
+        links.global.loss = 0.5;
+        links.link(a, b).loss = 0.5;
+        links.link(a, b).cut();
+        let faults = links.faults(a, b);
+        assert!(faults.streams_cut && faults.datagrams_cut);
+        assert!((faults.loss - 0.75).abs() < 1e-9);
+        assert!(!links.faults(b, a).streams_cut, "the reverse link is unaffected");
+        assert_eq!(links.faults(a, a), LinkFaults::default());
         links.heal();
-        assert_eq!(links.wrong(a, b), Wrong::default());
+        assert_eq!(links.faults(a, b), LinkFaults::default());
     }
 
     #[test]
-    #[should_panic(expected = "no whole number of milliseconds")]
+    #[should_panic(expected = "not a positive whole number of milliseconds")]
     fn a_latency_below_the_resolution_of_time_is_refused() {
         drop(World::builder(1).latency(Duration::from_micros(1500), Duration::from_millis(2)));
     }

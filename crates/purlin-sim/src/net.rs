@@ -42,7 +42,7 @@ const REDIAL_AFTER: Duration = Duration::from_secs(1);
 /// Send window: the maximum bytes written to a stream that the peer has not read.
 const STREAM_BYTES_MAX: usize = 512 << 10;
 /// Bytes that a reader consumes before it sends a window update.
-const ROOM_BYTES: usize = 64 << 10;
+const WINDOW_UPDATE_BYTES: usize = 64 << 10;
 /// Maximum number of unread datagrams per socket.
 const DATAGRAMS_MAX: usize = 1 << 10;
 
@@ -59,13 +59,13 @@ impl EndId {
     }
 }
 
-/// A stream segment. The variants correspond to SYN, SYN-ACK, data and FIN.
+/// A stream segment.
 #[derive(Debug)]
-enum Piece {
-    Dial,
-    Welcome,
+enum Segment {
+    Syn,
+    SynAck,
     Bytes(Bytes),
-    End,
+    Fin,
 }
 
 #[derive(Debug)]
@@ -76,15 +76,15 @@ enum Arrival {
         bytes: Bytes,
     },
     /// A segment addressed to the given end.
-    Piece(EndId, Piece),
+    Segment(EndId, Segment),
     Reset(EndId),
     Refused(EndId),
-    Room(EndId, usize),
+    WindowUpdate(EndId, usize),
 }
 
 /// Why a stream is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Broken {
+enum StreamError {
     Refused,
     Reset,
     TimedOut,
@@ -96,7 +96,7 @@ struct Pipe {
     /// Taken from the writer and not yet read by the other side.
     outstanding: usize,
     /// Segments that await retransmission, in order.
-    stalled: VecDeque<Piece>,
+    stalled: VecDeque<Segment>,
     /// The time of the next retry, and the backoff after that retry.
     retry: Option<(Duration, Duration)>,
     /// When segments stopped being delivered or acknowledged.
@@ -106,43 +106,43 @@ struct Pipe {
 }
 
 #[derive(Debug)]
-struct End {
+struct StreamEnd {
     host: HostId,
     /// The host incarnation that owns this end.
-    life: u64,
+    incarnation: u64,
     addr: SocketAddr,
     is_open: bool,
     /// The owner has dropped this end. Incoming data is answered with a reset.
     is_closed: bool,
     received: VecDeque<Bytes>,
     at_end: bool,
-    broken: Option<Broken>,
+    broken: Option<StreamError>,
     /// Bytes read since the last window update.
-    room: usize,
+    consumed: usize,
     read: Option<Waker>,
     write: Option<Waker>,
     pipe: Pipe,
 }
 
-impl End {
-    fn new(host: HostId, life: u64, addr: SocketAddr) -> Self {
+impl StreamEnd {
+    fn new(host: HostId, incarnation: u64, addr: SocketAddr) -> Self {
         Self {
             host,
-            life,
+            incarnation,
             addr,
             is_open: false,
             is_closed: false,
             received: VecDeque::new(),
             at_end: false,
             broken: None,
-            room: 0,
+            consumed: 0,
             read: None,
             write: None,
             pipe: Pipe::default(),
         }
     }
 
-    fn break_with(&mut self, why: Broken, wake: &mut Wake) {
+    fn break_with(&mut self, why: StreamError, wake: &mut Wakers) {
         self.broken.get_or_insert(why);
         self.pipe.stalled.clear();
         self.pipe.retry = None;
@@ -153,12 +153,12 @@ impl End {
 }
 
 /// Wakers to be called once the lock is released.
-pub(crate) type Wake = Vec<Waker>;
+pub(crate) type Wakers = Vec<Waker>;
 
 /// A bound port.
 #[derive(Debug, Default)]
 struct Port {
-    life: u64,
+    incarnation: u64,
     /// Whether its listener is open.
     accepts: bool,
     /// Whether its socket for datagrams is open.
@@ -175,7 +175,7 @@ struct Kernel {
     ip: IpAddr,
     has_power: bool,
     /// The incarnation that may use sockets; 0 if no process runs.
-    life: u64,
+    incarnation: u64,
     arrivals: BTreeMap<(Duration, u64), Arrival>,
     ports: BTreeMap<u16, Port>,
     next_port: u16,
@@ -189,14 +189,14 @@ pub(crate) struct Net {
     rng: Rng,
     kernels: Vec<Kernel>,
     by_ip: BTreeMap<IpAddr, HostId>,
-    streams: BTreeMap<u64, [End; 2]>,
+    streams: BTreeMap<u64, [StreamEnd; 2]>,
     retries: BTreeSet<(Duration, EndId)>,
     /// Ends with a pending window update that a blocked link prevented.
-    owing: BTreeSet<EndId>,
+    pending_updates: BTreeSet<EndId>,
     /// Ends that sent a segment which was delivered but not acknowledged.
     unacknowledged: BTreeSet<EndId>,
     /// When to next check unacknowledged segments and pending window updates.
-    look_again: Duration,
+    next_check: Duration,
     next_stream: u64,
     next_arrival: u64,
 }
@@ -219,9 +219,9 @@ impl Net {
             by_ip: BTreeMap::new(),
             streams: BTreeMap::new(),
             retries: BTreeSet::new(),
-            owing: BTreeSet::new(),
+            pending_updates: BTreeSet::new(),
             unacknowledged: BTreeSet::new(),
-            look_again: Duration::ZERO,
+            next_check: Duration::ZERO,
             next_stream: 1,
             next_arrival: 0,
         }
@@ -236,7 +236,7 @@ impl Net {
         self.kernels.push(Kernel {
             ip,
             has_power: false,
-            life: 0,
+            incarnation: 0,
             arrivals: BTreeMap::new(),
             ports: BTreeMap::new(),
             next_port: 40_000,
@@ -248,18 +248,18 @@ impl Net {
         self.kernels[host.index()].ip
     }
 
-    /// Powers on `host` and lets the incarnation `life` use sockets.
-    pub(crate) fn start(&mut self, host: HostId, life: u64) {
+    /// Powers on `host` and lets the incarnation `incarnation` use sockets.
+    pub(crate) fn start(&mut self, host: HostId, incarnation: u64) {
         let kernel = &mut self.kernels[host.index()];
         kernel.has_power = true;
-        kernel.life = life;
+        kernel.incarnation = incarnation;
     }
 
     /// Kills the process on `host`. The kernel closes its ports and streams.
     pub(crate) fn kill(&mut self, host: HostId, now: Duration) {
-        let life = std::mem::take(&mut self.kernels[host.index()].life);
+        let incarnation = std::mem::take(&mut self.kernels[host.index()].incarnation);
         self.kernels[host.index()].ports.clear();
-        for end in self.ends_of(host, life) {
+        for end in self.ends_of(host, incarnation) {
             self.close(end, now);
         }
     }
@@ -268,22 +268,22 @@ impl Net {
     pub(crate) fn power_off(&mut self, host: HostId) {
         let kernel = &mut self.kernels[host.index()];
         kernel.has_power = false;
-        let life = std::mem::take(&mut kernel.life);
+        let incarnation = std::mem::take(&mut kernel.incarnation);
         kernel.ports.clear();
         kernel.arrivals.clear();
-        for end in self.ends_of(host, life) {
-            let this = self.end_mut(end).expect("it was just found");
+        for end in self.ends_of(host, incarnation) {
+            let this = self.end_mut(end).expect("ends_of returns existing ends");
             this.is_closed = true;
             this.pipe = Pipe::default();
-            self.forget_if_over(end);
+            self.remove_if_finished(end);
         }
     }
 
-    fn ends_of(&self, host: HostId, life: u64) -> Vec<EndId> {
+    fn ends_of(&self, host: HostId, incarnation: u64) -> Vec<EndId> {
         let mut found = Vec::new();
         for (&stream, ends) in &self.streams {
             for (side, end) in ends.iter().enumerate() {
-                if end.host == host && end.life == life && !end.is_closed {
+                if end.host == host && end.incarnation == incarnation && !end.is_closed {
                     found.push(EndId { stream, side });
                 }
             }
@@ -291,22 +291,22 @@ impl Net {
         found
     }
 
-    fn end(&self, id: EndId) -> Option<&End> {
+    fn end(&self, id: EndId) -> Option<&StreamEnd> {
         self.streams.get(&id.stream).map(|ends| &ends[id.side])
     }
 
-    fn end_mut(&mut self, id: EndId) -> Option<&mut End> {
+    fn end_mut(&mut self, id: EndId) -> Option<&mut StreamEnd> {
         self.streams.get_mut(&id.stream).map(|ends| &mut ends[id.side])
     }
 
     /// Returns the host of `id` and the host of the other end.
-    fn way(&self, id: EndId) -> Option<(HostId, HostId)> {
+    fn link(&self, id: EndId) -> Option<(HostId, HostId)> {
         let ends = self.streams.get(&id.stream)?;
         Some((ends[id.side].host, ends[1 - id.side].host))
     }
 
     fn note(&mut self, at: Duration, id: EndId, what: Traffic) {
-        if let Some((from, to)) = self.way(id) {
+        if let Some((from, to)) = self.link(id) {
             self.trace.traffic(at, from, to, what);
         }
     }
@@ -339,40 +339,49 @@ impl Net {
     ) {
         let Some(&receiver) = self.by_ip.get(&to.ip()) else { return };
         let size = bytes.len();
-        let wrong = self.links.wrong(host, receiver);
+        let faults = self.links.faults(host, receiver);
         self.trace.traffic(now, host, receiver, Traffic::DatagramSent(size));
-        if wrong.datagrams_cut || self.rng.chance(wrong.loss) {
+        if faults.datagrams_cut || self.rng.chance(faults.loss) {
             return self.trace.traffic(now, host, receiver, Traffic::DatagramLost(size));
         }
         let bytes = Bytes::copy_from_slice(bytes);
-        if wrong.duplicate > 0.0 && self.rng.chance(wrong.duplicate) {
-            self.trace.traffic(now, host, receiver, Traffic::DatagramDoubled(size));
-            let at = now + self.links.delay(&wrong, &mut self.rng);
+        if faults.duplicate > 0.0 && self.rng.chance(faults.duplicate) {
+            self.trace.traffic(now, host, receiver, Traffic::DatagramDuplicated(size));
+            let at = now + self.links.delay(&faults, &mut self.rng);
             self.arrive(at, receiver, Arrival::Datagram { from, to, bytes: bytes.clone() });
         }
-        let at = now + self.links.delay(&wrong, &mut self.rng);
+        let at = now + self.links.delay(&faults, &mut self.rng);
         self.arrive(at, receiver, Arrival::Datagram { from, to, bytes });
     }
 
     // ---- streams: sending ----
 
-    fn dial(&mut self, now: Duration, host: HostId, life: u64, to: SocketAddr) -> Option<EndId> {
+    fn dial(
+        &mut self,
+        now: Duration,
+        host: HostId,
+        incarnation: u64,
+        to: SocketAddr,
+    ) -> Option<EndId> {
         let &receiver = self.by_ip.get(&to.ip())?;
         let stream = self.next_stream;
         self.next_stream += 1;
         let addr = SocketAddr::new(self.ip(host), self.port(host));
         // The accepting end has no owner (incarnation 0) until a listener receives the connection.
-        self.streams.insert(stream, [End::new(host, life, addr), End::new(receiver, 0, to)]);
+        self.streams.insert(
+            stream,
+            [StreamEnd::new(host, incarnation, addr), StreamEnd::new(receiver, 0, to)],
+        );
         let id = EndId { stream, side: 0 };
         self.note(now, id, Traffic::Dialled(stream));
-        self.push(now, id, Piece::Dial);
+        self.push(now, id, Segment::Syn);
         Some(id)
     }
 
     /// Sends a segment, or queues it behind segments that await retransmission.
-    fn push(&mut self, now: Duration, id: EndId, piece: Piece) {
+    fn push(&mut self, now: Duration, id: EndId, segment: Segment) {
         let Some(end) = self.end_mut(id) else { return };
-        end.pipe.stalled.push_back(piece);
+        end.pipe.stalled.push_back(segment);
         if end.pipe.stalled.len() == 1 {
             self.transmit(now, id);
         }
@@ -380,30 +389,30 @@ impl Net {
 
     /// Tries to send all queued segments.
     fn transmit(&mut self, now: Duration, id: EndId) {
-        let Some((from, to)) = self.way(id) else { return };
-        let wrong = self.links.wrong(from, to);
-        let blocked = wrong.streams_cut || !self.kernels[to.index()].has_power;
-        let lost = blocked || (wrong.loss > 0.0 && self.rng.chance(wrong.loss));
+        let Some((from, to)) = self.link(id) else { return };
+        let faults = self.links.faults(from, to);
+        let blocked = faults.streams_cut || !self.kernels[to.index()].has_power;
+        let lost = blocked || (faults.loss > 0.0 && self.rng.chance(faults.loss));
         if lost {
             return self.stall(now, id);
         }
-        let delay = self.links.delay(&wrong, &mut self.rng);
-        let end = self.end_mut(id).expect("it has a way");
+        let delay = self.links.delay(&faults, &mut self.rng);
+        let end = self.end_mut(id).expect("the stream exists: checked by an earlier lookup");
         end.pipe.retry = None;
         end.pipe.stuck_since = None;
         let at = end.pipe.last_arrival.max(now + delay);
         end.pipe.last_arrival = at;
-        for piece in std::mem::take(&mut end.pipe.stalled) {
-            self.arrive(at, to, Arrival::Piece(id.other(), piece));
+        for segment in std::mem::take(&mut end.pipe.stalled) {
+            self.arrive(at, to, Arrival::Segment(id.other(), segment));
         }
-        self.forget_if_over(id);
+        self.remove_if_finished(id);
     }
 
     fn stall(&mut self, now: Duration, id: EndId) {
         self.note(now, id, Traffic::Stalled(id.stream));
-        let end = self.end_mut(id).expect("it has a way");
+        let end = self.end_mut(id).expect("the stream exists: checked by an earlier lookup");
         let first = match end.pipe.stalled.front() {
-            Some(Piece::Dial | Piece::Welcome) => REDIAL_AFTER,
+            Some(Segment::Syn | Segment::SynAck) => REDIAL_AFTER,
             _ => RETRY_AFTER,
         };
         end.pipe.stuck_since.get_or_insert(now);
@@ -414,7 +423,7 @@ impl Net {
     }
 
     /// Runs the kernel timers: retransmissions, timeouts and pending window updates.
-    pub(crate) fn tend(&mut self, now: Duration, wake: &mut Wake) {
+    pub(crate) fn run_timers(&mut self, now: Duration, wake: &mut Wakers) {
         while let Some(&(due, id)) = self.retries.first()
             && due <= now
         {
@@ -430,47 +439,50 @@ impl Net {
             }
         }
         // Real TCP repeats acknowledgements constantly. A periodic check is a sufficient model.
-        if now < self.look_again {
+        if now < self.next_check {
             return;
         }
-        self.look_again = now + RETRY_AFTER;
+        self.next_check = now + RETRY_AFTER;
         for id in std::mem::take(&mut self.unacknowledged) {
-            let Some((from, to)) = self.way(id) else { continue };
-            let end = self.end_mut(id).expect("it has a way");
+            let Some((from, to)) = self.link(id) else { continue };
+            let end = self.end_mut(id).expect("the stream exists: checked by an earlier lookup");
             let Some(since) = end.pipe.stuck_since else { continue };
             if !end.pipe.stalled.is_empty() {
                 continue;
             }
-            if !self.links.wrong(to, from).streams_cut {
-                self.end_mut(id).expect("it has a way").pipe.stuck_since = None;
+            if !self.links.faults(to, from).streams_cut {
+                self.end_mut(id)
+                    .expect("the stream exists: checked by an earlier lookup")
+                    .pipe
+                    .stuck_since = None;
             } else if now - since >= GIVE_UP_AFTER {
                 self.give_up(now, id, wake);
             } else {
                 self.unacknowledged.insert(id);
             }
         }
-        for id in std::mem::take(&mut self.owing) {
-            self.tell_room(now, id);
+        for id in std::mem::take(&mut self.pending_updates) {
+            self.send_window_update(now, id);
         }
     }
 
-    fn give_up(&mut self, now: Duration, id: EndId, wake: &mut Wake) {
+    fn give_up(&mut self, now: Duration, id: EndId, wake: &mut Wakers) {
         self.note(now, id, Traffic::TimedOut(id.stream));
         if let Some(end) = self.end_mut(id) {
-            end.break_with(Broken::TimedOut, wake);
+            end.break_with(StreamError::TimedOut, wake);
         }
-        self.forget_if_over(id);
+        self.remove_if_finished(id);
     }
 
     /// Sends a reset to the other end.
     fn reset(&mut self, now: Duration, id: EndId) {
-        let Some((from, to)) = self.way(id) else { return };
-        let wrong = self.links.wrong(from, to);
+        let Some((from, to)) = self.link(id) else { return };
+        let faults = self.links.faults(from, to);
         // A reset is a single packet and is never retransmitted.
-        if wrong.streams_cut || self.rng.chance(wrong.loss) {
+        if faults.streams_cut || self.rng.chance(faults.loss) {
             return;
         }
-        let at = now + self.links.delay(&wrong, &mut self.rng);
+        let at = now + self.links.delay(&faults, &mut self.rng);
         self.arrive(at, to, Arrival::Reset(id.other()));
     }
 
@@ -482,29 +494,29 @@ impl Net {
         }
         end.is_closed = true;
         let is_orderly = end.received.is_empty() && end.is_open;
-        let is_told = end.broken.is_some() || (end.pipe.is_shut && is_orderly);
+        let is_peer_notified = end.broken.is_some() || (end.pipe.is_shut && is_orderly);
         (end.read, end.write) = (None, None);
-        if !is_told && is_orderly {
+        if !is_peer_notified && is_orderly {
             end.pipe.is_shut = true;
-            self.push(now, id, Piece::End);
-        } else if !is_told {
+            self.push(now, id, Segment::Fin);
+        } else if !is_peer_notified {
             end.received.clear();
             end.pipe.stalled.clear();
             end.pipe.retry = None;
             self.reset(now, id);
         }
-        self.forget_if_over(id);
+        self.remove_if_finished(id);
     }
 
     /// Removes a stream that both sides are done with.
-    fn forget_if_over(&mut self, id: EndId) {
-        let is_over = |end: &End| end.is_closed && end.pipe.stalled.is_empty();
+    fn remove_if_finished(&mut self, id: EndId) {
+        let is_finished = |end: &StreamEnd| end.is_closed && end.pipe.stalled.is_empty();
         // The accepting end has no owner until a listener receives the connection.
-        let is_nobodys = |end: &End| end.life == 0;
-        let over = self.streams.get(&id.stream).is_some_and(|ends| {
-            ends.iter().all(|end| is_over(end) || (is_nobodys(end) && is_over(&ends[0])))
+        let is_unowned = |end: &StreamEnd| end.incarnation == 0;
+        let finished = self.streams.get(&id.stream).is_some_and(|ends| {
+            ends.iter().all(|end| is_finished(end) || (is_unowned(end) && is_finished(&ends[0])))
         });
-        if over && let Some(ends) = self.streams.remove(&id.stream) {
+        if finished && let Some(ends) = self.streams.remove(&id.stream) {
             // Also remove the stream from the listener's accept queue.
             let host = ends[1].host;
             for port in self.kernels[host.index()].ports.values_mut() {
@@ -513,16 +525,21 @@ impl Net {
         }
     }
 
-    fn tell_room(&mut self, now: Duration, id: EndId) {
-        let Some((from, to)) = self.way(id) else { return };
-        let wrong = self.links.wrong(from, to);
-        if wrong.streams_cut {
-            self.owing.insert(id);
+    fn send_window_update(&mut self, now: Duration, id: EndId) {
+        let Some((from, to)) = self.link(id) else { return };
+        let faults = self.links.faults(from, to);
+        if faults.streams_cut {
+            self.pending_updates.insert(id);
             return;
         }
-        let at = now + self.links.delay(&wrong, &mut self.rng);
-        let room = std::mem::take(&mut self.end_mut(id).expect("it has a way").room);
-        self.arrive(at, to, Arrival::Room(id.other(), room));
+        let at = now + self.links.delay(&faults, &mut self.rng);
+        let consumed = std::mem::take(
+            &mut self
+                .end_mut(id)
+                .expect("the stream exists: checked by an earlier lookup")
+                .consumed,
+        );
+        self.arrive(at, to, Arrival::WindowUpdate(id.other(), consumed));
     }
 
     // ---- arriving ----
@@ -532,7 +549,7 @@ impl Net {
         &mut self,
         host: HostId,
         now: Duration,
-        wake: &mut Wake,
+        wake: &mut Wakers,
     ) -> Option<Duration> {
         loop {
             let arrivals = &mut self.kernels[host.index()].arrivals;
@@ -540,15 +557,15 @@ impl Net {
             if at > now {
                 return Some(at);
             }
-            let (_, arrival) = arrivals.pop_first().expect("there is a first");
+            let (_, arrival) = arrivals.pop_first().expect("the queue is not empty: checked above");
             match arrival {
                 Arrival::Datagram { from, to, bytes } => {
                     self.on_datagram(now, host, from, to, bytes, wake)
                 }
-                Arrival::Piece(id, piece) => self.on_piece(now, id, piece, wake),
-                Arrival::Reset(id) => self.on_broken(now, id, Broken::Reset, wake),
-                Arrival::Refused(id) => self.on_broken(now, id, Broken::Refused, wake),
-                Arrival::Room(id, bytes) => {
+                Arrival::Segment(id, segment) => self.on_segment(now, id, segment, wake),
+                Arrival::Reset(id) => self.on_broken(now, id, StreamError::Reset, wake),
+                Arrival::Refused(id) => self.on_broken(now, id, StreamError::Refused, wake),
+                Arrival::WindowUpdate(id, bytes) => {
                     if let Some(end) = self.end_mut(id) {
                         end.pipe.outstanding = end.pipe.outstanding.saturating_sub(bytes);
                         wake.extend(end.write.take());
@@ -565,7 +582,7 @@ impl Net {
         from: SocketAddr,
         to: SocketAddr,
         bytes: Bytes,
-        wake: &mut Wake,
+        wake: &mut Wakers,
     ) {
         let sender = self.by_ip[&from.ip()];
         let size = bytes.len();
@@ -581,73 +598,76 @@ impl Net {
         self.trace.traffic(now, sender, host, what);
     }
 
-    fn on_broken(&mut self, now: Duration, id: EndId, why: Broken, wake: &mut Wake) {
+    fn on_broken(&mut self, now: Duration, id: EndId, why: StreamError, wake: &mut Wakers) {
         let what = match why {
-            Broken::Refused => Traffic::Refused(id.stream),
-            Broken::Reset => Traffic::Reset(id.stream),
-            Broken::TimedOut => Traffic::TimedOut(id.stream),
+            StreamError::Refused => Traffic::Refused(id.stream),
+            StreamError::Reset => Traffic::Reset(id.stream),
+            StreamError::TimedOut => Traffic::TimedOut(id.stream),
         };
         self.note(now, id.other(), what);
         if let Some(end) = self.end_mut(id) {
             end.break_with(why, wake);
         }
-        self.forget_if_over(id);
+        self.remove_if_finished(id);
     }
 
-    fn on_piece(&mut self, now: Duration, id: EndId, piece: Piece, wake: &mut Wake) {
-        let Some((here, there)) = self.way(id) else { return };
+    fn on_segment(&mut self, now: Duration, id: EndId, segment: Segment, wake: &mut Wakers) {
+        let Some((here, there)) = self.link(id) else { return };
         // The acknowledgement uses the reverse link, which may be blocked.
-        if self.links.wrong(here, there).streams_cut {
+        if self.links.faults(here, there).streams_cut {
             let sender = self.end_mut(id.other()).expect("a stream has two ends");
             sender.pipe.stuck_since.get_or_insert(now);
             self.unacknowledged.insert(id.other());
         }
-        match piece {
-            Piece::Dial => return self.on_dial(now, id, wake),
-            Piece::Welcome => self.note(now, id.other(), Traffic::Opened(id.stream)),
-            Piece::Bytes(_) => self.note(now, id.other(), Traffic::PieceArrived(id.stream)),
-            Piece::End => self.note(now, id.other(), Traffic::Ended(id.stream)),
+        match segment {
+            Segment::Syn => return self.on_dial(now, id, wake),
+            Segment::SynAck => self.note(now, id.other(), Traffic::Opened(id.stream)),
+            Segment::Bytes(_) => self.note(now, id.other(), Traffic::SegmentArrived(id.stream)),
+            Segment::Fin => self.note(now, id.other(), Traffic::Ended(id.stream)),
         }
-        let end = self.end_mut(id).expect("it has a way");
+        let end = self.end_mut(id).expect("the stream exists: checked by an earlier lookup");
         if end.is_closed {
             // A closed end answers every segment except a FIN with a reset.
-            if !matches!(piece, Piece::End) {
+            if !matches!(segment, Segment::Fin) {
                 self.reset(now, id);
             }
             return;
         }
-        match piece {
-            Piece::Dial => unreachable!("handled above"),
-            Piece::Welcome => {
+        match segment {
+            Segment::Syn => unreachable!("handled above"),
+            Segment::SynAck => {
                 end.is_open = true;
                 wake.extend(end.write.take());
             }
-            Piece::Bytes(bytes) => end.received.push_back(bytes),
-            Piece::End => end.at_end = true,
+            Segment::Bytes(bytes) => end.received.push_back(bytes),
+            Segment::Fin => end.at_end = true,
         }
         wake.extend(end.read.take());
     }
 
-    fn on_dial(&mut self, now: Duration, id: EndId, wake: &mut Wake) {
-        let end = self.end(id).expect("it has a way");
+    fn on_dial(&mut self, now: Duration, id: EndId, wake: &mut Wakers) {
+        let end = self.end(id).expect("the stream exists: checked by an earlier lookup");
         let (host, port) = (end.host, end.addr.port());
-        let (here, there) = self.way(id).expect("it has a way");
+        let (here, there) = self.link(id).expect("the stream exists: checked by an earlier lookup");
         match self.kernels[host.index()].ports.get_mut(&port) {
             Some(port) if port.accepts => {
                 port.dialled.push_back(id);
                 wake.extend(port.accept.take());
-                let life = port.life;
-                let end = self.end_mut(id).expect("it has a way");
+                let incarnation = port.incarnation;
+                let end =
+                    self.end_mut(id).expect("the stream exists: checked by an earlier lookup");
                 end.is_open = true;
-                end.life = life;
+                end.incarnation = incarnation;
                 self.note(now, id.other(), Traffic::Accepted(id.stream));
-                self.push(now, id, Piece::Welcome);
+                self.push(now, id, Segment::SynAck);
             }
             _ => {
-                self.end_mut(id).expect("it has a way").is_closed = true;
-                let wrong = self.links.wrong(here, there);
-                if !wrong.streams_cut && !self.rng.chance(wrong.loss) {
-                    let at = now + self.links.delay(&wrong, &mut self.rng);
+                self.end_mut(id)
+                    .expect("the stream exists: checked by an earlier lookup")
+                    .is_closed = true;
+                let faults = self.links.faults(here, there);
+                if !faults.streams_cut && !self.rng.chance(faults.loss) {
+                    let at = now + self.links.delay(&faults, &mut self.rng);
                     self.arrive(at, there, Arrival::Refused(id.other()));
                 }
             }

@@ -6,7 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Builder, Failure, World, trace::KEPT};
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::deprecated::{Play, Played};
+use crate::{Builder, Failure, World, trace::RETAINED_EVENTS};
 
 mod departures;
 mod interruptions;
@@ -16,13 +19,14 @@ mod presence;
 mod raft;
 mod replica;
 mod services;
+mod setup;
 mod singleton;
 mod steady;
 mod supervised;
 
 /// The parameters of one scenario run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Play {
+pub struct RunOptions {
     /// The seed for all random choices.
     pub seed: u64,
     /// Number of workload steps before faults are healed. Each scenario defines what a step is.
@@ -31,7 +35,7 @@ pub struct Play {
 
 /// The result of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Played {
+pub struct RunReport {
     /// Virtual duration of the run, in milliseconds.
     pub virtual_millis: u64,
     /// Number of events in the trace.
@@ -82,30 +86,6 @@ pub const ALL: &[Scenario] = &[
     steady::SCENARIO,
 ];
 
-/// Returns `count` host names, starting with `n1`.
-fn names(count: usize) -> Vec<String> {
-    (1..=count).map(|n| format!("n{n}")).collect()
-}
-
-/// Starts `count` nodes without waiting for them to form a cluster.
-fn start_all(world: &mut World, count: usize) -> Result<Vec<String>, Failure> {
-    let names = names(count);
-    for name in &names {
-        world.start(name)?;
-    }
-    Ok(names)
-}
-
-/// Restarts the hosts in `names` that are down.
-fn restart_dead(world: &mut World, names: &[String]) -> Result<(), Failure> {
-    for name in names {
-        if !world.is_running(name) {
-            world.restart(name)?;
-        }
-    }
-    Ok(())
-}
-
 /// Looks up a scenario by name.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Scenario> {
@@ -113,53 +93,53 @@ pub fn find(name: &str) -> Option<&'static Scenario> {
 }
 
 impl Scenario {
-    /// Runs the scenario. The same `play` produces the same trace.
+    /// Runs the scenario. The same `options` produces the same trace.
     ///
     /// # Errors
     /// [`Failure`] if a guarantee is violated. It includes the replay command.
-    pub fn play(&self, play: Play) -> Result<Played, Failure> {
-        self.play_tracing(play, 0, |_| ())
+    pub fn run(&self, options: RunOptions) -> Result<RunReport, Failure> {
+        self.run_with_trace(options, 0, |_| ())
     }
 
     /// Runs the scenario and passes the last `lines` lines of its trace to `show`, on success or
     /// failure.
     ///
     /// # Errors
-    /// As [`Scenario::play`].
-    pub fn play_tracing(
+    /// As [`Scenario::run`].
+    pub fn run_with_trace(
         &self,
-        play: Play,
+        options: RunOptions,
         lines: usize,
         show: impl FnMut(String),
-    ) -> Result<Played, Failure> {
-        self.play_looking(play, lines, show, |_| ())
+    ) -> Result<RunReport, Failure> {
+        self.run_with_inspection(options, lines, show, |_| ())
     }
 
-    /// Like [`Scenario::play_tracing`], but also passes the final world to `look`, on success or
+    /// Like [`Scenario::run_with_trace`], but also passes the final world to `inspect`, on success or
     /// failure.
     ///
     /// # Errors
-    /// As [`Scenario::play`].
-    pub fn play_looking(
+    /// As [`Scenario::run`].
+    pub fn run_with_inspection(
         &self,
-        play: Play,
+        options: RunOptions,
         lines: usize,
         show: impl FnMut(String),
-        look: impl FnOnce(&World),
-    ) -> Result<Played, Failure> {
-        let Play { seed, steps } = play;
+        inspect: impl FnOnce(&World),
+    ) -> Result<RunReport, Failure> {
+        let RunOptions { seed, steps } = options;
         let name = self.name;
         let replay = format!("cargo xtask sim --scenario {name} --seed {seed} --steps {steps}");
         let builder = (self.build)(World::builder(seed).replay(replay));
-        let mut world = if lines > KEPT { builder.record() } else { builder }.build();
+        let mut world = if lines > RETAINED_EVENTS { builder.record() } else { builder }.build();
         let ended = (self.run)(&mut world, steps);
         world.with_trace(|trace| {
             trace.last_lines(lines).for_each(show);
         });
-        look(&world);
+        inspect(&world);
         ended?;
         let virtual_millis = u64::try_from(world.now().as_millis()).expect("milliseconds fit");
-        Ok(world.with_trace(|trace| Played {
+        Ok(world.with_trace(|trace| RunReport {
             virtual_millis,
             events: trace.events(),
             digest: trace.digest(),

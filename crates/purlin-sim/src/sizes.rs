@@ -11,13 +11,13 @@ use purlin_core::Rng;
 use crate::ms;
 
 /// Salt that makes these draws independent of other uses of the seed.
-const APART: u64 = 0x7369_7a65_7321;
+const SALT: u64 = 0x7369_7a65_7321;
 
 /// The sizes of one world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sizes {
     /// Flush latency of a healthy disk.
-    pub(crate) flush_takes: Duration,
+    pub(crate) flush_latency: Duration,
     /// Maximum size of the values that a scenario writes.
     pub(crate) value_bytes_max: usize,
     replica_segment_kib: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     pub(crate) fn draw(seed: u64) -> Self {
-        let mut rng = Rng::from_seed(seed ^ APART);
+        let mut rng = Rng::from_seed(seed ^ SALT);
         // Every order of magnitude is as likely as the others.
         let mut scaled = |least: usize, doublings: usize| least << rng.below(doublings + 1);
         Self {
@@ -39,7 +39,7 @@ impl Sizes {
             raft_segment_kib: scaled(16, 8),
             snapshot_every: scaled(10, 7),
             keep_behind: scaled(1, 7),
-            flush_takes: ms([0, 0, 1, 3][rng.below(4)]),
+            flush_latency: ms([0, 0, 1, 3][rng.below(4)]),
         }
     }
 

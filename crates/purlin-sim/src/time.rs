@@ -31,8 +31,8 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    pub(crate) fn enter(life: u64) -> Self {
-        Self { before: RUNNING.replace(life) }
+    pub(crate) fn enter(incarnation: u64) -> Self {
+        Self { before: RUNNING.replace(incarnation) }
     }
 }
 
@@ -45,22 +45,22 @@ impl Drop for Running {
 /// Converts between the runtime clock of one host incarnation and simulation time.
 #[derive(Debug)]
 pub(crate) struct HostTime {
-    life: u64,
+    incarnation: u64,
     /// The simulation time at which this incarnation started.
     began: Duration,
     /// The runtime clock's reading at that time.
     base: OnceLock<tokio::time::Instant>,
     /// The simulation time at which the host last ran, in nanoseconds.
-    stood: AtomicU64,
+    last_ran: AtomicU64,
 }
 
 fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).expect("a simulation ends before 584 years are over")
+    u64::try_from(time.as_nanos()).expect("a simulation is shorter than 584 years")
 }
 
 impl HostTime {
-    pub(crate) fn new(life: u64, began: Duration) -> Self {
-        Self { life, began, base: OnceLock::new(), stood: AtomicU64::new(nanos(began)) }
+    pub(crate) fn new(incarnation: u64, began: Duration) -> Self {
+        Self { incarnation, began, base: OnceLock::new(), last_ran: AtomicU64::new(nanos(began)) }
     }
 
     /// Records the runtime clock's current reading as the origin. Must be called inside the
@@ -71,25 +71,25 @@ impl HostTime {
 
     /// Converts the simulation time `at` to an instant of the runtime clock.
     pub(crate) fn reading(&self, at: Duration) -> tokio::time::Instant {
-        let base = self.base.get().expect("a life begins before it runs");
+        let base = self.base.get().expect("HostTime::begin is called first");
         *base + at.saturating_sub(self.began)
     }
 
     pub(crate) fn now(&self) -> Duration {
         match self.base.get() {
-            Some(base) if RUNNING.get() == self.life => self.began + base.elapsed(),
-            _ => self.stood(),
+            Some(base) if RUNNING.get() == self.incarnation => self.began + base.elapsed(),
+            _ => self.last_ran(),
         }
     }
 
     /// Stores the host's current time for callers outside its runtime.
-    pub(crate) fn stand(&self, at: Duration) {
-        self.stood.store(nanos(at), Ordering::Relaxed);
+    pub(crate) fn set_last_ran(&self, at: Duration) {
+        self.last_ran.store(nanos(at), Ordering::Relaxed);
     }
 
     /// Returns the time at which the host last ran.
-    pub(crate) fn stood(&self) -> Duration {
-        Duration::from_nanos(self.stood.load(Ordering::Relaxed))
+    pub(crate) fn last_ran(&self) -> Duration {
+        Duration::from_nanos(self.last_ran.load(Ordering::Relaxed))
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 /// Number of recent events retained unless full recording is enabled.
-pub(crate) const KEPT: usize = 2_000;
+pub(crate) const RETAINED_EVENTS: usize = 2_000;
 
 /// The index of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,7 +30,7 @@ impl HostId {
 pub(crate) enum Traffic {
     DatagramSent(usize),
     DatagramLost(usize),
-    DatagramDoubled(usize),
+    DatagramDuplicated(usize),
     DatagramArrived(usize),
     /// The receive queue was full, or no socket was bound to the port.
     DatagramDropped(usize),
@@ -40,7 +40,7 @@ pub(crate) enum Traffic {
     Refused(u64),
     /// A stream segment was lost and will be retransmitted.
     Stalled(u64),
-    PieceArrived(u64),
+    SegmentArrived(u64),
     Ended(u64),
     Reset(u64),
     /// The stream made no progress within the timeout.
@@ -52,7 +52,7 @@ impl fmt::Display for Traffic {
         match self {
             Self::DatagramSent(bytes) => write!(f, "datagram of {bytes} B sent"),
             Self::DatagramLost(bytes) => write!(f, "datagram of {bytes} B lost"),
-            Self::DatagramDoubled(bytes) => write!(f, "datagram of {bytes} B doubled"),
+            Self::DatagramDuplicated(bytes) => write!(f, "datagram of {bytes} B duplicated"),
             Self::DatagramArrived(bytes) => write!(f, "datagram of {bytes} B arrived"),
             Self::DatagramDropped(bytes) => write!(f, "datagram of {bytes} B dropped on arrival"),
             Self::Dialled(stream) => write!(f, "stream {stream} dialled"),
@@ -60,7 +60,7 @@ impl fmt::Display for Traffic {
             Self::Opened(stream) => write!(f, "stream {stream} open"),
             Self::Refused(stream) => write!(f, "stream {stream} refused"),
             Self::Stalled(stream) => write!(f, "stream {stream} stalled"),
-            Self::PieceArrived(stream) => write!(f, "stream {stream} brought something"),
+            Self::SegmentArrived(stream) => write!(f, "stream {stream} delivered data"),
             Self::Ended(stream) => write!(f, "stream {stream} ended"),
             Self::Reset(stream) => write!(f, "stream {stream} reset"),
             Self::TimedOut(stream) => write!(f, "stream {stream} timed out"),
@@ -69,7 +69,7 @@ impl fmt::Display for Traffic {
 }
 
 #[derive(Debug, Clone, Hash)]
-enum What {
+enum EventKind {
     Traffic { from: HostId, to: HostId, what: Traffic },
     Note(Arc<str>),
 }
@@ -77,7 +77,7 @@ enum What {
 #[derive(Debug, Clone, Hash)]
 struct Event {
     at: Duration,
-    what: What,
+    what: EventKind,
 }
 
 /// The event log of a simulation.
@@ -112,19 +112,19 @@ impl Trace {
     }
 
     pub(crate) fn traffic(&mut self, at: Duration, from: HostId, to: HostId, what: Traffic) {
-        self.push(Event { at, what: What::Traffic { from, to, what } });
+        self.push(Event { at, what: EventKind::Traffic { from, to, what } });
     }
 
     pub(crate) fn note(&mut self, at: Duration, note: &str) {
         let note: Arc<str> = note.into();
         self.notes.push((at, Arc::clone(&note)));
-        self.push(Event { at, what: What::Note(note) });
+        self.push(Event { at, what: EventKind::Note(note) });
     }
 
     fn push(&mut self, event: Event) {
         event.hash(&mut self.hasher);
         self.total += 1;
-        if !self.keeps_all && self.events.len() == KEPT {
+        if !self.keeps_all && self.events.len() == RETAINED_EVENTS {
             self.events.pop_front();
         }
         self.events.push_back(event);
@@ -152,8 +152,8 @@ impl Trace {
     pub fn last_lines(&self, count: usize) -> impl Iterator<Item = String> {
         let skipped = self.events.len().saturating_sub(count);
         self.events.iter().skip(skipped).map(|event| match &event.what {
-            What::Note(note) => line(event.at, note),
-            What::Traffic { from, to, what } => {
+            EventKind::Note(note) => line(event.at, note),
+            EventKind::Traffic { from, to, what } => {
                 let (from, to) = (&self.names[from.index()], &self.names[to.index()]);
                 line(event.at, &format!("{from} -> {to}: {what}"))
             }

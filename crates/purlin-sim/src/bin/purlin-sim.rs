@@ -2,7 +2,7 @@
 //!
 //! `cargo xtask sim` builds and runs this binary. It exits with 0 if all checks pass, 1 if a check
 //! fails, and 2 for invalid arguments.
-#![expect(clippy::print_stdout, reason = "what it finds is what it prints")]
+#![expect(clippy::print_stdout, reason = "the report goes to standard output")]
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use std::{
 use clap::Parser;
 use purlin_sim::{
     World, add_steps,
-    scenarios::{self, Play, Played, Scenario},
+    scenarios::{self, RunOptions, RunReport, Scenario},
 };
 use purlin_store::disk::{Step, StepCount};
 use serde::Deserialize;
@@ -82,11 +82,11 @@ struct Offender {
     seed: u64,
     steps: u32,
     /// The bug that the seed found.
-    #[expect(dead_code, reason = "for people who read the file")]
+    #[expect(dead_code, reason = "documents the entry in the file")]
     found: String,
 }
 
-type Job = (&'static Scenario, Play);
+type Job = (&'static Scenario, RunOptions);
 /// How often each background job step was reached and interrupted.
 type Steps = BTreeMap<Step, StepCount>;
 
@@ -100,8 +100,8 @@ fn main() -> ExitCode {
     }
     match jobs(&arguments) {
         Ok(jobs) => sweep(&jobs, &arguments),
-        Err(sentence) => {
-            println!("{sentence}");
+        Err(message) => {
+            println!("{message}");
             ExitCode::from(2)
         }
     }
@@ -118,8 +118,10 @@ fn jobs(arguments: &Arguments) -> Result<Vec<Job>, String> {
         Some(name) => vec![find(name)?],
         None => scenarios::ALL.iter().collect(),
     };
-    let play =
-        |scenario: &Scenario, seed| Play { seed, steps: arguments.steps.unwrap_or(scenario.steps) };
+    let options = |scenario: &Scenario, seed| RunOptions {
+        seed,
+        steps: arguments.steps.unwrap_or(scenario.steps),
+    };
     let mut jobs = Vec::new();
     if let Some(path) = &arguments.offenders {
         jobs.extend(offenders(path)?);
@@ -127,19 +129,19 @@ fn jobs(arguments: &Arguments) -> Result<Vec<Job>, String> {
     let fresh = arguments.fresh.as_deref().map(purlin_sim::seed_of);
     for scenario in &chosen {
         if let Some(seed) = arguments.seed {
-            jobs.push((*scenario, play(scenario, seed)));
+            jobs.push((*scenario, options(scenario, seed)));
             continue;
         }
         // The largest scenarios skip the fresh seed: a short sweep already runs one seed of each.
         let fresh = fresh.filter(|_| scenario.one_in == 1);
-        jobs.extend(fresh.map(|seed| (*scenario, play(scenario, seed))));
+        jobs.extend(fresh.map(|seed| (*scenario, options(scenario, seed))));
     }
     // Order by seed first, so that an interrupted sweep has covered every scenario.
     let alone = u64::from(arguments.seed.is_none() && fresh.is_none());
     let seeds = arguments.seeds.unwrap_or(alone);
     for seed in arguments.from..arguments.from.saturating_add(seeds) {
         let due = chosen.iter().filter(|it| (seed - arguments.from).is_multiple_of(it.one_in));
-        jobs.extend(due.map(|scenario| (*scenario, play(scenario, seed))));
+        jobs.extend(due.map(|scenario| (*scenario, options(scenario, seed))));
     }
     Ok(jobs)
 }
@@ -149,7 +151,7 @@ fn offenders(path: &PathBuf) -> Result<Vec<Job>, String> {
     let read: Offenders =
         toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
     let job = |offender: Offender| {
-        Ok((find(&offender.scenario)?, Play { seed: offender.seed, steps: offender.steps }))
+        Ok((find(&offender.scenario)?, RunOptions { seed: offender.seed, steps: offender.steps }))
     };
     read.offender.into_iter().map(job).collect()
 }
@@ -162,55 +164,55 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
     let threads = arguments.threads.unwrap_or_else(processors).clamp(1, jobs.len().max(1));
     let (started, next) = (Instant::now(), AtomicU64::new(0));
     let mut failed = Vec::new();
-    let (mut done, mut virtual_millis, mut told) = (0, 0, Instant::now());
+    let (mut done, mut virtual_millis, mut last_report) = (0, 0, Instant::now());
     let mut tallies: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
     let mut steps = Steps::new();
     thread::scope(|scope| {
-        let (tell, told_by) = mpsc::channel();
+        let (sender, results) = mpsc::channel();
         for _ in 0..threads {
-            let (tell, next) = (tell.clone(), &next);
+            let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
                 while let Ok(at) = usize::try_from(next.fetch_add(1, Ordering::Relaxed))
                     && let Some(job) = jobs.get(at)
                 {
-                    if tell.send((job, play(job, arguments.trace))).is_err() {
+                    if sender.send((job, run_job(job, arguments.trace))).is_err() {
                         return;
                     }
                 }
             });
         }
-        drop(tell);
-        for ((scenario, play), (outcome, stepped)) in told_by {
+        drop(sender);
+        for ((scenario, options), (outcome, stepped)) in results {
             done += 1;
             add_steps(&mut steps, &stepped);
             match outcome {
-                Ok(played) => {
-                    virtual_millis += played.virtual_millis;
+                Ok(report) => {
+                    virtual_millis += report.virtual_millis;
                     let sums = tallies.entry(scenario.name).or_default();
-                    for (what, count) in &played.tallies {
+                    for (what, count) in &report.tallies {
                         *sums.entry(what).or_default() += count;
                     }
                     if arguments.seed.is_some() {
-                        let Played { virtual_millis, events, digest, .. } = played;
+                        let RunReport { virtual_millis, events, digest, .. } = report;
                         println!(
-                            "{} held for seed {}: {:.1} virtual s, {events} events, trace {digest:016x}",
+                            "{} passed for seed {}: {:.1} virtual s, {events} events, trace {digest:016x}",
                             scenario.name,
-                            play.seed,
+                            options.seed,
                             seconds(virtual_millis),
                         );
                     }
                 }
                 Err(failure) => {
-                    println!("\nFAILED: {} with seed {}\n{failure}\n", scenario.name, play.seed);
+                    println!("\nFAILED: {} with seed {}\n{failure}\n", scenario.name, options.seed);
                     failed.push(format!(
                         "cargo xtask sim --scenario {} --seed {} --steps {}",
-                        scenario.name, play.seed, play.steps
+                        scenario.name, options.seed, options.steps
                     ));
                 }
             }
-            if told.elapsed() >= PROGRESS_EVERY {
-                told = Instant::now();
-                println!("{done} of {} played, {} failed", jobs.len(), failed.len());
+            if last_report.elapsed() >= PROGRESS_EVERY {
+                last_report = Instant::now();
+                println!("{done} of {} finished, {} failed", jobs.len(), failed.len());
             }
         }
     });
@@ -228,7 +230,7 @@ fn sweep(jobs: &[Job], arguments: &Arguments) -> ExitCode {
     }
     let is_covered = show_steps(&steps) || !arguments.every_step;
     if !is_covered {
-        println!("FAILED: no crash came behind some step above: play more seeds, or see why");
+        println!("FAILED: a step above was never interrupted; run more seeds");
     }
     for line in &failed {
         println!("  replay: {line}");
@@ -254,13 +256,13 @@ fn seconds(millis: u64) -> f64 {
     Duration::from_millis(millis).as_secs_f64()
 }
 
-fn play((scenario, play): &Job, lines: usize) -> (Result<Played, String>, Steps) {
+fn run_job((scenario, options): &Job, lines: usize) -> (Result<RunReport, String>, Steps) {
     let mut steps = Steps::new();
-    let look = |world: &World| steps = world.steps();
-    let play = || scenario.play_looking(*play, lines, |line| println!("{line}"), look);
-    let played = match catch_unwind(AssertUnwindSafe(play)) {
-        Ok(played) => played.map_err(|failure| failure.to_string()),
+    let inspect = |world: &World| steps = world.steps();
+    let run = || scenario.run_with_inspection(*options, lines, |line| println!("{line}"), inspect);
+    let report = match catch_unwind(AssertUnwindSafe(run)) {
+        Ok(report) => report.map_err(|failure| failure.to_string()),
         Err(_) => Err("the scenario itself panicked; the message is above".to_owned()),
     };
-    (played, steps)
+    (report, steps)
 }

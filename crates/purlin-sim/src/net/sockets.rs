@@ -15,7 +15,9 @@ use purlin_net::{
     Accept, DatagramSocket, Listening, Network, Stream, StreamSocket, network::BoxFuture,
 };
 
-use super::{Broken, EndId, Net, Piece, Port, ROOM_BYTES, STREAM_BYTES_MAX, SharedNet};
+use super::{
+    EndId, Net, Port, STREAM_BYTES_MAX, Segment, SharedNet, StreamError, WINDOW_UPDATE_BYTES,
+};
 use crate::{time::HostTime, trace::HostId};
 
 /// State shared by all sockets of one host incarnation.
@@ -23,7 +25,7 @@ use crate::{time::HostTime, trace::HostId};
 struct Process {
     net: SharedNet,
     host: HostId,
-    life: u64,
+    incarnation: u64,
     time: Arc<HostTime>,
 }
 
@@ -37,7 +39,7 @@ impl Process {
     fn with<T>(&self, act: impl FnOnce(&mut Net, Duration) -> io::Result<T>) -> io::Result<T> {
         let now = self.now();
         let mut net = self.net.lock();
-        if net.kernels[self.host.index()].life != self.life {
+        if net.kernels[self.host.index()].incarnation != self.incarnation {
             return Err(io::Error::new(ErrorKind::NotConnected, "this process has ended"));
         }
         act(&mut net, now)
@@ -48,8 +50,8 @@ impl Process {
 pub(crate) struct HostNetwork(Process);
 
 impl HostNetwork {
-    pub(crate) fn new(net: SharedNet, host: HostId, life: u64, time: Arc<HostTime>) -> Self {
-        Self(Process { net, host, life, time })
+    pub(crate) fn new(net: SharedNet, host: HostId, incarnation: u64, time: Arc<HostTime>) -> Self {
+        Self(Process { net, host, incarnation, time })
     }
 }
 
@@ -59,7 +61,7 @@ impl fmt::Debug for HostNetwork {
     }
 }
 
-fn remember(slot: &mut Option<Waker>, cx: &Context<'_>) -> Option<Waker> {
+fn store_waker(slot: &mut Option<Waker>, cx: &Context<'_>) -> Option<Waker> {
     match slot {
         Some(waker) if waker.will_wake(cx.waker()) => None,
         // The caller drops the old waker outside the lock.
@@ -81,8 +83,11 @@ impl Network for HostNetwork {
             if ports.contains_key(&port) {
                 return Err(ErrorKind::AddrInUse.into());
             }
-            let life = self.0.life;
-            ports.insert(port, Port { life, accepts: true, receives: true, ..Port::default() });
+            let incarnation = self.0.incarnation;
+            ports.insert(
+                port,
+                Port { incarnation, accepts: true, receives: true, ..Port::default() },
+            );
             Ok(SocketAddr::new(ip, port))
         });
         let listening = listening.map(|addr| Listening {
@@ -96,7 +101,7 @@ impl Network for HostNetwork {
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let dialled =
-                self.0.with(|net, now| Ok(net.dial(now, self.0.host, self.0.life, addr)))?;
+                self.0.with(|net, now| Ok(net.dial(now, self.0.host, self.0.incarnation, addr)))?;
             let Some(id) = dialled else {
                 // No host has this address, so the connection attempt hangs.
                 return std::future::pending().await;
@@ -127,12 +132,16 @@ impl Accept for SimListener {
             let mut old = None;
             let polled = process.with(|net, _| {
                 let kernel = &mut net.kernels[process.host.index()];
-                let port = kernel.ports.get_mut(&port).expect("it is open until it is dropped");
+                let port = kernel
+                    .ports
+                    .get_mut(&port)
+                    .expect("the port stays bound while its listener exists");
                 let Some(id) = port.dialled.pop_front() else {
-                    old = remember(&mut port.accept, cx);
+                    old = store_waker(&mut port.accept, cx);
                     return Ok(None);
                 };
-                let from = net.end(id.other()).expect("streams over are taken out").addr;
+                let from =
+                    net.end(id.other()).expect("removed streams leave the accept queue").addr;
                 Ok(Some((id, from)))
             });
             match polled {
@@ -198,7 +207,7 @@ impl DatagramSocket for SimDatagrams {
             let port = kernel.ports.get_mut(&self.addr.port()).ok_or(ErrorKind::NotConnected)?;
             let received = port.datagrams.pop_front();
             if received.is_none() {
-                old = remember(&mut port.recv, cx);
+                old = store_waker(&mut port.recv, cx);
             }
             Ok(received)
         });
@@ -242,12 +251,12 @@ impl fmt::Debug for SimStream {
     }
 }
 
-impl From<Broken> for io::Error {
-    fn from(broken: Broken) -> Self {
+impl From<StreamError> for io::Error {
+    fn from(broken: StreamError) -> Self {
         match broken {
-            Broken::Refused => ErrorKind::ConnectionRefused.into(),
-            Broken::Reset => ErrorKind::ConnectionReset.into(),
-            Broken::TimedOut => ErrorKind::TimedOut.into(),
+            StreamError::Refused => ErrorKind::ConnectionRefused.into(),
+            StreamError::Reset => ErrorKind::ConnectionReset.into(),
+            StreamError::TimedOut => ErrorKind::TimedOut.into(),
         }
     }
 }
@@ -256,12 +265,12 @@ impl SimStream {
     fn poll_open(&self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut old = None;
         let open = self.process.with(|net, _| {
-            let end = net.end_mut(self.id).ok_or(Broken::Reset)?;
+            let end = net.end_mut(self.id).ok_or(StreamError::Reset)?;
             if let Some(broken) = end.broken {
                 return Err(broken.into());
             }
             if !end.is_open {
-                old = remember(&mut end.write, cx);
+                old = store_waker(&mut end.write, cx);
             }
             Ok(end.is_open)
         });
@@ -286,7 +295,7 @@ impl SimStream {
                 return if bytes == 0 { Ok(0) } else { Err(ErrorKind::WouldBlock.into()) };
             }
             end.pipe.outstanding += taken;
-            net.push(now, self.id, Piece::Bytes(take(taken)));
+            net.push(now, self.id, Segment::Bytes(take(taken)));
             Ok(taken)
         })
     }
@@ -296,10 +305,10 @@ impl StreamSocket for SimStream {
     fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut old = None;
         let ready = self.process.with(|net, _| {
-            let end = net.end_mut(self.id).ok_or(Broken::Reset)?;
+            let end = net.end_mut(self.id).ok_or(StreamError::Reset)?;
             let ready = !end.received.is_empty() || end.at_end || end.broken.is_some();
             if !ready {
-                old = remember(&mut end.read, cx);
+                old = store_waker(&mut end.read, cx);
             }
             Ok(ready)
         });
@@ -313,11 +322,11 @@ impl StreamSocket for SimStream {
     fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut old = None;
         let ready = self.process.with(|net, _| {
-            let end = net.end_mut(self.id).ok_or(Broken::Reset)?;
+            let end = net.end_mut(self.id).ok_or(StreamError::Reset)?;
             let ready =
                 end.pipe.outstanding < STREAM_BYTES_MAX || end.pipe.is_shut || end.broken.is_some();
             if !ready {
-                old = remember(&mut end.write, cx);
+                old = store_waker(&mut end.write, cx);
             }
             Ok(ready)
         });
@@ -330,7 +339,7 @@ impl StreamSocket for SimStream {
 
     fn try_read(&self, into: &mut [u8]) -> io::Result<usize> {
         self.process.with(|net, now| {
-            let end = net.end_mut(self.id).ok_or(Broken::Reset)?;
+            let end = net.end_mut(self.id).ok_or(StreamError::Reset)?;
             let mut read = 0;
             while read < into.len()
                 && let Some(front) = end.received.front_mut()
@@ -343,9 +352,9 @@ impl StreamSocket for SimStream {
                 }
             }
             if read > 0 {
-                end.room += read;
-                if end.room >= ROOM_BYTES {
-                    net.tell_room(now, self.id);
+                end.consumed += read;
+                if end.consumed >= WINDOW_UPDATE_BYTES {
+                    net.send_window_update(now, self.id);
                 }
                 return Ok(read);
             }
@@ -361,13 +370,13 @@ impl StreamSocket for SimStream {
         self.write(bytes.len(), |taken| Bytes::copy_from_slice(&bytes[..taken]))
     }
 
-    fn try_write_vectored(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        let total = pieces.iter().map(|piece| piece.len()).sum();
+    fn try_write_vectored(&self, segments: &[IoSlice<'_>]) -> io::Result<usize> {
+        let total = segments.iter().map(|segment| segment.len()).sum();
         self.write(total, |taken| {
             let mut bytes = Vec::with_capacity(taken);
-            for piece in pieces {
-                let size = piece.len().min(taken - bytes.len());
-                bytes.extend_from_slice(&piece[..size]);
+            for segment in segments {
+                let size = segment.len().min(taken - bytes.len());
+                bytes.extend_from_slice(&segment[..size]);
             }
             bytes.into()
         })
@@ -384,7 +393,7 @@ impl StreamSocket for SimStream {
             }
             if how != Shutdown::Read && !end.pipe.is_shut {
                 end.pipe.is_shut = true;
-                net.push(now, self.id, Piece::End);
+                net.push(now, self.id, Segment::Fin);
             }
             Ok(waker)
         })?;

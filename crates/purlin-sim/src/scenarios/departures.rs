@@ -27,7 +27,7 @@ pub(super) struct Departures {
 
 impl Departures {
     /// Creates a tracker that never chooses the hosts in `stay`.
-    pub(super) fn but(stay: &[&str]) -> Self {
+    pub(super) fn except(stay: &[&str]) -> Self {
         let stay = stay.iter().map(|&host| host.to_owned()).collect();
         Self { stay, ..Self::default() }
     }
@@ -40,18 +40,24 @@ impl Departures {
     /// Drains or shuts down a random node and returns its host. Does nothing if fewer than three
     /// hosts are eligible.
     pub(super) fn depart(&mut self, world: &mut World, rng: &mut Rng) -> Option<String> {
+        let host = self.choose(world, rng)?;
+        self.leave(world, &host, rng.chance(0.6).then_some(secs(2)));
+        Some(host)
+    }
+
+    /// Picks a random host that may leave, if there are at least three.
+    pub(super) fn choose(&self, world: &World, rng: &mut Rng) -> Option<String> {
         let mut hosts = self.in_service(world);
         hosts.retain(|host| !self.stay.contains(host));
         if hosts.len() < 3 {
             return None;
         }
-        let host = hosts[rng.below(hosts.len())].clone();
-        self.leave(world, &host, rng.chance(0.6));
-        Some(host)
+        Some(hosts[rng.below(hosts.len())].clone())
     }
 
-    /// Starts a drain or a shutdown of the node on `host`.
-    pub(super) fn leave(&mut self, world: &mut World, host: &str, is_drain: bool) {
+    /// Starts draining the node on `host`, or shuts it down if there is no `deadline`.
+    pub(super) fn leave(&mut self, world: &mut World, host: &str, deadline: Option<Duration>) {
+        let is_drain = deadline.is_some();
         let has_left = Arc::new(AtomicBool::new(false));
         self.leaving.insert(host.to_owned(), Arc::clone(&has_left));
         self.departed.extend(world.at(host, |node| (node.id().clone(), is_drain)));
@@ -59,7 +65,7 @@ impl Departures {
         world.tally(if is_drain { "drains" } else { "leaves" }, 1);
         world.spawn(host, async move |node| {
             if is_drain {
-                node.drain(Some(secs(2))).await;
+                node.drain(deadline).await;
             } else {
                 node.shutdown().await;
             }
@@ -68,7 +74,7 @@ impl Departures {
     }
 
     /// Kills the processes of nodes that have left. With `all`, also kills those still leaving.
-    pub(super) fn let_go(&mut self, world: &mut World, all: bool) {
+    pub(super) fn kill_departed(&mut self, world: &mut World, all: bool) {
         self.leaving.retain(|host, has_left| {
             let is_running = world.is_running(host);
             if is_running && (all || has_left.load(Ordering::Relaxed)) {
@@ -88,7 +94,7 @@ pub(super) fn pause(rng: &mut Rng) -> Duration {
 }
 
 /// Returns the ids of the running incarnations.
-pub(super) fn lives(world: &World) -> BTreeSet<NodeId> {
+pub(super) fn incarnations(world: &World) -> BTreeSet<NodeId> {
     let hosts = world.running();
     hosts.iter().filter_map(|host| world.at(host, |node| node.id().clone())).collect()
 }

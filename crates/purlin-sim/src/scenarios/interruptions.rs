@@ -17,13 +17,13 @@ use purlin::Node;
 use purlin_core::Rng;
 use purlin_store::disk::Step;
 
-use super::{Scenario, names};
+use super::{Scenario, setup::host_names};
 use crate::{Failure, World, condition::members, ms, secs};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "interruptions",
-    about: "a crash behind every step of compaction, segment change, snapshot and pruning: a node that is \
-            back shows all that its disk had confirmed",
+    about: "a crash after each step of compaction, segment rotation, snapshot and pruning loses \
+            no persisted write",
     steps: 0,
     // Each run interrupts every step once.
     one_in: 4,
@@ -36,7 +36,7 @@ const REACHED_WITHIN: Duration = secs(60);
 
 /// The acknowledged writes.
 #[derive(Debug, Default)]
-struct Book {
+struct Acknowledged {
     /// Registers on disk, by the host that wrote them.
     registers: BTreeMap<String, BTreeSet<String>>,
     /// Keys committed by a majority.
@@ -44,7 +44,7 @@ struct Book {
 }
 
 fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
-    let (mut rng, names) = (world.rng(), names(3));
+    let (mut rng, names) = (world.rng(), host_names(3));
     for name in &names {
         let voters = names.clone();
         let (snapshot_every, keep_behind) = (10 + rng.below(40), rng.below(10));
@@ -59,20 +59,20 @@ fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
         })?;
     }
     world.until(members(&names), secs(20))?;
-    let book: Arc<Mutex<Book>> = Arc::default();
+    let acknowledged: Arc<Mutex<Acknowledged>> = Arc::default();
     for name in &names {
-        write(world, name, &book, rng.fork());
+        write(world, name, &acknowledged, rng.fork());
     }
     let mut steps = Step::ALL;
     rng.shuffle(&mut steps);
     for step in steps {
         let name = &names[rng.below(names.len())];
         if !world.interrupt(name, step, REACHED_WITHIN)? {
-            let what = format!("{name} did not get to {step:?} within {REACHED_WITHIN:?}");
+            let what = format!("{name} did not reach {step:?} within {REACHED_WITHIN:?}");
             return Err(world.failure(what));
         }
         world.isolate(name).restart(name)?;
-        let durable = book.lock().registers.get(name).cloned().unwrap_or_default();
+        let durable = acknowledged.lock().registers.get(name).cloned().unwrap_or_default();
         let is_there = |key: &&String| {
             world.at(name, |node| node.crdt().get(key.as_bytes()).is_some()).unwrap_or_default()
         };
@@ -80,15 +80,15 @@ fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
         if there < durable.len() {
             let count = durable.len();
             let what = format!(
-                "{name} was interrupted behind {step:?} and shows {there} of {count} registers that were on \
-                 its disk"
+                "{name} was interrupted after {step:?} and shows {there} of {count} registers \
+                 that were on its disk"
             );
             return Err(world.failure(what));
         }
         world.heal().until(members(&names), secs(60))?;
-        write(world, name, &book, rng.fork());
+        write(world, name, &acknowledged, rng.fork());
     }
-    let keys = book.lock().keys.clone();
+    let keys = acknowledged.lock().keys.clone();
     let missing = world.on(&names[0], async move |node| {
         let kv = node.kv().expect("there are voters");
         let mut missing = Vec::new();
@@ -101,24 +101,24 @@ fn run(world: &mut World, _steps: u32) -> Result<(), Failure> {
     })?;
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(world.failure(format!("confirmed keys are missing: {missing:?}"))),
+        false => Err(world.failure(format!("acknowledged keys are missing: {missing:?}"))),
     }
 }
 
 /// Writes continuously on the host `name` until it crashes.
-fn write(world: &mut World, name: &str, book: &Arc<Mutex<Book>>, mut rng: Rng) {
-    let (host, book) = (name.to_owned(), Arc::clone(book));
-    let (keys, sizes) = (Arc::clone(&book), rng.fork());
+fn write(world: &mut World, name: &str, acknowledged: &Arc<Mutex<Acknowledged>>, mut rng: Rng) {
+    let (host, acknowledged) = (name.to_owned(), Arc::clone(acknowledged));
+    let (keys, sizes) = (Arc::clone(&acknowledged), rng.fork());
     world.spawn(name, async move |node: Node| {
-        let life = node.id().incarnation;
+        let incarnation = node.id().incarnation;
         for n in 0_u64.. {
             // Overwrite 64 keys per incarnation, which keeps the state at a few hundred keys.
-            let key = format!("{host}/{life}/{}", n % 64);
+            let key = format!("{host}/{incarnation}/{}", n % 64);
             let value = vec![b'x'; rng.below(1_200)];
             if node.crdt().put(key.clone(), value, None).is_ok()
                 && node.crdt().persisted().await.is_ok()
             {
-                book.lock().registers.entry(host.clone()).or_default().insert(key);
+                acknowledged.lock().registers.entry(host.clone()).or_default().insert(key);
             }
             tokio::time::sleep(rng.jitter(ms(60))).await;
         }

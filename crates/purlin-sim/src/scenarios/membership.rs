@@ -8,7 +8,10 @@ use std::{
 use purlin::cluster::swim::State;
 use purlin_core::{Epoch, Incarnation, Rng};
 
-use super::{Scenario, names, restart_dead, start_all};
+use super::{
+    Scenario,
+    setup::{form_cluster, regional_network, restart_stopped_hosts, start_all},
+};
 use crate::{
     Chaos, Failure, Fault, World,
     condition::{converged, down, members, reachable},
@@ -21,76 +24,75 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) const CHAOS: Scenario = Scenario {
     name: "membership",
-    about: "3 to 7 nodes under every fault: no view ever goes back to an earlier life or an \
-            earlier epoch, and after the heal everybody sees everybody",
+    about: "3 to 7 nodes under all faults: epochs and incarnations in a view never decrease, and \
+            all views converge after the heal",
     steps: 60,
     one_in: 1,
     run: chaos,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const UNREACHABLE: Scenario = Scenario {
     name: "unreachable-member",
-    about: "an unreachable member holds up neither joins nor leaves (akka #66)",
+    about: "an unreachable member blocks neither joins nor leaves (akka #66)",
     steps: 0,
     one_in: 1,
     run: unreachable_member,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const MASS_RESTART: Scenario = Scenario {
     name: "mass-restart",
-    about: "a restart of all nodes in a few seconds leaves nobody dead for anybody (memberlist #345)",
+    about: "after all nodes restart within seconds, no node sees another as down (memberlist #345)",
     steps: 0,
     one_in: 1,
     run: mass_restart,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const STARVED: Scenario = Scenario {
     name: "starved-observers",
-    about: "three of sixteen nodes get hardly any processor and take no healthy one down (consul #5567)",
+    about: "three CPU-starved nodes out of sixteen cause no healthy node to be declared down \
+            (consul #5567)",
     steps: 0,
     one_in: 5,
     run: starved_observers,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
-pub(super) const DEAD_LIVES: Scenario = Scenario {
+pub(super) const DEAD_INCARNATIONS: Scenario = Scenario {
     name: "dead-incarnations",
-    about: "a node in a crash loop leaves one member and one life behind, and its lives do not add \
-            up in what nodes say to each other (chitchat #161)",
+    about: "a node in a crash loop leaves only its latest incarnation in each view (chitchat #161)",
     steps: 12,
     one_in: 1,
     run: dead_incarnations,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const POWER_LOSS: Scenario = Scenario {
     name: "whole-cluster-power-loss",
-    about: "when the power of all nodes goes at once, all are back at once, with everything that \
-            was acknowledged (orleans #8353)",
+    about: "after a power loss on all nodes, the cluster forms again with all persisted writes \
+            (orleans #8353)",
     steps: 30,
     one_in: 1,
     run: whole_cluster_power_loss,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
-pub(super) const SILENT: Scenario = Scenario {
+pub(super) const UNANNOUNCED_FAILURE: Scenario = Scenario {
     name: "silent-death",
-    about: "a node whose machine loses power is down for all others within 3 s, and nobody else is, \
-            at 25 % loss",
+    about: "at 25 % packet loss, only the node that lost power is declared down, within 3 s",
     steps: 0,
     one_in: 1,
-    run: silent_death,
-    build: |world| world.latency(ms(2), ms(5)),
+    run: unannounced_failure,
+    build: regional_network,
 };
 
 /// Adds the invariant that neither a view's epoch nor any member's incarnation in it decreases.
-fn never_backwards(world: &mut World) {
+fn require_monotonic_views(world: &mut World) {
     let mut epochs: BTreeMap<(String, Incarnation), Epoch> = BTreeMap::new();
-    let mut lives: BTreeMap<(String, Incarnation, String), Incarnation> = BTreeMap::new();
-    world.always("no view goes back", move |world| {
+    let mut incarnations: BTreeMap<(String, Incarnation, String), Incarnation> = BTreeMap::new();
+    world.always("epochs and incarnations never decrease", move |world| {
         for name in world.running() {
             let Some(view) = world.at(&name, |node| node.cluster().view()) else { continue };
             let me = (name.clone(), view.me.incarnation);
@@ -104,11 +106,14 @@ fn never_backwards(world: &mut World) {
             *epoch = view.epoch;
             for member in &view.members {
                 let key = (me.0.clone(), me.1, member.name().to_string());
-                let life = lives.entry(key).or_insert(member.id.incarnation);
-                if member.id.incarnation < *life {
-                    return Err(format!("{name} sees {} after life {life:?}", member.id));
+                let incarnation = incarnations.entry(key).or_insert(member.id.incarnation);
+                if member.id.incarnation < *incarnation {
+                    return Err(format!(
+                        "{name} sees {} after incarnation {incarnation:?}",
+                        member.id
+                    ));
                 }
-                *life = member.id.incarnation;
+                *incarnation = member.id.incarnation;
             }
         }
         Ok(())
@@ -117,12 +122,11 @@ fn never_backwards(world: &mut World) {
 
 fn chaos(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 3 + rng.below(5))?;
-    world.until(members(&names), secs(20))?;
-    never_backwards(world);
+    let names = form_cluster(world, 3 + rng.below(5))?;
+    require_monotonic_views(world);
     let mut chaos = Chaos::new(world);
     for _ in 0..steps {
-        chaos.strike(world)?;
+        chaos.inject(world)?;
         world.run_for(rng.jitter(ms(800)))?;
     }
     chaos.end(world)?;
@@ -132,8 +136,7 @@ fn chaos(world: &mut World, steps: u32) -> Result<(), Failure> {
 
 fn unreachable_member(world: &mut World, _steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 4)?;
-    world.until(members(&names), secs(20))?;
+    let names = form_cluster(world, 4)?;
     let lost = names[rng.below(4)].clone();
     // The node either loses power, or keeps running in isolation.
     if rng.chance(0.5) {
@@ -164,15 +167,14 @@ fn unreachable_member(world: &mut World, _steps: u32) -> Result<(), Failure> {
         }
         Ok(())
     };
-    world.until((format!("{leaver} to have left for everybody"), left), secs(3))?;
+    world.until((format!("{leaver} to be shown as left on all nodes"), left), secs(3))?;
     Ok(())
 }
 
 fn mass_restart(world: &mut World, _steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 5 + rng.below(4))?;
-    world.until(members(&names), secs(20))?;
-    never_backwards(world);
+    let names = form_cluster(world, 5 + rng.below(4))?;
+    require_monotonic_views(world);
     let mut waiting = names.clone();
     let mut order = names.clone();
     rng.shuffle(&mut order);
@@ -185,18 +187,18 @@ fn mass_restart(world: &mut World, _steps: u32) -> Result<(), Failure> {
         world.run_for(rng.jitter(ms(1_000)))?;
         // Restart some nodes while others are still crashing.
         if rng.chance(0.5) {
-            let back = bring_one_back(world, &mut waiting, &mut rng)?;
+            let back = restart_one(world, &mut waiting, &mut rng)?;
             world.run_for(if back { rng.jitter(ms(300)) } else { ms(1) })?;
         }
     }
-    while bring_one_back(world, &mut waiting, &mut rng)? {
+    while restart_one(world, &mut waiting, &mut rng)? {
         world.run_for(rng.jitter(ms(300)))?;
     }
-    restart_dead(world, &names)?;
+    restart_stopped_hosts(world, &names)?;
     world.until(members(&names), SETTLED_WITHIN)?;
     // Membership must now stay stable.
     let all: BTreeSet<String> = names.iter().cloned().collect();
-    world.always("nobody is dead for anybody after the restart", move |world| {
+    world.always("no member is down after the restart", move |world| {
         for name in world.running() {
             let seen = world.at(&name, reachable).unwrap_or_default();
             if seen != all {
@@ -209,7 +211,7 @@ fn mass_restart(world: &mut World, _steps: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-fn bring_one_back(
+fn restart_one(
     world: &mut World,
     waiting: &mut Vec<String>,
     rng: &mut Rng,
@@ -232,7 +234,7 @@ fn starved_observers(world: &mut World, _steps: u32) -> Result<(), Failure> {
     let (starved, healthy) = names.split_at(3);
     let healthy: BTreeSet<String> = healthy.iter().cloned().collect();
     let watched = healthy.clone();
-    world.always("no healthy node is down for another healthy one", move |world| {
+    world.always("healthy nodes see each other as reachable", move |world| {
         for name in &watched {
             let seen = world.at(name, reachable).unwrap_or_default();
             if let Some(missing) = watched.difference(&seen).next() {
@@ -252,9 +254,8 @@ fn starved_observers(world: &mut World, _steps: u32) -> Result<(), Failure> {
 
 fn dead_incarnations(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 4)?;
-    world.until(members(&names), secs(20))?;
-    never_backwards(world);
+    let names = form_cluster(world, 4)?;
+    require_monotonic_views(world);
     let looping = names[rng.below(4)].clone();
     for round in 0..steps {
         world.at(&looping, |node| node.crdt().add("starts", 1).is_ok());
@@ -277,7 +278,7 @@ fn dead_incarnations(world: &mut World, steps: u32) -> Result<(), Failure> {
         let view = view.ok_or_else(|| world.failure(format!("{name} is down")))?;
         if view.members.len() != names.len() {
             let seen: Vec<String> = view.members.iter().map(|it| it.id.to_string()).collect();
-            return Err(world.failure(format!("{name} still remembers {}", seen.join(", "))));
+            return Err(world.failure(format!("{name} still lists {}", seen.join(", "))));
         }
     }
     Ok(())
@@ -285,9 +286,8 @@ fn dead_incarnations(world: &mut World, steps: u32) -> Result<(), Failure> {
 
 fn whole_cluster_power_loss(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 3 + rng.below(3))?;
-    world.until(members(&names), secs(20))?;
-    never_backwards(world);
+    let names = form_cluster(world, 3 + rng.below(3))?;
+    require_monotonic_views(world);
     let mut acknowledged: BTreeSet<String> = BTreeSet::new();
     for step in 0..steps {
         let name = names[rng.below(names.len())].clone();
@@ -313,21 +313,20 @@ fn whole_cluster_power_loss(world: &mut World, steps: u32) -> Result<(), Failure
     for key in &acknowledged {
         let there = world.at(&names[0], |node| node.crdt().get(key.as_bytes()).is_some());
         if there != Some(true) {
-            return Err(world.failure(format!("{key} was acknowledged and is gone")));
+            return Err(world.failure(format!("{key} was acknowledged but is missing")));
         }
     }
     Ok(())
 }
 
-fn silent_death(world: &mut World, _steps: u32) -> Result<(), Failure> {
+fn unannounced_failure(world: &mut World, _steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 8)?;
-    world.until(members(&names), secs(20))?;
+    let names = form_cluster(world, 8)?;
     world.loss(0.25);
     let victim = names[rng.below(8)].clone();
     let others: BTreeSet<String> = names.iter().filter(|name| **name != victim).cloned().collect();
     let watched = others.clone();
-    world.always("nobody but the one without power is down", move |world| {
+    world.always("only the node without power is down", move |world| {
         for name in &watched {
             let seen = world.at(name, reachable).unwrap_or_default();
             if let Some(missing) = watched.difference(&seen).next() {
@@ -349,25 +348,24 @@ fn silent_death(world: &mut World, _steps: u32) -> Result<(), Failure> {
 
 pub(super) const STUCK: Scenario = Scenario {
     name: "stuck-partition",
-    about: "after every heal of every shape of cut, everybody reaches everybody again by every \
-            service (restate #2655)",
+    about: "after any partition heals, calls, pub/sub and replication work between all nodes \
+            (restate #2655)",
     steps: 6,
     one_in: 1,
     run: stuck_partition,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 fn stuck_partition(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 3 + rng.below(3))?;
-    world.until(members(&names), secs(20))?;
-    super::services::listen(world, &names)?;
+    let names = form_cluster(world, 3 + rng.below(3))?;
+    super::services::serve_echo(world, &names)?;
     let cuts = [Fault::Partition, Fault::OneWay, Fault::Partial, Fault::Channel];
     let mut chaos = Chaos::new(world).only(cuts);
     for round in 0..steps {
         // Inject one to three network faults or heals.
         for _ in 0..=rng.below(3) {
-            chaos.strike(world)?;
+            chaos.inject(world)?;
             world.run_for(rng.jitter(secs(4)))?;
         }
         // Sometimes keep the faults for longer than the stream timeout.
@@ -376,14 +374,14 @@ fn stuck_partition(world: &mut World, steps: u32) -> Result<(), Failure> {
         }
         chaos.end(world)?;
         world.until(members(&names), SETTLED_WITHIN)?;
-        super::services::everybody_reaches_everybody(world, &names, round)?;
+        super::services::check_connectivity(world, &names, round)?;
     }
     Ok(())
 }
 
 pub(super) const SIXTY_FOUR: Scenario = Scenario {
     name: "sixty-four",
-    about: "64 nodes that start one after the other all see each other, and one's write is everywhere",
+    about: "64 nodes form a cluster and replicate a write",
     steps: 0,
     one_in: 50,
     run: sixty_four,
@@ -391,10 +389,7 @@ pub(super) const SIXTY_FOUR: Scenario = Scenario {
 };
 
 fn sixty_four(world: &mut World, _steps: u32) -> Result<(), Failure> {
-    let names = names(64);
-    for name in &names {
-        world.start(name)?;
-    }
+    let names = start_all(world, 64)?;
     world.until(members(&names), secs(30))?;
     world.at("n7", |node| node.crdt().put("greeting", "hello", None).is_ok());
     world.until(converged(), secs(10))?;

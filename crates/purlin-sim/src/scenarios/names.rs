@@ -3,7 +3,7 @@
 //!
 //! The cluster has three to five nodes, and another joins later. Each step operates on one of a few
 //! contended names, may inject a fault or a departure, and then waits. The state of a holder is a
-//! set of numbers. After every step, `Book` checks each node's events against the operations
+//! set of numbers. After every step, `Model` checks each node's events against the operations
 //! performed and against lookups.
 //!
 //! Finally all faults are healed. Within 5 s after all nodes see each other as reachable, every
@@ -33,11 +33,13 @@ use purlin::{
 use purlin_check::ownership::{self, Held};
 use purlin_core::Rng;
 
-use self::holder::{Holder, HolderHandle, How, Notes, Numbers, Registration, merge};
+use self::holder::{
+    Holder, HolderHandle, MergeOutcome, MergeRecorder, Numbers, Registration, merge,
+};
 use super::{
     Scenario,
-    departures::{Departures, lives, pause},
-    restart_dead, start_all,
+    departures::{Departures, incarnations, pause},
+    setup::{LateJoin, form_cluster, regional_network, restart_stopped_hosts},
 };
 use crate::{Chaos, Failure, World, condition::members, ms, secs};
 
@@ -45,13 +47,13 @@ mod holder;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "names",
-    about: "names on 3 to 6 nodes under every fault, with joins, drains and leaves: none goes \
-            without a reason, one's own is always found, and 5 s after all see each other again \
-            each has one holder, who knows what all knew",
+    about: "the registry on 3 to 6 nodes under all faults, joins, drains and leaves: every \
+            removal has a valid reason, and 5 s after the views converge each name has one holder \
+            with the merged state",
     steps: 80,
     one_in: 1,
     run,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 /// Few enough names that nodes conflict often.
@@ -60,29 +62,29 @@ const KEYS: usize = 6;
 const MERGE_WITHIN: Duration = secs(5);
 
 /// Tracks the registry events of one node incarnation.
-struct Follower {
+struct EventTracker {
     of: NodeId,
     watch: Watch,
     /// The holder of each name, reconstructed from events only.
-    told: BTreeMap<String, Arc<Entry>>,
+    from_events: BTreeMap<String, Arc<Entry>>,
 }
 
 #[derive(Default)]
-struct Book {
-    made: Arc<Mutex<Vec<Registration>>>,
+struct Model {
+    registrations: Arc<Mutex<Vec<Registration>>>,
     /// Each pending registration holds a clone. Registrations can stay pending on a paused host.
-    under_way: Arc<()>,
-    followers: BTreeMap<String, Follower>,
+    pending: Arc<()>,
+    trackers: BTreeMap<String, EventTracker>,
     departures: Departures,
     /// Whether all faults have been healed.
-    is_calm: Arc<AtomicBool>,
+    is_healed: Arc<AtomicBool>,
     /// The first violation that a spawned task found.
-    broken: Arc<Mutex<Option<String>>>,
-    whys: BTreeMap<&'static str, u64>,
+    violation: Arc<Mutex<Option<String>>>,
+    reason_counts: BTreeMap<&'static str, u64>,
     next: u32,
 }
 
-impl Book {
+impl Model {
     /// Performs a random operation on a random name and node.
     fn act(&mut self, world: &mut World, rng: &mut Rng) {
         let hosts = self.departures.in_service(world);
@@ -100,17 +102,18 @@ impl Book {
                 world
                     .at(&host, |node| node.registry().update_with(&key, |_| stamp.clone()).is_ok());
             }
-            _ => self.tell(world, &host, key),
+            _ => self.send_number(world, &host, key),
         }
     }
 
     /// Registers a new process under `key`, unless its node already sees a holder.
     fn register(&mut self, world: &mut World, host: &str, key: String) {
         self.next += 1;
-        let (number, made, broken) = (self.next, Arc::clone(&self.made), Arc::clone(&self.broken));
-        let under_way = Arc::clone(&self.under_way);
+        let (number, registrations, violation) =
+            (self.next, Arc::clone(&self.registrations), Arc::clone(&self.violation));
+        let pending = Arc::clone(&self.pending);
         world.spawn(host, async move |node| {
-            let _under_way = under_way;
+            let _pending = pending;
             let numbers: Numbers = Arc::new(Mutex::new([number].into()));
             let options = SpawnOptions::default();
             let spawned = node.processes().spawn_remote::<Holder>(Arc::clone(&numbers), options);
@@ -124,9 +127,9 @@ impl Book {
             let found = node.registry().lookup(&key);
             if found.as_ref() != Some(&entry) {
                 let what = format!("{}: {key} is {found:?} right after {entry:?}", node.id());
-                broken.lock().get_or_insert(what);
+                violation.lock().get_or_insert(what);
             }
-            made.lock().push(Registration {
+            registrations.lock().push(Registration {
                 key,
                 on: node.id().clone(),
                 at: entry.at.clone(),
@@ -149,8 +152,8 @@ impl Book {
         let taken = world.at(host, |node| {
             let mine = node.registry().lookup(key)?;
             node.registry().unregister(key).ok()?;
-            let mut made = self.made.lock();
-            let it = made.iter_mut().find(|it| it.at == mine.at)?;
+            let mut registrations = self.registrations.lock();
+            let it = registrations.iter_mut().find(|it| it.at == mine.at)?;
             (it.is_unregistered, it.until) = (true, Some(now));
             Some(it.process.clone())
         });
@@ -164,9 +167,9 @@ impl Book {
 
     /// Kills, stops or drains a random registered process on `host`.
     fn end(&mut self, world: &World, host: &str, rng: &mut Rng) {
-        let mut made = self.made.lock();
+        let mut registrations = self.registrations.lock();
         let mine = |it: &&mut Registration| it.on.name.as_str() == host && it.process.is_alive();
-        let mut of_host: Vec<_> = made.iter_mut().filter(mine).collect();
+        let mut of_host: Vec<_> = registrations.iter_mut().filter(mine).collect();
         if of_host.is_empty() {
             return;
         }
@@ -181,7 +184,7 @@ impl Book {
     }
 
     /// Sends a new number to the holder of `key`.
-    fn tell(&mut self, world: &mut World, host: &str, key: String) {
+    fn send_number(&mut self, world: &mut World, host: &str, key: String) {
         self.next += 1;
         let number = self.next;
         world.spawn(host, async move |node| {
@@ -193,8 +196,8 @@ impl Book {
 
     /// Reads each node's new events, and checks them against the operations performed and the
     /// node's registry.
-    fn look(&mut self, world: &World) -> Result<(), String> {
-        let lives = lives(world);
+    fn check(&mut self, world: &World) -> Result<(), String> {
+        let incarnations = incarnations(world);
         let hosts = self.departures.in_service(world);
         let mut elsewhere = Vec::new();
         for host in &hosts {
@@ -205,44 +208,47 @@ impl Book {
         }
         // Check remote removals last, once the reason reported by each owner node is known.
         for (host, change) in elsewhere {
-            let made = self.made.lock();
-            let ended = ended(&change).expect("only ends were kept");
-            let it = made.iter().find(|it| it.at == ended.at);
-            if !it.is_some_and(|it| is_reason(it, &change, &lives, &self.departures.departed)) {
+            let registrations = self.registrations.lock();
+            let ended = ended(&change).expect("the list holds only removals");
+            let it = registrations.iter().find(|it| it.at == ended.at);
+            if !it.is_some_and(|it| {
+                is_valid_remote_reason(it, &change, &incarnations, &self.departures.departed)
+            }) {
                 return Err(format!("{host}: {:?} ended: {change:?}", ended.at));
             }
         }
         for host in &hosts {
-            let looked = world.at(host, |node| self.compare(host, node));
-            looked.unwrap_or(Ok(())).map_err(|what| format!("{host}: {what}"))?;
+            let checked = world.at(host, |node| self.compare(host, node));
+            checked.unwrap_or(Ok(())).map_err(|what| format!("{host}: {what}"))?;
         }
-        self.broken.lock().take().map_or(Ok(()), Err)
+        self.violation.lock().take().map_or(Ok(()), Err)
     }
 
     /// Applies a node's new events. Returns the removals of registrations owned by other nodes.
     fn read(&mut self, now: Duration, host: &str, node: &Node) -> Result<Vec<Change>, String> {
         let registry = node.registry();
-        if self.followers.get(host).is_none_or(|follower| follower.of != *node.id()) {
-            let notes = Notes::new(&self.made, &self.is_calm, node.clock());
-            registry.on_conflict(move |lost| merge(lost, notes.clone()));
+        if self.trackers.get(host).is_none_or(|tracker| tracker.of != *node.id()) {
+            let recorder = MergeRecorder::new(&self.registrations, &self.is_healed, node.clock());
+            registry.on_conflict(move |lost| merge(lost, recorder.clone()));
             let (of, watch) = (node.id().clone(), registry.watch("", 0));
-            self.followers.insert(host.to_owned(), Follower { of, watch, told: BTreeMap::new() });
+            self.trackers
+                .insert(host.to_owned(), EventTracker { of, watch, from_events: BTreeMap::new() });
         }
-        let follower = self.followers.get_mut(host).expect("it was made above");
-        let mut made = self.made.lock();
+        let tracker = self.trackers.get_mut(host).expect("the tracker was inserted above");
+        let mut registrations = self.registrations.lock();
         let mut elsewhere = Vec::new();
-        while let Some(event) = follower.watch.try_next() {
+        while let Some(event) = tracker.watch.try_next() {
             let change = &event.map_err(|missed| missed.to_string())?.change;
-            *self.whys.entry(change.why.as_str()).or_default() += 1;
-            follower.hear(change)?;
+            *self.reason_counts.entry(change.why.as_str()).or_default() += 1;
+            tracker.apply(change)?;
             let Some(ended) = ended(change) else { continue };
-            if ended.at.owner != follower.of {
+            if ended.at.owner != tracker.of {
                 elsewhere.push(change.clone());
                 continue;
             }
-            let it = made.iter_mut().find(|it| it.at == ended.at);
-            let it = it.ok_or_else(|| format!("tells of {ended:?}, which nobody registered"))?;
-            if !is_own_reason(it, &change.why) {
+            let it = registrations.iter_mut().find(|it| it.at == ended.at);
+            let it = it.ok_or_else(|| format!("reports {ended:?}, which was never registered"))?;
+            if !is_valid_local_reason(it, &change.why) {
                 return Err(format!("{} at {:?} ended as {:?}", it.key, it.at, change.why));
             }
             it.ended = Some(change.why.clone());
@@ -253,25 +259,27 @@ impl Book {
 
     /// Checks that a node's registry matches its events and contains its own registrations.
     fn compare(&self, host: &str, node: &Node) -> Result<(), String> {
-        let (registry, follower) = (node.registry(), &self.followers[host]);
-        let made = self.made.lock();
+        let (registry, tracker) = (node.registry(), &self.trackers[host]);
+        let registrations = self.registrations.lock();
         let shown: BTreeMap<String, Arc<Entry>> = registry
             .scan("", None, usize::MAX)
             .into_iter()
             .map(|entry| (entry.key.to_string(), entry))
             .collect();
         // Lookups hide an exited process immediately, but its event follows slightly later.
-        let is_over = |entry: &Entry| {
-            let own = made.iter().find(|it| it.at == entry.at && it.on == follower.of);
+        let has_ended = |entry: &Entry| {
+            let own = registrations.iter().find(|it| it.at == entry.at && it.on == tracker.of);
             own.is_some_and(|it| !it.process.is_alive())
         };
-        for key in shown.keys().chain(follower.told.keys()) {
-            let (shown, told) = (shown.get(key), follower.told.get(key));
-            if shown != told && !told.is_some_and(|it| is_over(it)) {
-                return Err(format!("shows {shown:?} as {key}, and told of {told:?}"));
+        for key in shown.keys().chain(tracker.from_events.keys()) {
+            let (shown, from_events) = (shown.get(key), tracker.from_events.get(key));
+            if shown != from_events && !from_events.is_some_and(|it| has_ended(it)) {
+                return Err(format!(
+                    "shows {shown:?} as {key}, but its events give {from_events:?}"
+                ));
             }
         }
-        let own = made.iter().filter(|it| it.on == follower.of && it.is_held());
+        let own = registrations.iter().filter(|it| it.on == tracker.of && it.is_held());
         for it in own {
             let found = registry.lookup(&it.key);
             if found.as_ref().is_none_or(|entry| entry.at != it.at) {
@@ -284,12 +292,13 @@ impl Book {
     /// Checks that every name has one holder that all nodes agree on, that all conflict losers have
     /// stopped, and that their state is preserved.
     fn is_settled(&self, world: &World) -> Result<(), String> {
-        if Arc::strong_count(&self.under_way) > 1 {
-            return Err("somebody registers at this moment".to_owned());
+        if Arc::strong_count(&self.pending) > 1 {
+            return Err("a registration is pending".to_owned());
         }
-        let lives = lives(world);
-        let made = self.made.lock();
-        let running: Vec<&Registration> = made.iter().filter(|it| lives.contains(&it.on)).collect();
+        let incarnations = incarnations(world);
+        let registrations = self.registrations.lock();
+        let running: Vec<&Registration> =
+            registrations.iter().filter(|it| incarnations.contains(&it.on)).collect();
         let mut holders: BTreeMap<&str, &Registration> = BTreeMap::new();
         for it in running.iter().filter(|it| it.is_held()) {
             if let Some(other) = holders.insert(&it.key, it) {
@@ -298,53 +307,61 @@ impl Book {
         }
         for it in running.iter().filter(|it| it.ended == Some(Why::Conflict)) {
             if it.process.is_alive() {
-                let (key, at, how) = (&it.key, &it.at, &it.merged);
-                return Err(format!("{at:?} has lost {key} and runs on; its merge: {how:?}"));
+                let (key, at, outcome) = (&it.key, &it.at, &it.merged);
+                return Err(format!(
+                    "{at:?} has lost {key} but still runs; its merge: {outcome:?}"
+                ));
             }
         }
-        let truth: BTreeMap<&str, &RowKey> =
+        let expected: BTreeMap<&str, &RowKey> =
             holders.iter().map(|(key, it)| (*key, &it.at)).collect();
         let mut before: Option<(String, Vec<Arc<Entry>>)> = None;
         for host in world.running() {
             let seen = world.at(&host, |node| node.registry().scan("", None, usize::MAX));
             let seen = seen.unwrap_or_default();
             let rows: BTreeMap<&str, &RowKey> = seen.iter().map(|it| (&*it.key, &it.at)).collect();
-            if rows != truth {
-                return Err(format!("{host} sees {rows:?}, and there is {truth:?}"));
+            if rows != expected {
+                return Err(format!("{host} sees {rows:?}, but should see {expected:?}"));
             }
             // Metadata and versions must also match.
             if let Some((other, theirs)) = before.replace((host.clone(), seen))
                 && before.as_ref().is_some_and(|(_, seen)| *seen != theirs)
             {
-                return Err(format!("{host} and {other} see other versions"));
+                return Err(format!("{host} and {other} see different versions"));
             }
         }
-        running.iter().filter(|it| it.is_beaten()).try_for_each(|it| {
-            let lost = is_kept(it, holders.get(&*it.key).copied(), &made, &lives);
+        running.iter().filter(|it| it.lost_conflict()).try_for_each(|it| {
+            let lost = check_state_preserved(
+                it,
+                holders.get(&*it.key).copied(),
+                &registrations,
+                &incarnations,
+            );
             lost.map_err(|what| format!("{} at {:?}: {what}", it.key, it.at))
         })
     }
 
     /// Adds this run's counts to the sweep statistics.
     fn tally(&self, world: &mut World) {
-        let made = self.made.lock();
+        let registrations = self.registrations.lock();
         let count = |is: fn(&Registration) -> bool| {
-            u64::try_from(made.iter().filter(|it| is(it)).count()).expect("few")
+            u64::try_from(registrations.iter().filter(|it| is(it)).count()).expect("the count fits")
         };
-        let how = |it: &Registration| it.merged.map(|merged| merged.how);
-        let brought = made.iter().filter(|it| how(it) == Some(How::Brought)).count();
+        let outcome = |it: &Registration| it.merged.map(|merged| merged.outcome);
+        let delivered =
+            registrations.iter().filter(|it| outcome(it) == Some(MergeOutcome::Delivered)).count();
         world.tally("registrations", count(|_| true));
         world.tally("conflicts", count(|it| it.ended == Some(Why::Conflict)));
-        world.tally("merges", u64::try_from(brought).expect("few"));
-        for (why, count) in &self.whys {
+        world.tally("merges", u64::try_from(delivered).expect("the count fits"));
+        for (why, count) in &self.reason_counts {
             world.tally(why, *count);
         }
     }
 
     /// Returns the ownership periods after `since`, as seen by each owner's node.
     fn periods(&self, since: Duration) -> Vec<Held<String, RowKey>> {
-        let made = self.made.lock();
-        let lasted = made.iter().filter(|it| it.until.is_none_or(|until| until > since));
+        let registrations = self.registrations.lock();
+        let lasted = registrations.iter().filter(|it| it.until.is_none_or(|until| until > since));
         let lasted = lasted.filter(|it| it.until.is_some() || it.is_held());
         let held = lasted.map(|it| Held {
             resource: it.key.clone(),
@@ -358,36 +375,43 @@ impl Book {
 
 /// Checks that a conflict loser's state reached the current holder, or another holder that lost it
 /// for a valid reason.
-fn is_kept(
+fn check_state_preserved(
     it: &Registration,
     holder: Option<&Registration>,
-    made: &[Registration],
-    lives: &BTreeSet<NodeId>,
+    registrations: &[Registration],
+    incarnations: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
     let merged = it.merged.ok_or("its hook was not called")?;
-    match merged.how {
-        How::UnderWay => return Err("its merge is under way".to_owned()),
-        How::TooLate => return Err("it had ended before it was asked".to_owned()),
-        How::Brought => {}
-        How::CutShort(after) if merged.in_calm || after < MERGE_WITHIN => {
-            return Err(format!("its merge was cut short after {after:?}"));
+    match merged.outcome {
+        MergeOutcome::InProgress => return Err("its merge is in progress".to_owned()),
+        MergeOutcome::LoserExited => {
+            return Err("the loser exited before its state was read".to_owned());
+        }
+        MergeOutcome::Delivered => {}
+        MergeOutcome::Cancelled(after) if merged.after_heal || after < MERGE_WITHIN => {
+            return Err(format!("its merge was cancelled after {after:?}"));
         }
         // The merge only had to find a holder that was registered before it began searching.
-        How::ToNobody(since) if merged.in_calm && holder.is_some_and(|it| it.from <= since) => {
-            return Err("its merge found nobody".to_owned());
+        MergeOutcome::NoHolder(since)
+            if merged.after_heal && holder.is_some_and(|it| it.from <= since) =>
+        {
+            return Err("its merge found no holder".to_owned());
         }
         // Faults kept the merge from reaching the holder, or the name had no holder.
-        How::CutShort(_) | How::ToNobody(_) => return Ok(()),
+        MergeOutcome::Cancelled(_) | MergeOutcome::NoHolder(_) => return Ok(()),
     }
     let mut missing = it.numbers.lock().clone();
     if let Some(holder) = holder {
         let has = holder.numbers.lock();
         missing.retain(|number| !has.contains(number));
     }
-    let of_key = made.iter().filter(|other| other.key == it.key && other.at != it.at);
+    let of_key = registrations.iter().filter(|other| other.key == it.key && other.at != it.at);
     for other in of_key {
-        let cut_off = other.merged.is_some_and(|merged| merged.how != How::Brought);
-        if !lives.contains(&other.on) || !(other.is_held() || other.is_beaten()) || cut_off {
+        let cut_off = other.merged.is_some_and(|merged| merged.outcome != MergeOutcome::Delivered);
+        if !incarnations.contains(&other.on)
+            || !(other.is_held() || other.lost_conflict())
+            || cut_off
+        {
             let had = other.numbers.lock();
             missing.retain(|number| !had.contains(number));
         }
@@ -395,18 +419,18 @@ fn is_kept(
     if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} were lost in the merge")) }
 }
 
-impl Follower {
+impl EventTracker {
     /// Applies a change, and checks that its previous value matches the tracked value.
-    fn hear(&mut self, change: &Change) -> Result<(), String> {
+    fn apply(&mut self, change: &Change) -> Result<(), String> {
         let key = change.entry().key.to_string();
-        let told = match &change.now {
-            Some(now) => self.told.insert(key, Arc::clone(now)),
-            None => self.told.remove(&key),
+        let from_events = match &change.now {
+            Some(now) => self.from_events.insert(key, Arc::clone(now)),
+            None => self.from_events.remove(&key),
         };
-        if told == change.before {
+        if from_events == change.before {
             return Ok(());
         }
-        Err(format!("tells {change:?} when {told:?} was there"))
+        Err(format!("tells {change:?} when {from_events:?} was reachable"))
     }
 }
 
@@ -417,7 +441,7 @@ fn ended(change: &Change) -> Option<&Arc<Entry>> {
 }
 
 /// Whether a node may give this reason for the end of its own registration.
-fn is_own_reason(it: &Registration, why: &Why) -> bool {
+fn is_valid_local_reason(it: &Registration, why: &Why) -> bool {
     match why {
         Why::Unregistered => it.is_unregistered,
         Why::Normal | Why::Crashed(_) => !it.process.is_alive(),
@@ -427,96 +451,93 @@ fn is_own_reason(it: &Registration, why: &Why) -> bool {
 }
 
 /// Whether `change` has a valid reason for removing a registration owned by another node.
-fn is_reason(
+fn is_valid_remote_reason(
     it: &Registration,
     change: &Change,
-    lives: &BTreeSet<NodeId>,
+    incarnations: &BTreeSet<NodeId>,
     departed: &BTreeMap<NodeId, bool>,
 ) -> bool {
-    let is_over = !lives.contains(&it.on);
+    let has_ended = !incarnations.contains(&it.on);
     match &change.why {
         // Membership decides whether a node is reachable, so this reason is always accepted.
         Why::NodeDown => true,
         Why::NodeDrained => departed.get(&it.on) == Some(&true),
         Why::NodeLeft => departed.contains_key(&it.on),
-        Why::NodeRestarted | Why::NodeForgotten => is_over,
+        Why::NodeRestarted | Why::NodeForgotten => has_ended,
         Why::Unregistered => it.is_unregistered,
-        Why::Normal | Why::Crashed(_) => is_over || !it.process.is_alive(),
+        Why::Normal | Why::Crashed(_) => has_ended || !it.process.is_alive(),
         // Either a later registration is now visible, or the owner node reported a conflict with a
         // registration that this node may not have received.
         Why::Conflict => {
             let beats =
                 |now: &Entry| change.before.as_ref().is_some_and(|it| it.since <= now.since);
-            let said_so = it.ended == Some(Why::Conflict) || departed.contains_key(&it.on);
-            is_over || said_so || change.now.as_deref().is_some_and(beats)
+            let was_reported = it.ended == Some(Why::Conflict) || departed.contains_key(&it.on);
+            has_ended || was_reported || change.now.as_deref().is_some_and(beats)
         }
-        Why::Unexplained => is_over || !it.is_held(),
+        Why::Unexplained => has_ended || !it.is_held(),
         _ => false,
     }
 }
 
 fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let mut names = start_all(world, 3 + rng.below(3))?;
-    world.until(members(&names), secs(20))?;
-    let mut book = Book::default();
+    let mut names = form_cluster(world, 3 + rng.below(3))?;
+    let mut model = Model::default();
     let mut chaos = Chaos::new(world);
-    let joins_at = rng.below(usize::try_from(steps.max(1)).expect("few steps"));
+    let late = LateJoin::draw(&mut rng, steps);
     for step in 0..steps {
-        book.act(world, &mut rng);
+        model.act(world, &mut rng);
         if rng.chance(0.15) {
-            chaos.strike(world)?;
+            chaos.inject(world)?;
         }
         if rng.chance(0.03) {
-            book.departures.depart(world, &mut rng);
+            model.departures.depart(world, &mut rng);
         }
-        if usize::try_from(step) == Ok(joins_at) {
-            world.start("late")?;
-            names.push("late".to_owned());
-            chaos.add_host("late");
+        if let Some(host) = late.start_if_due(world, step, &mut names)? {
+            chaos.add_host(host);
         }
-        book.departures.let_go(world, false);
-        book.look(world).map_err(|what| world.failure(what))?;
+        model.departures.kill_departed(world, false);
+        model.check(world).map_err(|what| world.failure(what))?;
         world.run_for(pause(&mut rng))?;
-        book.look(world).map_err(|what| world.failure(what))?;
+        model.check(world).map_err(|what| world.failure(what))?;
     }
-    book.departures.let_go(world, true);
+    model.departures.kill_departed(world, true);
     chaos.end(world)?;
-    restart_dead(world, &names)?;
-    book.is_calm.store(true, Ordering::Relaxed);
+    restart_stopped_hosts(world, &names)?;
+    model.is_healed.store(true, Ordering::Relaxed);
     world.until(members(&names), secs(60))?;
-    let book = Arc::new(Mutex::new(book));
-    until_settled(world, &book)?;
-    pass_around(world, &book, &names, &mut rng)?;
-    let book = book.lock();
-    book.tally(world);
+    let model = Arc::new(Mutex::new(model));
+    until_settled(world, &model)?;
+    transfer_names(world, &model, &names, &mut rng)?;
+    let model = model.lock();
+    model.tally(world);
     Ok(())
 }
 
 /// Waits up to five seconds for the registry to converge.
-fn until_settled(world: &mut World, book: &Arc<Mutex<Book>>) -> Result<(), Failure> {
-    let book = Arc::clone(book);
+fn until_settled(world: &mut World, model: &Arc<Mutex<Model>>) -> Result<(), Failure> {
+    let model = Arc::clone(model);
     let settled = move |world: &World| {
-        let mut book = book.lock();
-        book.look(world)?;
-        book.is_settled(world)
+        let mut model = model.lock();
+        model.check(world)?;
+        model.is_settled(world)
     };
-    world.until(("one holder of each name, for all, who knows what all knew", settled), secs(5))?;
+    world.until(("each name to have one holder with the merged state", settled), secs(5))?;
     Ok(())
 }
 
 /// Passes each name to a new owner without faults. A random node registers the name once it sees
 /// that the name is free.
-fn pass_around(
+fn transfer_names(
     world: &mut World,
-    book: &Arc<Mutex<Book>>,
+    model: &Arc<Mutex<Model>>,
     names: &[String],
     rng: &mut Rng,
 ) -> Result<(), Failure> {
     let since = world.now();
     for key in (0..KEYS).map(|key| format!("name-{key}")) {
         for host in names {
-            if book.lock().unregister(world, host, &key) {
+            if model.lock().unregister(world, host, &key) {
                 break;
             }
         }
@@ -527,9 +548,9 @@ fn pass_around(
             seen.map_or(Ok(()), |seen| Err(format!("{to} sees {seen:?}")))
         };
         world.until((format!("{key} to be free"), free), secs(5))?;
-        book.lock().register(world, &taker, key);
+        model.lock().register(world, &taker, key);
     }
-    until_settled(world, book)?;
-    let periods = book.lock().periods(since);
+    until_settled(world, model)?;
+    let periods = model.lock().periods(since);
     ownership::check(&periods).map_err(|two| world.failure(two.to_string()))
 }

@@ -27,53 +27,56 @@ use parking_lot::Mutex;
 use purlin::{
     Node,
     agreement::{GroupStatus, Role},
-    core::{NodeId, NodeName},
+    core::NodeName,
 };
 use purlin_core::Rng;
 
 use self::{
-    book::{Ended, How, Shared},
-    clients::{Ask, Client, MAIN, Place},
+    clients::{Client, GroupSpec, MAIN, Request},
+    history::{Ended, How, SharedObservations},
 };
-use super::{Scenario, names};
+use super::{
+    Scenario,
+    setup::{SeenIncarnations, host_names, regional_network},
+};
 use crate::{Chaos, Failure, Fault, World, condition::members, ms, secs};
 
-mod book;
 mod clients;
+mod history;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "raft",
-    about: "keys, locks and numbers of a group of 3 or 5 voters under every fault, with changes of \
-            members, transfers, snapshots and losses of all power: one order explains all answers, a \
-            term has one leader, no two hold a lock, and all write again within 10 s of the heal",
+    about: "keys, locks and sequences on 3 or 5 voters under all faults, membership changes, \
+            transfers and snapshots: the history is linearizable, a term has one leader, a lock \
+            has one holder, and writes resume within 10 s of the heal",
     steps: 60,
     one_in: 1,
     run,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const PAIR: &str = "pair";
 const LOCKS: [&str; 2] = ["l", "m"];
 /// A second group besides `main`. Nodes that are not among its initial voters may join it.
-const BESIDE: &str = "ledger";
+const SECOND_GROUP: &str = "ledger";
 /// Deadline after the heal for every node to complete a write.
 const WRITES_WITHIN: Duration = secs(10);
 /// How long a change of members may take.
 const CHANGES_WITHIN: Duration = secs(4);
 /// How long the final check blocks all incoming traffic of one voter.
-const DEAF_FOR: Duration = secs(3);
+const INBOUND_BLOCK_TIME: Duration = secs(3);
 
 /// The state of one run: the world, the group under test and its history.
-struct Story<'a> {
+struct RaftRun<'a> {
     world: &'a mut World,
     rng: Rng,
-    place: Place,
+    spec: GroupSpec,
     /// Hosts that are or may become group members.
     pool: Vec<String>,
     all: Vec<String>,
-    book: Shared,
-    lives: BTreeMap<String, NodeId>,
+    observations: SharedObservations,
+    incarnations: SeenIncarnations,
     /// Whether disks are lost in this world.
     loses_disks: bool,
     /// Hosts that lost their disks and are not voting again yet.
@@ -81,18 +84,18 @@ struct Story<'a> {
 }
 
 fn parsed(names: &[String]) -> BTreeSet<NodeName> {
-    names.iter().map(|name| NodeName::parse(name).expect("a plain name")).collect()
+    names.iter().map(|name| NodeName::parse(name).expect("the name is valid")).collect()
 }
 
 fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
     let voting = if rng.chance(0.6) { 3 } else { 5 };
-    let all = names(voting + 1 + rng.below(2));
+    let all = host_names(voting + 1 + rng.below(2));
     let voters = all[..voting].to_vec();
     // Only some runs test a second group, because each group adds simulation time.
-    let group = if rng.chance(0.3) { BESIDE } else { MAIN };
+    let group = if rng.chance(0.3) { SECOND_GROUP } else { MAIN };
     let (pool, joiners) = match group {
-        BESIDE => (all.clone(), all[voting..].to_vec()),
+        SECOND_GROUP => (all.clone(), all[voting..].to_vec()),
         _ => (voters.clone(), Vec::new()),
     };
     for name in &all {
@@ -104,39 +107,40 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
             node.set("raft.keep_behind", behind.to_string()).raft_voters(&voters)
         })?;
     }
-    let place = Place { group, founders: parsed(&voters), joiners: parsed(&joiners) };
-    let (book, lives) = (Shared::default(), BTreeMap::new());
+    let spec = GroupSpec { group, founders: parsed(&voters), joiners: parsed(&joiners) };
+    let (observations, incarnations) = (SharedObservations::default(), SeenIncarnations::default());
     let loses_disks = rng.chance(0.5);
     let diskless = BTreeSet::new();
-    let mut story = Story { world, rng, place, pool, all, book, lives, loses_disks, diskless };
-    story.enlist();
-    let terms = story.watch_terms();
-    let all = story.all.clone();
-    story.world.until(members(&all), secs(20))?;
+    let mut run =
+        RaftRun { world, rng, spec, pool, all, observations, incarnations, loses_disks, diskless };
+    run.set_up_new_nodes();
+    let terms = run.watch_terms();
+    let all = run.all.clone();
+    run.world.until(members(&all), secs(20))?;
     // Which disks may be lost depends on the current voters: see `lose_disk`.
-    let mut chaos = Chaos::new(story.world).without([Fault::DiskLoss]);
+    let mut chaos = Chaos::new(run.world).without([Fault::DiskLoss]);
     for _ in 0..steps {
-        story.step(&mut chaos)?;
+        run.step(&mut chaos)?;
     }
-    chaos.end(story.world)?;
-    story.settle()?;
-    story.tally(&terms.lock());
+    chaos.end(run.world)?;
+    run.settle()?;
+    run.tally(&terms.lock());
     Ok(())
 }
 
 /// The leader of each term.
 type Terms = Arc<Mutex<BTreeMap<u64, String>>>;
 
-impl Story<'_> {
+impl RaftRun<'_> {
     fn step(&mut self, chaos: &mut Chaos) -> Result<(), Failure> {
         for _ in 0..=self.rng.below(2) {
             self.act();
         }
         if self.rng.chance(0.1) {
-            chaos.strike(self.world)?;
+            chaos.inject(self.world)?;
         }
         if self.rng.chance(0.06) {
-            self.strike_leader();
+            self.disrupt_leader();
         }
         if self.rng.chance(0.02) {
             self.lose_all_power()?;
@@ -157,12 +161,12 @@ impl Story<'_> {
             self.change_members();
         }
         if self.rng.chance(0.04) {
-            self.hand_on();
+            self.transfer_leadership();
         }
         if self.rng.chance(0.1) {
             self.restart_stopped()?;
         }
-        self.enlist();
+        self.set_up_new_nodes();
         let most = if self.rng.chance(0.1) { secs(2) } else { ms(200) };
         let pause = self.rng.jitter(most);
         self.world.run_for(pause)?;
@@ -174,27 +178,25 @@ impl Story<'_> {
     }
 
     /// Starts or joins the group on each new node incarnation.
-    fn enlist(&mut self) {
+    fn set_up_new_nodes(&mut self) {
         for host in self.world.running() {
-            let Some(life) = self.world.at(&host, |node| node.id().clone()) else { continue };
-            if self.lives.get(&host) == Some(&life) {
+            if !self.incarnations.is_new(self.world, &host) {
                 continue;
             }
-            self.lives.insert(host.clone(), life);
-            let place = self.place.clone();
-            self.world.spawn(&host, async move |node| drop(place.coordinator(&node).await));
+            let spec = self.spec.clone();
+            self.world.spawn(&host, async move |node| drop(spec.coordinator(&node).await));
         }
     }
 
     fn client(&self, node: Node) -> Client {
-        Client { node, place: self.place.clone(), book: Arc::clone(&self.book) }
+        Client { node, spec: self.spec.clone(), observations: Arc::clone(&self.observations) }
     }
 
-    fn ask(&mut self, host: &str, key: &'static str, ask: Ask) -> usize {
-        let number = self.book.lock().ask(key.to_owned(), ask.act(), self.world.now());
+    fn request(&mut self, host: &str, key: &'static str, request: Request) -> usize {
+        let number = self.observations.lock().ask(key.to_owned(), request.act(), self.world.now());
         let client = |node| self.client(node);
         let Some(client) = self.world.at(host, |node| client(node.clone())) else { return number };
-        self.world.spawn(host, async move |_| client.ask(number, key, ask).await);
+        self.world.spawn(host, async move |_| client.request(number, key, request).await);
         number
     }
 
@@ -206,24 +208,24 @@ impl Story<'_> {
         }
         let host = hosts[self.rng.below(hosts.len())].clone();
         let key = KEYS[self.rng.below(KEYS.len())];
-        let new = self.book.lock().value();
+        let new = self.observations.lock().value();
         match self.rng.below(100) {
             0..25 => {
-                self.ask(&host, key, Ask::Put(new));
+                self.request(&host, key, Request::Put(new));
             }
             25..31 => {
-                self.ask(&host, key, Ask::Delete);
+                self.request(&host, key, Request::Delete);
             }
             31..43 => {
                 // Usually expect a recently generated value.
-                let expected = self.book.lock().recent(1 + self.rng.below(12));
-                self.ask(&host, key, Ask::Cas(expected, new));
+                let expected = self.observations.lock().recent(1 + self.rng.below(12));
+                self.request(&host, key, Request::Cas(expected, new));
             }
             43..48 => {
-                self.ask(&host, key, Ask::Cas(None, new));
+                self.request(&host, key, Request::Cas(None, new));
             }
             48..62 => {
-                self.ask(&host, key, Ask::Get);
+                self.request(&host, key, Request::Get);
             }
             62..74 => {
                 // Read on a node that considers itself leader. It may be a stale leader.
@@ -232,13 +234,13 @@ impl Story<'_> {
                     0 => host,
                     many => leaders[self.rng.below(many)].clone(),
                 };
-                self.ask(&host, key, Ask::Leased);
+                self.request(&host, key, Request::Leased);
             }
             74..79 => {
-                self.ask(&host, PAIR, Ask::PutPair(new));
+                self.request(&host, PAIR, Request::PutPair(new));
             }
             79..85 => {
-                self.ask(&host, PAIR, Ask::GetPair);
+                self.request(&host, PAIR, Request::GetPair);
             }
             85..90 => {
                 if let Some(client) = self.world.at(&host, |node| self.client(node.clone())) {
@@ -247,7 +249,7 @@ impl Story<'_> {
             }
             90..97 => self.hold(&host),
             _ => {
-                let group = self.place.group;
+                let group = self.spec.group;
                 self.world.spawn(&host, async move |node| {
                     if let Some(raft) = node.raft() {
                         // Ignore errors: the node may not be a member, or its group may have
@@ -276,7 +278,7 @@ impl Story<'_> {
                  joint: {}, quiet: {}, stopped: {:?}",
                 it.role,
                 it.term,
-                it.leader.map_or_else(|| "nobody".to_owned(), |leader| leader.to_string()),
+                it.leader.map_or_else(|| "no leader".to_owned(), |leader| leader.to_string()),
                 it.last,
                 it.applied,
                 it.voters,
@@ -285,7 +287,7 @@ impl Story<'_> {
                 it.is_quiet,
                 it.stopped
             ),
-            None => format!("{host} is no member"),
+            None => format!("{host} is not a member"),
         };
         let seen: Vec<String> = self.all.iter().map(seen).collect();
         self.world.failure(format!("{what}\n{}", seen.join("\n")))
@@ -293,7 +295,7 @@ impl Story<'_> {
 
     /// The group as the node of `host` sees it, if it is a member.
     fn status(&self, host: &str) -> Option<GroupStatus> {
-        status(self.world, host, self.place.group)
+        status(self.world, host, self.spec.group)
     }
 
     /// Returns the hosts that consider themselves leader.
@@ -303,7 +305,7 @@ impl Story<'_> {
     }
 
     /// Partitions the leader in one or both directions, pauses it, or powers it off.
-    fn strike_leader(&mut self) {
+    fn disrupt_leader(&mut self) {
         let Some(leader) = self.leaders().pop() else { return };
         let others: Vec<String> =
             self.all.iter().filter(|host| **host != leader).cloned().collect();
@@ -325,7 +327,7 @@ impl Story<'_> {
             }
             _ => drop(self.world.power_off(&leader)),
         }
-        self.world.tally("strikes at leaders", 1);
+        self.world.tally("leader faults", 1);
     }
 
     /// Powers off all hosts at once, then restarts them.
@@ -333,9 +335,9 @@ impl Story<'_> {
         for host in self.world.running() {
             self.world.power_off(&host);
         }
-        self.world.tally("losses of all power", 1);
+        self.world.tally("cluster-wide power losses", 1);
         for host in self.all.clone() {
-            self.start_again(&host)?;
+            self.restart(&host)?;
         }
         Ok(())
     }
@@ -361,13 +363,13 @@ impl Story<'_> {
             chaos.lose_disk(self.world, &host);
             self.world.tally("lost disks of voters", 1);
             if self.rng.chance(0.7) {
-                self.start_again(&host)?;
+                self.restart(&host)?;
             }
         }
         Ok(())
     }
 
-    fn start_again(&mut self, host: &str) -> Result<(), Failure> {
+    fn restart(&mut self, host: &str) -> Result<(), Failure> {
         // Clear disk faults first: a node refuses to start on a full or failing disk.
         self.world.disk(host).limit(u64::MAX);
         self.world.disk(host).fail_syncs(0);
@@ -385,7 +387,7 @@ impl Story<'_> {
             if is_stopped == Some(true) {
                 self.world.tally("stopped groups", 1);
                 self.world.crash(&host);
-                self.start_again(&host)?;
+                self.restart(&host)?;
             }
         }
         Ok(())
@@ -405,33 +407,33 @@ impl Story<'_> {
         }
         // Any node can forward the request to the leader.
         let host = running[self.rng.below(running.len())].clone();
-        self.world.note(format!("members are to be {voters:?} and, without a vote, {learners:?}"));
-        let (group, book) = (self.place.group, Arc::clone(&self.book));
+        self.world.note(format!("changing to voters {voters:?} and learners {learners:?}"));
+        let (group, observations) = (self.spec.group, Arc::clone(&self.observations));
         self.world.spawn(&host, async move |node| {
             let Some(raft) = node.raft() else { return };
             let changed = raft.set_members(group, &voters, &learners, CHANGES_WITHIN).await;
-            let mut book = book.lock();
+            let mut observations = observations.lock();
             match changed {
-                Ok(()) => book.changes += 1,
-                Err(error) => book.unchanged = Some(error.to_string()),
+                Ok(()) => observations.changes += 1,
+                Err(error) => observations.change_error = Some(error.to_string()),
             }
         });
     }
 
-    fn hand_on(&mut self) {
+    fn transfer_leadership(&mut self) {
         let to = self.pool[self.rng.below(self.pool.len())].clone();
         let running = self.world.running();
         if running.is_empty() {
             return;
         }
         let host = running[self.rng.below(running.len())].clone();
-        let (group, book) = (self.place.group, Arc::clone(&self.book));
-        self.world.note(format!("{host} is asked to hand on to {to}"));
-        let to = NodeName::parse(&to).expect("a plain name");
+        let (group, observations) = (self.spec.group, Arc::clone(&self.observations));
+        self.world.note(format!("{host} requests a leadership transfer to {to}"));
+        let to = NodeName::parse(&to).expect("the name is valid");
         self.world.spawn(&host, async move |node| {
             let Some(raft) = node.raft() else { return };
             if raft.transfer(group, &to, secs(2)).await.is_ok() {
-                book.lock().transfers += 1;
+                observations.lock().transfers += 1;
             }
         });
     }
@@ -439,7 +441,7 @@ impl Story<'_> {
     /// Adds the invariant that no term has two leaders. Checks only the group under test, because
     /// another group may lose all its disks and start over.
     fn watch_terms(&mut self) -> Terms {
-        let (terms, group) = (Terms::default(), self.place.group);
+        let (terms, group) = (Terms::default(), self.spec.group);
         let (known, mut next) = (Arc::clone(&terms), Duration::ZERO);
         self.world.always("a term has one leader", move |world| {
             // Sampling every 10 ms is enough, because leadership lasts much longer.
@@ -466,12 +468,13 @@ impl Story<'_> {
             self.world.jump_clock(&host, 0);
         }
         self.restart_stopped()?;
-        self.enlist();
-        self.all_write()?;
-        self.members_end_equal()?;
-        self.all_read()?;
-        self.a_deaf_voter_deposes_nobody()?;
-        let undecided = self.book.lock().check().map_err(|what| self.world.failure(what))?;
+        self.set_up_new_nodes();
+        self.check_writes()?;
+        self.check_equal_states()?;
+        self.check_reads()?;
+        self.check_blocked_voter_keeps_leader()?;
+        let undecided =
+            self.observations.lock().check().map_err(|what| self.world.failure(what))?;
         if let Some(undecided) = undecided {
             self.world.note(undecided);
             self.world.tally("undecided histories", 1);
@@ -480,7 +483,7 @@ impl Story<'_> {
     }
 
     /// Checks that every node completes a write within [`WRITES_WITHIN`], retrying as needed.
-    fn all_write(&mut self) -> Result<(), Failure> {
+    fn check_writes(&mut self) -> Result<(), Failure> {
         let until = self.world.now() + WRITES_WITHIN;
         let mut waiting: BTreeMap<String, Option<usize>> =
             self.all.iter().map(|host| (host.clone(), None)).collect();
@@ -499,8 +502,8 @@ impl Story<'_> {
                     Some(None) => number,
                     None | Some(Some(false)) => {
                         let key = KEYS[self.rng.below(KEYS.len())];
-                        let new = self.book.lock().value();
-                        Some(self.ask(&host, key, Ask::Put(new)))
+                        let new = self.observations.lock().value();
+                        Some(self.request(&host, key, Request::Put(new)))
                     }
                 };
                 waiting.insert(host, number);
@@ -512,32 +515,32 @@ impl Story<'_> {
 
     /// Whether operation `number` ended as done; `None` while it is pending.
     fn is_done(&self, number: usize) -> Option<bool> {
-        let book = self.book.lock();
-        let ended = book.asked[number].ended.as_ref();
+        let observations = self.observations.lock();
+        let ended = observations.asked[number].ended.as_ref();
         ended.map(|Ended { how, .. }| matches!(how, How::Done(..)))
     }
 
     /// Changes the members once more, then waits until all members have equal states.
-    fn members_end_equal(&mut self) -> Result<(), Failure> {
-        let before = self.book.lock().changes;
+    fn check_equal_states(&mut self) -> Result<(), Failure> {
+        let before = self.observations.lock().changes;
         let until = self.world.now() + secs(20);
         // Wait for earlier membership changes to finish or time out.
-        self.world.run_for(clients::WITHIN)?;
-        while self.book.lock().changes == before {
+        self.world.run_for(clients::REQUEST_TIMEOUT)?;
+        while self.observations.lock().changes == before {
             if self.world.now() >= until {
-                let why = self.book.lock().unchanged.take();
-                let what = "20 s after all could write members cannot be changed";
+                let why = self.observations.lock().change_error.take();
+                let what = "no membership change succeeded within 20 s";
                 return Err(self.failure(&format!("{what}: {why:?}")));
             }
             self.change_members();
             self.world.run_for(CHANGES_WITHIN)?;
         }
-        let (all, group) = (self.all.clone(), self.place.group);
+        let (all, group) = (self.all.clone(), self.spec.group);
         let equal = move |world: &World| {
             let statuses: Vec<GroupStatus> =
                 all.iter().filter_map(|host| status(world, host, group)).collect();
             let leader = statuses.iter().find(|status| status.role == Role::Leader);
-            let leader = leader.ok_or_else(|| "nobody leads".to_owned())?;
+            let leader = leader.ok_or_else(|| "there is no leader".to_owned())?;
             let members = leader.voters.union(&leader.learners);
             let digest = |host: &NodeName| {
                 world.at(host.as_str(), |node| node.raft()?.digest(group).ok()).flatten()
@@ -546,7 +549,7 @@ impl Story<'_> {
             let different: BTreeSet<_> = digests.values().collect();
             match different.len() {
                 1 => Ok(()),
-                _ => Err(format!("they have {digests:?}: {statuses:#?}")),
+                _ => Err(format!("the digests are {digests:?}: {statuses:#?}")),
             }
         };
         self.world.until(("members to have equal states", equal), secs(10))?;
@@ -554,35 +557,37 @@ impl Story<'_> {
     }
 
     /// Checks that every member can read every key, and that non-members can read the key pair.
-    fn all_read(&mut self) -> Result<(), Failure> {
-        let mut asked = Vec::new();
+    fn check_reads(&mut self) -> Result<(), Failure> {
+        let mut reads = Vec::new();
         let leader = self.leaders().pop();
         let status = leader.and_then(|leader| self.status(&leader));
         for host in self.all.clone() {
-            let name = NodeName::parse(&host).expect("a plain name");
+            let name = NodeName::parse(&host).expect("the name is valid");
             let is_member = status.as_ref().is_some_and(|status| {
                 status.voters.contains(&name) || status.learners.contains(&name)
             });
             if is_member {
-                asked.extend(KEYS.map(|key| (host.clone(), key, self.ask(&host, key, Ask::Get))));
+                reads.extend(
+                    KEYS.map(|key| (host.clone(), key, self.request(&host, key, Request::Get))),
+                );
             }
-            let number = self.ask(&host, PAIR, Ask::GetPair);
-            asked.push((host, PAIR, number));
+            let number = self.request(&host, PAIR, Request::GetPair);
+            reads.push((host, PAIR, number));
         }
-        self.world.run_for(clients::WITHIN + secs(1))?;
-        asked.retain(|(_, _, number)| self.is_done(*number) != Some(true));
-        if asked.is_empty() {
+        self.world.run_for(clients::REQUEST_TIMEOUT + secs(1))?;
+        reads.retain(|(_, _, number)| self.is_done(*number) != Some(true));
+        if reads.is_empty() {
             return Ok(());
         }
         let unanswered: Vec<String> =
-            asked.iter().map(|(host, key, _)| format!("of {key} on {host}")).collect();
+            reads.iter().map(|(host, key, _)| format!("of {key} on {host}")).collect();
         Err(self.failure(&format!("last reads were not answered: {}", unanswered.join(", "))))
     }
 
     /// Checks that a voter that can send but not receive does not depose the leader, either during
     /// the fault or after it heals.
-    fn a_deaf_voter_deposes_nobody(&mut self) -> Result<(), Failure> {
-        let (all, group) = (self.all.clone(), self.place.group);
+    fn check_blocked_voter_keeps_leader(&mut self) -> Result<(), Failure> {
+        let (all, group) = (self.all.clone(), self.spec.group);
         let leads = move |world: &World| {
             let statuses = all.iter().filter_map(|host| Some((host, status(world, host, group)?)));
             let leader = statuses.into_iter().find(|(_, status)| status.role == Role::Leader);
@@ -590,27 +595,28 @@ impl Story<'_> {
             Some((leader.clone(), status.term, status.voters))
         };
         let Some((leader, term, voters)) = leads(self.world) else {
-            return Err(self.failure("nobody leads at last"));
+            return Err(self.failure("there is no leader after the heal"));
         };
         if voters.len() < 3 {
             // With two voters, losing either loses the majority.
             return Ok(());
         }
-        let deaf: Vec<&NodeName> = voters.iter().filter(|name| name.as_str() != leader).collect();
-        let deaf = deaf[self.rng.below(deaf.len())].to_string();
-        for other in self.all.iter().filter(|host| **host != deaf) {
-            self.world.cut_one_way(other, &deaf);
+        let blocked: Vec<&NodeName> =
+            voters.iter().filter(|name| name.as_str() != leader).collect();
+        let blocked = blocked[self.rng.below(blocked.len())].to_string();
+        for other in self.all.iter().filter(|host| **host != blocked) {
+            self.world.cut_one_way(other, &blocked);
         }
-        self.world.run_for(DEAF_FOR)?;
+        self.world.run_for(INBOUND_BLOCK_TIME)?;
         self.world.heal();
-        self.world.run_for(DEAF_FOR)?;
+        self.world.run_for(INBOUND_BLOCK_TIME)?;
         let now = leads(self.world).map(|(leader, term, _)| (leader, term));
         match now {
             Some(now) if now == (leader.clone(), term) => Ok(()),
             other => {
                 let what = format!(
-                    "{deaf} heard nobody for {DEAF_FOR:?}; {leader} led term {term} before, and then \
-                     {other:?}"
+                    "{blocked} received nothing for {INBOUND_BLOCK_TIME:?}; {leader} led term \
+                     {term} before, and then {other:?}"
                 );
                 Err(self.failure(&what))
             }
@@ -624,21 +630,21 @@ impl Story<'_> {
             .filter_map(|host| self.status(host))
             .map(|status| status.snapshots_installed)
             .sum();
-        let number = |count: usize| u64::try_from(count).expect("few");
-        let book = Arc::clone(&self.book);
-        let book = book.lock();
-        let (done, not_done, unknown) = book.ends();
+        let number = |count: usize| u64::try_from(count).expect("the count fits");
+        let observations = Arc::clone(&self.observations);
+        let observations = observations.lock();
+        let (done, not_done, unknown) = observations.ends();
         self.world
             .tally("leaderships", number(terms.len()))
             .tally("snapshots at the end", installed)
             .tally("done", done)
             .tally("not done", not_done)
             .tally("unknown", unknown)
-            .tally("grants", number(book.grants.len()))
-            .tally("fenced writes", number(book.accepted.len()))
-            .tally("numbers", number(book.taken.len()))
-            .tally("changes of members", book.changes)
-            .tally("transfers", book.transfers);
+            .tally("grants", number(observations.grants.len()))
+            .tally("fenced writes", number(observations.accepted.len()))
+            .tally("numbers", number(observations.taken.len()))
+            .tally("changes of members", observations.changes)
+            .tally("transfers", observations.transfers);
     }
 }
 

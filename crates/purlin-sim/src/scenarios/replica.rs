@@ -3,7 +3,7 @@
 //!
 //! The cluster has three to five nodes. Each step writes a random data type on a random node, may
 //! inject a fault, and then waits. Every value contains its operation number, so a read identifies
-//! the write. For each write, `Book` records what the writer had observed and whether the write may
+//! the write. For each write, `Model` records what the writer had observed and whether the write may
 //! be lost. A loss is allowed only if the writer crashed before persisting the write *and* no
 //! running node had it, or if all nodes that had it crashed later. After the final heal, the
 //! checkers of `purlin-check` compare this history with the readable state.
@@ -28,37 +28,40 @@ use purlin::{
 use purlin_check::updates::{self, Concurrent, Did, Op};
 use purlin_core::Rng;
 
-use super::{Scenario, start_all};
+use super::{
+    Scenario,
+    setup::{form_cluster, regional_network},
+};
 use crate::{
     Chaos, Failure, World,
-    chaos::Struck,
+    chaos::HostChange,
     condition::{converged, members},
     ms, secs,
 };
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "replica",
-    about: "random writes of every replicated type on 3 to 5 nodes under every fault: nothing \
-            acknowledged is lost, nothing removed comes back, all end equal",
+    about: "writes of every replicated type on 3 to 5 nodes under all faults: replicas converge, \
+            no acknowledged write is lost, and no removed value reappears",
     steps: 120,
     one_in: 1,
     run,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const MERGE: Scenario = Scenario {
     name: "merge-after-split",
-    about: "five nodes split in two or three parts, all write, all parts merge: every single write \
-            is accounted for (hazelcast #11542)",
+    about: "five nodes write on two or three sides of a partition: no write is lost after the \
+            heal (hazelcast #11542)",
     steps: 120,
     one_in: 1,
     run: merge_after_split,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 /// The data type of a key, which determines its guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Family {
+enum DataType {
     Register,
     MultiValue,
     /// An element of a set in one cell, inserted by one write and removable.
@@ -72,9 +75,9 @@ enum Family {
     /// An element of a set of any size.
     Member,
     /// An element of a grow-only set of any size.
-    Kept,
+    GrowOnlyMember,
     /// An element of a remove-wins set of any size.
-    Barred,
+    RemoveWinsMember,
     /// A leaf of a nested map.
     Leaf,
     /// A word in a text that all nodes edit.
@@ -90,28 +93,28 @@ enum Family {
     Flag,
 }
 
-const FAMILIES: [Family; 18] = [
-    Family::Register,
-    Family::MultiValue,
-    Family::Element,
-    Family::SharedField,
-    Family::OwnField,
-    Family::Entry,
-    Family::Member,
-    Family::Kept,
-    Family::Barred,
-    Family::Leaf,
-    Family::Word,
-    Family::Counter,
-    Family::Growing,
-    Family::Resettable,
-    Family::Enabling,
-    Family::Disabling,
-    Family::Ephemeral,
-    Family::Flag,
+const DATA_TYPES: [DataType; 18] = [
+    DataType::Register,
+    DataType::MultiValue,
+    DataType::Element,
+    DataType::SharedField,
+    DataType::OwnField,
+    DataType::Entry,
+    DataType::Member,
+    DataType::GrowOnlyMember,
+    DataType::RemoveWinsMember,
+    DataType::Leaf,
+    DataType::Word,
+    DataType::Counter,
+    DataType::Growing,
+    DataType::Resettable,
+    DataType::Enabling,
+    DataType::Disabling,
+    DataType::Ephemeral,
+    DataType::Flag,
 ];
 
-impl Family {
+impl DataType {
     /// How this type resolves concurrent writes that were not overwritten or removed.
     fn concurrent(self) -> Concurrent {
         match self {
@@ -136,15 +139,15 @@ impl Family {
             Self::Element
                 | Self::OwnField
                 | Self::Member
-                | Self::Kept
-                | Self::Barred
+                | Self::GrowOnlyMember
+                | Self::RemoveWinsMember
                 | Self::Leaf
                 | Self::Word
         )
     }
 
     /// Whether a read identifies the writes that produced its value.
-    fn tells_writes(self) -> bool {
+    fn identifies_writes(self) -> bool {
         !self.is_counted() && !matches!(self, Self::Resettable | Self::Enabling | Self::Disabling)
     }
 
@@ -155,22 +158,22 @@ impl Family {
 }
 
 /// The target of a write: the data type and a name within it.
-type Key = (Family, String);
+type Key = (DataType, String);
 
 /// One operation in the history.
-struct Line {
-    did: Did<Key>,
+struct HistoryEntry {
+    update: Did<Key>,
     host: String,
     /// The host incarnation that performed the operation.
-    life: u32,
-    adds: i64,
+    incarnation: u32,
+    increment: i64,
     at: Option<HlcTimestamp>,
 }
 
-struct Book {
-    lines: Vec<Line>,
+struct Model {
+    history: Vec<HistoryEntry>,
     /// The latest incarnation number of each host.
-    lives: BTreeMap<String, u32>,
+    incarnations: BTreeMap<String, u32>,
     /// Writes that are persisted on the writer's disk.
     durable: Arc<Mutex<BTreeSet<Op>>>,
     rng: Rng,
@@ -184,77 +187,77 @@ fn number(bytes: &[u8]) -> Op {
     digits.unwrap_or(Op::MAX)
 }
 
-fn cell(node: &Node, family: Family, key: &str) -> Option<Cell> {
-    family.set(node).get(key.as_bytes()).map(|cell| Cell::clone(&cell))
+fn cell(node: &Node, data_type: DataType, key: &str) -> Option<Cell> {
+    data_type.set(node).get(key.as_bytes()).map(|cell| Cell::clone(&cell))
 }
 
 /// Which writes of `key` can be read on `node`.
 fn readable(node: &Node, key: &Key) -> BTreeSet<Op> {
-    let (family, name) = key;
-    let (family, crdt) = (*family, node.crdt());
+    let (data_type, name) = key;
+    let (data_type, crdt) = (*data_type, node.crdt());
     let values = |cell: Option<Cell>| -> BTreeSet<Op> {
         cell.iter().flat_map(|cell| cell.concurrent().map(|it| number(&it.value))).collect()
     };
-    match family {
-        Family::Register | Family::Ephemeral => values(cell(node, family, name)),
-        Family::MultiValue => {
-            let cell = cell(node, family, name);
+    match data_type {
+        DataType::Register | DataType::Ephemeral => values(cell(node, data_type, name)),
+        DataType::MultiValue => {
+            let cell = cell(node, data_type, name);
             cell.iter().flat_map(|cell| cell.values().map(|value| number(value))).collect()
         }
-        Family::Element => {
-            let there = cell(node, family, "elements");
+        DataType::Element => {
+            let there = cell(node, data_type, "elements");
             there
                 .iter()
                 .filter(|cell| cell.contains(name.as_bytes()))
                 .map(|_| number(name.as_bytes()))
                 .collect()
         }
-        Family::SharedField | Family::OwnField => {
-            let there = cell(node, family, field_map(family));
+        DataType::SharedField | DataType::OwnField => {
+            let there = cell(node, data_type, field_map(data_type));
             there
                 .iter()
                 .filter_map(|cell| Some(number(&cell.field(name.as_bytes())?.value)))
                 .collect()
         }
-        Family::Entry => {
+        DataType::Entry => {
             // The map returns only the latest write. Read the underlying cell to get the concurrent
             // writes too.
-            values(cell(node, family, &format!("entries\0m{name}")))
+            values(cell(node, data_type, &format!("entries\0m{name}")))
         }
-        Family::Member => {
+        DataType::Member => {
             let set = crdt.set("members").expect("a name without zero bytes");
             set.contains(name).then(|| number(name.as_bytes())).into_iter().collect()
         }
-        Family::Kept | Family::Barred => {
-            let set = set_of(crdt, family).expect("a name without zero bytes");
+        DataType::GrowOnlyMember | DataType::RemoveWinsMember => {
+            let set = set_of(crdt, data_type).expect("a name without zero bytes");
             set.contains(name).then(|| number(name.as_bytes())).into_iter().collect()
         }
-        Family::Leaf => {
-            let there = cell(node, family, "nested");
+        DataType::Leaf => {
+            let there = cell(node, data_type, "nested");
             let path = leaf(name).into_iter().collect();
             let leaf = there.as_ref().and_then(|cell| cell.leaf(&path));
             leaf.iter().map(|it| number(&it.value)).collect()
         }
-        Family::Word => {
+        DataType::Word => {
             let is_there = crdt.text(TEXT).contains(&word(name));
             is_there.then(|| number(name.as_bytes())).into_iter().collect()
         }
-        Family::Flag => {
+        DataType::Flag => {
             let flag = node.flags().get(name);
             flag.iter().map(|flag| number(flag.flag.description.as_bytes())).collect()
         }
-        Family::Counter
-        | Family::Growing
-        | Family::Resettable
-        | Family::Enabling
-        | Family::Disabling => BTreeSet::new(),
+        DataType::Counter
+        | DataType::Growing
+        | DataType::Resettable
+        | DataType::Enabling
+        | DataType::Disabling => BTreeSet::new(),
     }
 }
 
-fn set_of(crdt: &ReplicaSet, family: Family) -> Result<Set, StateError> {
-    match family {
-        Family::Kept => crdt.grow_set("kept"),
-        Family::Barred => crdt.remove_wins_set("barred"),
+fn set_of(crdt: &ReplicaSet, data_type: DataType) -> Result<Set, StateError> {
+    match data_type {
+        DataType::GrowOnlyMember => crdt.grow_set("kept"),
+        DataType::RemoveWinsMember => crdt.remove_wins_set("barred"),
         _ => crdt.set("members"),
     }
 }
@@ -276,8 +279,8 @@ fn word(name: &str) -> String {
 fn write_word(crdt: &ReplicaSet, name: &str, op: Op) -> Result<(), StateError> {
     let text = crdt.text(TEXT);
     let ends = text.chars().enumerate().filter(|(_, letter)| *letter == '>').map(|(at, _)| at + 1);
-    let places: Vec<usize> = std::iter::once(0).chain(ends).collect();
-    crdt.insert_text(TEXT, places[op % places.len()], &word(name))
+    let offsets: Vec<usize> = std::iter::once(0).chain(ends).collect();
+    crdt.insert_text(TEXT, offsets[op % offsets.len()], &word(name))
 }
 
 fn remove_word(crdt: &ReplicaSet, name: &str) -> Result<bool, StateError> {
@@ -288,100 +291,112 @@ fn remove_word(crdt: &ReplicaSet, name: &str) -> Result<bool, StateError> {
     Ok(true)
 }
 
-fn field_map(family: Family) -> &'static str {
-    if family == Family::SharedField { "shared-fields" } else { "own-fields" }
+fn field_map(data_type: DataType) -> &'static str {
+    if data_type == DataType::SharedField { "shared-fields" } else { "own-fields" }
 }
 
 /// The result of a write or removal.
-enum Wrote {
+enum WriteOutcome {
     /// Done; with the version where the type has one.
     Done(Option<HlcTimestamp>),
     /// There was nothing to remove.
-    Nothing,
+    NothingToRemove,
 }
 
-fn write(node: &Node, key: &Key, op: Op, adds: i64, bytes: usize) -> Result<Wrote, StateError> {
-    let (family, name) = key;
+fn write(
+    node: &Node,
+    key: &Key,
+    op: Op,
+    increment: i64,
+    bytes: usize,
+) -> Result<WriteOutcome, StateError> {
+    let (data_type, name) = key;
     let (crdt, value) = (node.crdt(), format!("{op} {:x<bytes$}", ""));
-    let version = match family {
-        Family::Register => Some(crdt.put(name.clone(), value, None)?),
-        Family::MultiValue => crdt.set_value(name.clone(), value).map(|()| None)?,
-        Family::Element => crdt.insert("elements", name.clone()).map(|()| None)?,
-        Family::SharedField | Family::OwnField => {
-            Some(crdt.put_field(field_map(*family), name.clone(), value)?)
+    let version = match data_type {
+        DataType::Register => Some(crdt.put(name.clone(), value, None)?),
+        DataType::MultiValue => crdt.set_value(name.clone(), value).map(|()| None)?,
+        DataType::Element => crdt.insert("elements", name.clone()).map(|()| None)?,
+        DataType::SharedField | DataType::OwnField => {
+            Some(crdt.put_field(field_map(*data_type), name.clone(), value)?)
         }
-        Family::Entry => Some(crdt.map("entries")?.put(name, value)?),
-        Family::Member => crdt.set("members")?.insert(name).map(|()| None)?,
-        Family::Kept | Family::Barred => set_of(crdt, *family)?.insert(name).map(|()| None)?,
-        Family::Leaf => Some(crdt.put_at("nested", leaf(name), value)?),
-        Family::Word => write_word(crdt, name, op).map(|()| None)?,
-        Family::Counter => crdt.add(name.clone(), adds).map(|_| None)?,
-        Family::Growing => crdt.grow(name.clone(), adds.unsigned_abs()).map(|_| None)?,
-        Family::Resettable => crdt.add_resettable(name.clone(), adds).map(|_| None)?,
-        Family::Enabling => crdt.switch(name.clone(), Wins::Enabling, true).map(|()| None)?,
-        Family::Disabling => crdt.switch(name.clone(), Wins::Disabling, true).map(|()| None)?,
-        Family::Ephemeral => Some(node.ephemeral().put(name.clone(), value, None)?),
-        Family::Flag => {
+        DataType::Entry => Some(crdt.map("entries")?.put(name, value)?),
+        DataType::Member => crdt.set("members")?.insert(name).map(|()| None)?,
+        DataType::GrowOnlyMember | DataType::RemoveWinsMember => {
+            set_of(crdt, *data_type)?.insert(name).map(|()| None)?
+        }
+        DataType::Leaf => Some(crdt.put_at("nested", leaf(name), value)?),
+        DataType::Word => write_word(crdt, name, op).map(|()| None)?,
+        DataType::Counter => crdt.add(name.clone(), increment).map(|_| None)?,
+        DataType::Growing => crdt.grow(name.clone(), increment.unsigned_abs()).map(|_| None)?,
+        DataType::Resettable => crdt.add_resettable(name.clone(), increment).map(|_| None)?,
+        DataType::Enabling => crdt.switch(name.clone(), Wins::Enabling, true).map(|()| None)?,
+        DataType::Disabling => crdt.switch(name.clone(), Wins::Disabling, true).map(|()| None)?,
+        DataType::Ephemeral => Some(node.ephemeral().put(name.clone(), value, None)?),
+        DataType::Flag => {
             let flag = Flag { description: op.to_string(), ..Flag::default() };
             let reason = Reason { who: "the scenario".to_owned(), why: "at random".to_owned() };
             match node.flags().define(name, flag, &reason) {
                 Ok(version) => Some(version),
                 Err(FlagsError::State(error)) => return Err(error),
-                Err(error) => panic!("a sound definition was refused: {error}"),
+                Err(error) => panic!("a valid definition was refused: {error}"),
             }
         }
     };
-    Ok(Wrote::Done(version))
+    Ok(WriteOutcome::Done(version))
 }
 
-fn remove(node: &Node, key: &Key) -> Result<Wrote, StateError> {
-    let (family, name) = key;
+fn remove(node: &Node, key: &Key) -> Result<WriteOutcome, StateError> {
+    let (data_type, name) = key;
     let crdt = node.crdt();
     let element = Bytes::copy_from_slice(name.as_bytes());
-    let removed = match family {
-        Family::Register | Family::MultiValue => crdt.remove(name.clone())?,
-        Family::Element => crdt.remove_element("elements", &element)?,
-        Family::OwnField => crdt.remove_field(field_map(*family), &element)?,
-        Family::Entry => crdt.map("entries")?.remove(name)?,
-        Family::Member => crdt.set("members")?.remove(name)?,
-        Family::Ephemeral => node.ephemeral().remove(name.clone())?,
+    let removed = match data_type {
+        DataType::Register | DataType::MultiValue => crdt.remove(name.clone())?,
+        DataType::Element => crdt.remove_element("elements", &element)?,
+        DataType::OwnField => crdt.remove_field(field_map(*data_type), &element)?,
+        DataType::Entry => crdt.map("entries")?.remove(name)?,
+        DataType::Member => crdt.set("members")?.remove(name)?,
+        DataType::Ephemeral => node.ephemeral().remove(name.clone())?,
         // A remove-wins removal takes effect even if this node has not received the element yet.
-        Family::Barred => set_of(crdt, *family)?.remove(name).map(|_was_there| true)?,
-        Family::Leaf => crdt.remove_at("nested", leaf(name))?,
-        Family::Word => remove_word(crdt, name)?,
-        Family::Resettable => crdt.reset(name.clone())?,
-        Family::Enabling => crdt.switch(name.clone(), Wins::Enabling, false).map(|()| true)?,
-        Family::Disabling => crdt.switch(name.clone(), Wins::Disabling, false).map(|()| true)?,
-        Family::SharedField | Family::Kept | Family::Counter | Family::Growing | Family::Flag => {
-            false
+        DataType::RemoveWinsMember => {
+            set_of(crdt, *data_type)?.remove(name).map(|_was_there| true)?
         }
+        DataType::Leaf => crdt.remove_at("nested", leaf(name))?,
+        DataType::Word => remove_word(crdt, name)?,
+        DataType::Resettable => crdt.reset(name.clone())?,
+        DataType::Enabling => crdt.switch(name.clone(), Wins::Enabling, false).map(|()| true)?,
+        DataType::Disabling => crdt.switch(name.clone(), Wins::Disabling, false).map(|()| true)?,
+        DataType::SharedField
+        | DataType::GrowOnlyMember
+        | DataType::Counter
+        | DataType::Growing
+        | DataType::Flag => false,
     };
-    Ok(if removed { Wrote::Done(None) } else { Wrote::Nothing })
+    Ok(if removed { WriteOutcome::Done(None) } else { WriteOutcome::NothingToRemove })
 }
 
-impl Book {
+impl Model {
     fn new(world: &mut World, names: &[String]) -> Self {
         Self {
-            lines: Vec::new(),
-            lives: names.iter().map(|name| (name.clone(), 1)).collect(),
+            history: Vec::new(),
+            incarnations: names.iter().map(|name| (name.clone(), 1)).collect(),
             durable: Arc::default(),
             rng: world.rng(),
         }
     }
 
     fn key(&mut self, op: Op) -> Key {
-        let family = FAMILIES[self.rng.below(FAMILIES.len())];
-        let shared = format!("{family:?}-{}", self.rng.below(4)).to_lowercase();
-        (family, if family.is_numbered_by_name() { op.to_string() } else { shared })
+        let data_type = DATA_TYPES[self.rng.below(DATA_TYPES.len())];
+        let shared = format!("{data_type:?}-{}", self.rng.below(4)).to_lowercase();
+        (data_type, if data_type.is_numbered_by_name() { op.to_string() } else { shared })
     }
 
     /// Picks a previously used key as a candidate for removal.
     fn old_key(&mut self) -> Option<Key> {
-        if self.lines.is_empty() {
+        if self.history.is_empty() {
             return None;
         }
-        let line = &self.lines[self.rng.below(self.lines.len())];
-        Some(line.did.key.clone())
+        let entry = &self.history[self.rng.below(self.history.len())];
+        Some(entry.update.key.clone())
     }
 
     /// Performs one write or removal on a random running node.
@@ -391,27 +406,27 @@ impl Book {
             return Ok(());
         }
         let host = running[self.rng.below(running.len())].clone();
-        let op = self.lines.len();
+        let op = self.history.len();
         let removes = self.rng.chance(0.3);
         let key = if removes { self.old_key() } else { None };
         let key = key.unwrap_or_else(|| self.key(op));
         // A key named after its operation is written once, so any later operation is a removal.
         let removes = removes && op > 0 || key.0.is_numbered_by_name() && key.1 != op.to_string();
-        let adds = i64::try_from(self.rng.below(9)).expect("small") + 1;
+        let increment = i64::try_from(self.rng.below(9)).expect("the value fits") + 1;
         // Most values are small. Some range up to this world's maximum size.
         let most = if self.rng.chance(0.2) { world.sizes().value_bytes_max } else { 16 };
         let bytes = self.rng.below(most);
         let acted = world.at(&host, |node| {
             let seen = readable(node, &key);
             let acted =
-                if removes { remove(node, &key) } else { write(node, &key, op, adds, bytes) };
+                if removes { remove(node, &key) } else { write(node, &key, op, increment, bytes) };
             let now = readable(node, &key);
             (seen, acted, now)
         });
         let Some((seen, acted, now)) = acted else { return Ok(()) };
         let at = match acted {
-            Ok(Wrote::Done(at)) => at,
-            Ok(Wrote::Nothing) => return Ok(()),
+            Ok(WriteOutcome::Done(at)) => at,
+            Ok(WriteOutcome::NothingToRemove) => return Ok(()),
             // The hybrid clock may refuse a write while it is far behind observed timestamps. The
             // write is not done.
             Err(StateError::Clock(_)) => return Ok(()),
@@ -420,7 +435,7 @@ impl Book {
         let what = if removes { "removes" } else { "writes" };
         world.note(format!("{host} {what} {op}: {:?} {}", key.0, key.1));
         let shows = match (key.0, removes) {
-            (family, _) if !family.tells_writes() => true,
+            (data_type, _) if !data_type.identifies_writes() => true,
             (_, true) => now.is_empty(),
             (_, false) => now.contains(&op),
         };
@@ -432,9 +447,9 @@ impl Book {
         // skew.
         let newer = seen
             .iter()
-            .find(|seen| at.is_some() && at <= self.lines.get(**seen).and_then(|line| line.at));
+            .find(|seen| at.is_some() && at <= self.history.get(**seen).and_then(|entry| entry.at));
         if let Some(newer) = newer {
-            let before = self.lines[*newer].at;
+            let before = self.history[*newer].at;
             let what = format!(
                 "{host} saw {newer} of {before:?} and its write {op} of {key:?} counts as older: {at:?}"
             );
@@ -442,63 +457,65 @@ impl Book {
         }
         // A remove-wins removal also removes an insert that it has not observed.
         let seen = match key.0 {
-            Family::Barred if removes => BTreeSet::from([number(key.1.as_bytes())]),
+            DataType::RemoveWinsMember if removes => BTreeSet::from([number(key.1.as_bytes())]),
             _ => seen,
         };
         // Types that expose only one of several concurrent writes record no overwritten writes.
         let seen = if key.0.concurrent() == Concurrent::OneWins { BTreeSet::new() } else { seen };
-        let did = Did { key: key.clone(), wrote: !removes, seen, may_be_missing: false };
-        let life = self.lives[&host];
-        self.lines.push(Line { did, host: host.clone(), life, adds, at });
-        if key.0 != Family::Ephemeral && self.rng.chance(0.5) {
-            self.ask_whether_durable(world, &host, key.0);
+        let update = Did { key: key.clone(), wrote: !removes, seen, may_be_missing: false };
+        let incarnation = self.incarnations[&host];
+        self.history.push(HistoryEntry { update, host: host.clone(), incarnation, increment, at });
+        if key.0 != DataType::Ephemeral && self.rng.chance(0.5) {
+            self.track_durability(world, &host, key.0);
         }
         Ok(())
     }
 
-    /// Marks this incarnation's writes to the replica set of `family` as durable once they are
+    /// Marks this incarnation's writes to the replica set of `data_type` as durable once they are
     /// persisted.
-    fn ask_whether_durable(&self, world: &mut World, host: &str, family: Family) {
-        let life = self.lives[host];
-        let is_flag = family == Family::Flag;
-        let covered = |line: &Line| {
-            let same_set =
-                (line.did.key.0 == Family::Flag) == is_flag && line.did.key.0 != Family::Ephemeral;
-            line.host == host && line.life == life && same_set
+    fn track_durability(&self, world: &mut World, host: &str, data_type: DataType) {
+        let incarnation = self.incarnations[host];
+        let is_flag = data_type == DataType::Flag;
+        let covered = |entry: &HistoryEntry| {
+            let same_set = (entry.update.key.0 == DataType::Flag) == is_flag
+                && entry.update.key.0 != DataType::Ephemeral;
+            entry.host == host && entry.incarnation == incarnation && same_set
         };
-        let lines = self.lines.iter().enumerate().filter(|(_, line)| covered(line));
-        let ops: Vec<Op> = lines.map(|(op, _)| op).collect();
+        let history = self.history.iter().enumerate().filter(|(_, entry)| covered(entry));
+        let ops: Vec<Op> = history.map(|(op, _)| op).collect();
         let durable = Arc::clone(&self.durable);
         world.spawn(host, async move |node| {
-            if family.set(&node).persisted().await.is_ok() {
+            if data_type.set(&node).persisted().await.is_ok() {
                 durable.lock().extend(ops);
             }
         });
     }
 
     /// Updates the history after a crash, a disk loss or a restart.
-    fn on(&mut self, world: &World, struck: &Struck) {
-        match struck {
-            Struck::Nobody => return,
-            Struck::Restarted(host) => {
-                *self.lives.get_mut(host).expect("every host has a line") += 1;
+    fn record_host_change(&mut self, world: &World, change: &HostChange) {
+        match change {
+            HostChange::Unchanged => return,
+            HostChange::Restarted(host) => {
+                *self.incarnations.get_mut(host).expect("every host has an incarnation number") +=
+                    1;
                 return;
             }
-            Struck::Died(_) => {}
-            Struck::LostDisk(host) => {
-                let lines = &self.lines;
-                self.durable.lock().retain(|&op| lines[op].host != *host);
+            HostChange::Died(_) => {}
+            HostChange::LostDisk(host) => {
+                let history = &self.history;
+                self.durable.lock().retain(|&op| history[op].host != *host);
             }
         }
         let durable = self.durable.lock().clone();
         let mut visible = BTreeMap::new();
-        for op in (0..self.lines.len()).rev() {
-            let line = &self.lines[op];
-            let is_held = world.is_running(&line.host) && self.lives[&line.host] == line.life;
-            if line.did.may_be_missing || durable.contains(&op) || is_held {
+        for op in (0..self.history.len()).rev() {
+            let entry = &self.history[op];
+            let is_held = world.is_running(&entry.host)
+                && self.incarnations[&entry.host] == entry.incarnation;
+            if entry.update.may_be_missing || durable.contains(&op) || is_held {
                 continue;
             }
-            let key = &line.did.key;
+            let key = &entry.update.key;
             let shown = visible.entry(key.clone()).or_insert_with(|| {
                 let running = world.running();
                 let shown =
@@ -506,50 +523,64 @@ impl Book {
                 shown.flatten().collect::<BTreeSet<Op>>()
             });
             // A write survives if it is visible, or was overwritten by a visible write.
-            let is_there = line.did.wrote
-                && (shown.contains(&op) || shown.iter().any(|later| self.ended_by(op, *later)));
-            self.lines[op].did.may_be_missing = !is_there;
+            let is_there = entry.update.wrote
+                && (shown.contains(&op)
+                    || shown.iter().any(|later| self.is_overwritten_by(op, *later)));
+            self.history[op].update.may_be_missing = !is_there;
             // Other replicas may have this write from an anti-entropy round that the writer's crash
             // interrupted. They then lack its causal context, so the values it overwrote may
             // reappear next to it.
-            let line = &mut self.lines[op];
-            if is_there && !line.did.seen.is_empty() {
-                let seen = std::mem::take(&mut line.did.seen);
-                let did = Did { wrote: false, seen, may_be_missing: true, ..line.did.clone() };
-                let (host, life) = (line.host.clone(), line.life);
-                self.lines.push(Line { did, host, life, adds: 0, at: None });
+            let entry = &mut self.history[op];
+            if is_there && !entry.update.seen.is_empty() {
+                let seen = std::mem::take(&mut entry.update.seen);
+                let update =
+                    Did { wrote: false, seen, may_be_missing: true, ..entry.update.clone() };
+                let (host, incarnation) = (entry.host.clone(), entry.incarnation);
+                self.history.push(HistoryEntry {
+                    update,
+                    host,
+                    incarnation,
+                    increment: 0,
+                    at: None,
+                });
             }
         }
     }
 
     /// Whether `later` observed `op`, directly or transitively.
-    fn ended_by(&self, op: Op, later: Op) -> bool {
-        let Some(line) = self.lines.get(later) else { return false };
-        line.did.seen.contains(&op)
-            || line.did.seen.iter().any(|&between| between > op && self.ended_by(op, between))
+    fn is_overwritten_by(&self, op: Op, later: Op) -> bool {
+        let Some(entry) = self.history.get(later) else { return false };
+        entry.update.seen.contains(&op)
+            || entry
+                .update
+                .seen
+                .iter()
+                .any(|&between| between > op && self.is_overwritten_by(op, between))
     }
 
     /// Checks the history against the final state.
     fn check(&self, world: &World) -> Result<(), String> {
         let name = &world.running()[0];
         let of = |wanted: Concurrent| {
-            let dids = self.lines.iter().map(|line| line.did.clone()).collect::<Vec<_>>();
-            let keys: BTreeSet<Key> = dids.iter().map(|did| did.key.clone()).collect();
-            let keys = keys
-                .into_iter()
-                .filter(|(family, _)| *family != Family::Counter && family.concurrent() == wanted);
+            let all_updates =
+                self.history.iter().map(|entry| entry.update.clone()).collect::<Vec<_>>();
+            let keys: BTreeSet<Key> = all_updates.iter().map(|update| update.key.clone()).collect();
+            let keys = keys.into_iter().filter(|(data_type, _)| {
+                *data_type != DataType::Counter && data_type.concurrent() == wanted
+            });
             let mut read = BTreeMap::new();
             for key in keys {
                 let ops = world.at(name, |node| readable(node, &key)).unwrap_or_default();
                 read.insert(key, ops);
             }
             // This pass checks one conflict policy, so allow all other writes to be missing.
-            let ours = |did: Did<Key>| {
-                let other = did.key.0.concurrent() != wanted || !did.key.0.tells_writes();
-                Did { may_be_missing: did.may_be_missing || other, ..did }
+            let ours = |update: Did<Key>| {
+                let other =
+                    update.key.0.concurrent() != wanted || !update.key.0.identifies_writes();
+                Did { may_be_missing: update.may_be_missing || other, ..update }
             };
-            let dids: Vec<Did<Key>> = dids.into_iter().map(ours).collect();
-            updates::check(&dids, &read, wanted).map_err(|violation| violation.to_string())
+            let all_updates: Vec<Did<Key>> = all_updates.into_iter().map(ours).collect();
+            updates::check(&all_updates, &read, wanted).map_err(|violation| violation.to_string())
         };
         of(Concurrent::Kept)?;
         of(Concurrent::OneWins)?;
@@ -560,16 +591,16 @@ impl Book {
     /// most the sum of all increments.
     fn check_counters(&self, world: &World, name: &str) -> Result<(), String> {
         let mut bounds: BTreeMap<&Key, (i128, i128)> = BTreeMap::new();
-        for line in self.lines.iter().filter(|line| line.did.key.0.is_counted()) {
-            let (least, most) = bounds.entry(&line.did.key).or_default();
-            *most += i128::from(line.adds);
-            if !line.did.may_be_missing {
-                *least += i128::from(line.adds);
+        for entry in self.history.iter().filter(|entry| entry.update.key.0.is_counted()) {
+            let (least, most) = bounds.entry(&entry.update.key).or_default();
+            *most += i128::from(entry.increment);
+            if !entry.update.may_be_missing {
+                *least += i128::from(entry.increment);
             }
         }
-        for ((family, counter), (least, most)) in bounds {
-            let shows = |cell: Cell| match family {
-                Family::Growing => i128::try_from(cell.grown()).unwrap_or(i128::MAX),
+        for ((data_type, counter), (least, most)) in bounds {
+            let shows = |cell: Cell| match data_type {
+                DataType::Growing => i128::try_from(cell.grown()).unwrap_or(i128::MAX),
                 _ => cell.count(),
             };
             let count = world.at(name, |node| node.crdt().get(counter.as_bytes()).map_or(0, shows));
@@ -585,34 +616,32 @@ impl Book {
 fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
     let size = [3, 3, 3, 3, 4, 5][rng.below(6)];
-    let names = start_all(world, size)?;
-    world.until(members(&names), secs(20))?;
+    let names = form_cluster(world, size)?;
     let mut chaos = Chaos::new(world);
-    let mut book = Book::new(world, &names);
+    let mut model = Model::new(world, &names);
     // Some worlds write in bursts.
     let burst = [1, 1, 2, 6][rng.below(4)];
     for _ in 0..steps {
         for _ in 0..=rng.below(burst) {
-            book.act(world)?;
+            model.act(world)?;
         }
         if rng.chance(0.15) {
-            let struck = chaos.strike(world)?;
-            book.on(world, &struck);
+            let change = chaos.inject(world)?;
+            model.record_host_change(world, &change);
         }
         world.run_for(rng.jitter(ms(150)))?;
     }
     for name in chaos.end(world)? {
-        book.on(world, &Struck::Restarted(name));
+        model.record_host_change(world, &HostChange::Restarted(name));
     }
     world.until(members(&names), secs(60))?.until(converged(), secs(60))?;
-    book.check(world).map_err(|violation| world.failure(violation))
+    model.check(world).map_err(|violation| world.failure(violation))
 }
 
 fn merge_after_split(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 5)?;
-    world.until(members(&names), secs(20))?;
-    let mut book = Book::new(world, &names);
+    let names = form_cluster(world, 5)?;
+    let mut model = Model::new(world, &names);
     for split in 0..3 {
         let mut order = names.clone();
         rng.shuffle(&mut order);
@@ -625,7 +654,7 @@ fn merge_after_split(world: &mut World, steps: u32) -> Result<(), Failure> {
         // Sometimes keep the partition long enough for the sides to declare each other down.
         let pause = ms(if rng.chance(0.5) { 20 } else { 200 });
         for _ in 0..steps / 3 {
-            book.act(world)?;
+            model.act(world)?;
             world.run_for(rng.jitter(pause))?;
         }
         // Skew a clock between partitions, and do not always wait for convergence.
@@ -638,5 +667,5 @@ fn merge_after_split(world: &mut World, steps: u32) -> Result<(), Failure> {
     }
     world.until(members(&names), secs(30))?.until(converged(), secs(30))?;
     // No node crashed, so no write may be missing.
-    book.check(world).map_err(|violation| world.failure(violation))
+    model.check(world).map_err(|violation| world.failure(violation))
 }

@@ -10,7 +10,10 @@ use parking_lot::Mutex;
 use purlin::{Node, core::Outcome, net::rpc::Method};
 use purlin_core::NodeName;
 
-use super::{Scenario, start_all};
+use super::{
+    Scenario,
+    setup::{form_cluster, regional_network},
+};
 use crate::{Chaos, Failure, Fault, World, condition::members, ms, secs};
 
 pub(super) const PUBSUB: Scenario = Scenario {
@@ -20,17 +23,17 @@ pub(super) const PUBSUB: Scenario = Scenario {
     steps: 80,
     one_in: 1,
     run: pubsub,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 pub(super) const CALLS: Scenario = Scenario {
     name: "calls",
-    about: "calls between 3 to 5 nodes under every fault: what is done ran once, what is not done \
-            never ran, what is unknown ran at most once, and every caller hears in time",
+    about: "calls between 3 to 5 nodes under all faults: a done call ran once, a not-done call \
+            never ran, an unknown call ran at most once, and every call ends by its deadline",
     steps: 150,
     one_in: 1,
     run: calls,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 const ECHO: Method<u32, u32> = Method::new("sim.echo");
@@ -38,20 +41,20 @@ const WORK: Method<u64, u64> = Method::new("sim.work");
 const TOPIC: &str = "sim/rounds";
 
 /// Registers the echo method on each node. Must be called again after a restart.
-pub(super) fn listen(world: &mut World, names: &[String]) -> Result<(), Failure> {
+pub(super) fn serve_echo(world: &mut World, names: &[String]) -> Result<(), Failure> {
     for name in names {
         let done = world.at(name, |node| {
             node.rpc().serve(ECHO, |_context, number| async move { Ok(number) }).is_ok()
         });
         if done != Some(true) {
-            return Err(world.failure(format!("{name} cannot serve")));
+            return Err(world.failure(format!("{name} cannot register the echo method")));
         }
     }
     Ok(())
 }
 
 /// Starts an echo call without waiting for the reply.
-pub(super) fn call_somebody(world: &mut World, from: &str, to: &str) {
+pub(super) fn spawn_echo_call(world: &mut World, from: &str, to: &str) {
     let to = NodeName::parse(to).expect("hosts have node names");
     world.spawn(from, async move |node| {
         // A node's call to itself is refused. The result does not matter here.
@@ -65,8 +68,8 @@ async fn reach(node: Node, to: NodeName, number: u32) -> Result<(), String> {
     let until = node.clock().now() + secs(15);
     loop {
         match node.rpc().call(&to, ECHO, &number, secs(5)).await {
-            Ok(answer) if answer == number => return Ok(()),
-            Ok(answer) => return Err(format!("{to}: {answer} for {number}")),
+            Ok(reply) if reply == number => return Ok(()),
+            Ok(reply) => return Err(format!("{to}: {reply} for {number}")),
             Err(error) if node.clock().now() >= until => return Err(format!("{to}: {error}")),
             Err(_) => tokio::time::sleep(ms(100)).await,
         }
@@ -74,20 +77,21 @@ async fn reach(node: Node, to: NodeName, number: u32) -> Result<(), String> {
 }
 
 /// Checks that calls, publications and replicated writes pass between every pair of nodes.
-pub(super) fn everybody_reaches_everybody(
+pub(super) fn check_connectivity(
     world: &mut World,
     names: &[String],
     round: u32,
 ) -> Result<(), Failure> {
-    let heard: Arc<Mutex<BTreeSet<(String, String)>>> = Arc::default();
+    let received: Arc<Mutex<BTreeSet<(String, String)>>> = Arc::default();
     for name in names {
-        let (me, into) = (name.clone(), Arc::clone(&heard));
+        let (me, into) = (name.clone(), Arc::clone(&received));
         world.spawn(name, async move |node| {
             let subscribed = node.pubsub().subscribe(TOPIC);
-            let mut news = subscribed.expect("a plain topic is a pattern");
+            let mut subscription = subscribed.expect("the topic is a valid pattern");
             // Stay subscribed long enough for this round.
             let until = tokio::time::Instant::now() + secs(20);
-            while let Ok(Some(delivery)) = tokio::time::timeout_at(until, news.recv()).await {
+            while let Ok(Some(delivery)) = tokio::time::timeout_at(until, subscription.recv()).await
+            {
                 let message = delivery.into_message();
                 into.lock().insert((message.publisher().name.to_string(), me.clone()));
             }
@@ -105,7 +109,7 @@ pub(super) fn everybody_reaches_everybody(
     let all: Vec<String> = names.to_vec();
     let pairs: BTreeSet<(String, String)> =
         names.iter().flat_map(|a| names.iter().map(|b| (a.clone(), b.clone()))).collect();
-    let listening = Arc::clone(&heard);
+    let listening = Arc::clone(&received);
     let everywhere = move |world: &World| {
         for name in &all {
             // Publish repeatedly: delivery is at most once, and subscriptions may still be
@@ -114,10 +118,10 @@ pub(super) fn everybody_reaches_everybody(
         }
         match pairs.difference(&listening.lock()).next() {
             None => Ok(()),
-            Some((from, to)) => Err(format!("{to} hears nothing of {from}")),
+            Some((from, to)) => Err(format!("{to} has received nothing from {from}")),
         }
     };
-    world.until(("every node to hear what every node publishes", everywhere), secs(15))?;
+    world.until(("every node to receive every publication", everywhere), secs(15))?;
     for name in names {
         world.at(name, |node| node.crdt().put(format!("{name}-{round}"), "x", None).is_ok());
     }
@@ -126,11 +130,11 @@ pub(super) fn everybody_reaches_everybody(
 }
 
 /// The numbers that one subscriber received from each publisher incarnation, in order.
-type Heard = BTreeMap<String, Vec<u64>>;
+type Received = BTreeMap<String, Vec<u64>>;
 
-async fn follow(node: Node, into: Arc<Mutex<Heard>>) {
-    let mut news = node.pubsub().subscribe("sim/*").expect("a sound pattern");
-    while let Some(delivery) = news.recv().await {
+async fn follow(node: Node, into: Arc<Mutex<Received>>) {
+    let mut subscription = node.pubsub().subscribe("sim/*").expect("the pattern is valid");
+    while let Some(delivery) = subscription.recv().await {
         let message = delivery.into_message();
         let number = std::str::from_utf8(message.payload()).ok().and_then(|text| text.parse().ok());
         let number = number.expect("every message is a number");
@@ -140,18 +144,16 @@ async fn follow(node: Node, into: Arc<Mutex<Heard>>) {
 
 fn pubsub(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 3 + rng.below(3))?;
-    world.until(members(&names), secs(20))?;
-    let mut all: Vec<(String, Arc<Mutex<Heard>>)> = Vec::new();
-    let subscribe = |world: &mut World, name: &str| {
-        let heard: Arc<Mutex<Heard>> = Arc::default();
-        let into = Arc::clone(&heard);
-        world.spawn(name, async move |node| follow(node, into).await);
-        heard
-    };
+    let names = form_cluster(world, 3 + rng.below(3))?;
+    // One entry per node incarnation.
+    let all = Arc::new(Mutex::new(Vec::new()));
     for name in &names {
-        let heard = subscribe(world, name);
-        all.push((name.clone(), heard));
+        let all = Arc::clone(&all);
+        world.spawn_on_every_start(name, move |node| {
+            let received: Arc<Mutex<Received>> = Arc::default();
+            all.lock().push((node.id().clone(), Arc::clone(&received)));
+            follow(node, received)
+        });
     }
     let mut chaos = Chaos::new(world);
     let mut number = 0_u64;
@@ -161,24 +163,19 @@ fn pubsub(world: &mut World, steps: u32) -> Result<(), Failure> {
             let text = number.to_string();
             world.at(&name, |node| node.pubsub().publish(TOPIC, text).is_ok());
         }
-        if rng.chance(0.15)
-            && let crate::chaos::Struck::Restarted(name) = chaos.strike(world)?
-        {
-            let heard = subscribe(world, &name);
-            all.push((name, heard));
+        if rng.chance(0.15) {
+            chaos.inject(world)?;
         }
         world.run_for(rng.jitter(ms(150)))?;
     }
-    for name in chaos.end(world)? {
-        let heard = subscribe(world, &name);
-        all.push((name, heard));
-    }
+    chaos.end(world)?;
     world.until(members(&names), secs(60))?;
     world.run_for(secs(5))?;
-    for (name, heard) in &all {
-        for (publisher, numbers) in heard.lock().iter() {
+    for (name, received) in all.lock().iter() {
+        for (publisher, numbers) in received.lock().iter() {
             if let Some(pair) = numbers.windows(2).find(|pair| pair[0] >= pair[1]) {
-                let what = format!("{name} heard {} after {} of {publisher}", pair[1], pair[0]);
+                let what =
+                    format!("{name} received {} after {} from {publisher}", pair[1], pair[0]);
                 return Err(world.failure(what));
             }
         }
@@ -196,7 +193,7 @@ struct Calls {
 
 const DEADLINE: Duration = Duration::from_secs(2);
 
-fn serve_work(node: &Node, calls: &Arc<Mutex<Calls>>) -> bool {
+fn serve_work(node: &Node, calls: &Arc<Mutex<Calls>>) {
     let calls = Arc::clone(calls);
     let work = move |_context, number: u64| {
         let calls = Arc::clone(&calls);
@@ -207,16 +204,19 @@ fn serve_work(node: &Node, calls: &Arc<Mutex<Calls>>) -> bool {
             Ok(number)
         }
     };
-    node.rpc().serve(WORK, work).is_ok()
+    node.rpc().serve(WORK, work).expect("each incarnation registers the method once");
 }
 
 fn calls(world: &mut World, steps: u32) -> Result<(), Failure> {
     let mut rng = world.rng();
-    let names = start_all(world, 3 + rng.below(3))?;
-    world.until(members(&names), secs(20))?;
+    let names = form_cluster(world, 3 + rng.below(3))?;
     let calls: Arc<Mutex<Calls>> = Arc::default();
     for name in &names {
-        world.at(name, |node| serve_work(node, &calls));
+        let calls = Arc::clone(&calls);
+        world.spawn_on_every_start(name, move |node| {
+            serve_work(&node, &calls);
+            async {}
+        });
     }
     // A paused or slow caller cannot meet its deadline, so exclude those faults.
     let mut chaos = Chaos::new(world).without([Fault::Pause, Fault::Slow]);
@@ -225,7 +225,8 @@ fn calls(world: &mut World, steps: u32) -> Result<(), Failure> {
         if running.len() > 1 {
             let from = running[rng.below(running.len())].clone();
             let to = names.iter().filter(|name| **name != from).nth(rng.below(names.len() - 1));
-            let to = NodeName::parse(to.expect("one of the others")).expect("a node's name");
+            let to = NodeName::parse(to.expect("the index is below the number of other hosts"))
+                .expect("the name is valid");
             let into = Arc::clone(&calls);
             world.spawn(&from, async move |node| {
                 let began = node.clock().now();
@@ -238,16 +239,12 @@ fn calls(world: &mut World, steps: u32) -> Result<(), Failure> {
                 calls.ended.insert(number, called.map(drop).map_err(|error| error.outcome()));
             });
         }
-        if rng.chance(0.1)
-            && let crate::chaos::Struck::Restarted(name) = chaos.strike(world)?
-        {
-            world.at(&name, |node| serve_work(node, &calls));
+        if rng.chance(0.1) {
+            chaos.inject(world)?;
         }
         world.run_for(rng.jitter(ms(150)))?;
     }
-    for name in chaos.end(world)? {
-        world.at(&name, |node| serve_work(node, &calls));
-    }
+    chaos.end(world)?;
     world.run_for(DEADLINE + secs(3))?;
     let Calls { ended, ran, late } = &*calls.lock();
     if let Some(late) = late {

@@ -9,7 +9,6 @@
 //! exactly one active turn 5 s after all nodes see each other again.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -29,11 +28,11 @@ use purlin_check::{
 };
 use purlin_core::Rng;
 
-use self::leases::{Client, HOST, Service, Story, TTL};
+use self::leases::{Client, FencingLog, HOST, Service, TTL};
 use super::{
     Scenario,
     departures::{Departures, pause},
-    restart_dead, start_all,
+    setup::{LateJoin, SeenIncarnations, regional_network, restart_stopped_hosts, start_all},
 };
 use crate::{Chaos, Failure, World, condition::members, ms, secs};
 
@@ -41,13 +40,13 @@ mod leases;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "singleton",
-    about: "a fenced and an eventual singleton on 3 to 6 nodes and a lease service under every \
-            fault, with joins, drains and leaves: two turns of the fenced one never overlap and \
-            tokens only grow, and after all see each other again both run, once",
+    about: "a fenced and an eventual singleton on 3 to 6 nodes under all faults, joins, drains \
+            and leaves: fenced instances never overlap, tokens increase, and each singleton runs \
+            once after the heal",
     steps: 60,
     one_in: 1,
     run,
-    build: |world| world.latency(ms(2), ms(5)),
+    build: regional_network,
 };
 
 const FENCED: &str = "fenced";
@@ -63,7 +62,7 @@ const FENCED_WITHIN: Duration = secs(22);
 
 /// One run of a singleton, as recorded by the singleton's task.
 #[derive(Debug, Clone)]
-struct Ran {
+struct Instance {
     name: &'static str,
     on: NodeId,
     token: u64,
@@ -72,7 +71,7 @@ struct Ran {
 }
 
 /// All turns, in start order.
-type Turns = Arc<Mutex<Vec<Ran>>>;
+type Instances = Arc<Mutex<Vec<Instance>>>;
 
 /// Records steps until stopped. The fenced singleton also writes to the protected resource with its
 /// fencing token.
@@ -80,17 +79,17 @@ async fn work(
     name: &'static str,
     on: NodeId,
     turn: Turn,
-    turns: Turns,
+    instances: Instances,
     clock: Arc<dyn Clock>,
     client: Arc<Client>,
 ) -> Result<(), String> {
     let now = || clock.now().since_start();
     let number = {
-        let mut turns = turns.lock();
-        turns.push(Ran { name, on, token: turn.token, first: now(), last: now() });
-        turns.len() - 1
+        let mut instances = instances.lock();
+        instances.push(Instance { name, on, token: turn.token, first: now(), last: now() });
+        instances.len() - 1
     };
-    let step = || turns.lock()[number].last = now();
+    let step = || instances.lock()[number].last = now();
     let steps = async {
         loop {
             tokio::time::sleep(STEP_EVERY).await;
@@ -114,46 +113,44 @@ async fn work(
     }
 }
 
-struct Book {
-    turns: Turns,
-    story: Story,
-    lives: BTreeMap<String, NodeId>,
+struct Model {
+    instances: Instances,
+    fencing_log: FencingLog,
+    incarnations: SeenIncarnations,
     departures: Departures,
     /// How fast the clock of the service runs, in percent.
     rate: u32,
     rng: Rng,
-    is_calm: Arc<AtomicBool>,
-    unstarted: Arc<Mutex<u64>>,
+    is_healed: Arc<AtomicBool>,
+    failed_starts: Arc<Mutex<u64>>,
 }
 
-impl Book {
+impl Model {
     fn new(rng: &mut Rng) -> Self {
-        let departures = Departures::but(&[HOST]);
-        let rate = 85 + u32::try_from(rng.below(31)).expect("small");
+        let departures = Departures::except(&[HOST]);
+        let rate = 85 + u32::try_from(rng.below(31)).expect("the value fits");
         Self {
-            turns: Turns::default(),
-            story: Story::default(),
-            lives: BTreeMap::new(),
+            instances: Instances::default(),
+            fencing_log: FencingLog::default(),
+            incarnations: SeenIncarnations::default(),
             departures,
             rate,
             rng: rng.fork(),
-            is_calm: Arc::default(),
-            unstarted: Arc::default(),
+            is_healed: Arc::default(),
+            failed_starts: Arc::default(),
         }
     }
 
     /// Registers the singletons on newly started nodes, and starts the lease service if its host is
     /// newly started.
-    fn enlist(&mut self, world: &mut World) -> Result<(), Failure> {
+    fn set_up_new_nodes(&mut self, world: &mut World) -> Result<(), Failure> {
         for host in self.departures.in_service(world) {
-            let life = world.at(&host, |node| node.id().clone());
-            if self.lives.get(&host) == life.as_ref() {
+            if !self.incarnations.is_new(world, &host) {
                 continue;
             }
-            self.lives.extend(life.map(|life| (host.clone(), life)));
             if host == HOST {
                 let (disk, rng) = (world.disk(HOST).mount(), self.rng.fork());
-                let notes = (Arc::clone(&self.story), Arc::clone(&self.is_calm));
+                let notes = (Arc::clone(&self.fencing_log), Arc::clone(&self.is_healed));
                 let started =
                     world.at(HOST, |node| Service::start(node, disk, self.rate, notes, rng));
                 if let Some(Err(error)) = started {
@@ -162,8 +159,11 @@ impl Book {
                 continue;
             }
             for name in [FENCED, EVENTUAL] {
-                let (turns, unstarted) = (Arc::clone(&self.turns), Arc::clone(&self.unstarted));
-                world.spawn(&host, async move |node| offer(node, name, turns, unstarted).await);
+                let (instances, failed_starts) =
+                    (Arc::clone(&self.instances), Arc::clone(&self.failed_starts));
+                world.spawn(&host, async move |node| {
+                    run_candidate(node, name, instances, failed_starts).await
+                });
             }
         }
         Ok(())
@@ -172,8 +172,8 @@ impl Book {
     /// Checks the safety properties over the whole history: fenced turns do not overlap, tokens
     /// increase, and no stale token is accepted.
     fn check(&self) -> Result<(), String> {
-        let turns = self.turns.lock();
-        let fenced: Vec<&Ran> = turns.iter().filter(|turn| turn.name == FENCED).collect();
+        let instances = self.instances.lock();
+        let fenced: Vec<&Instance> = instances.iter().filter(|turn| turn.name == FENCED).collect();
         let held: Vec<Held<&str, (&NodeId, u64)>> = fenced
             .iter()
             .map(|turn| Held {
@@ -188,21 +188,21 @@ impl Book {
         if let Some(pair) = fenced.windows(2).find(|pair| pair[1].token <= pair[0].token) {
             return Err(format!("{:?} follows {:?}", pair[1], pair[0]));
         }
-        fencing::check(&self.story.lock()).map_err(|violation| violation.to_string())
+        fencing::check(&self.fencing_log.lock()).map_err(|violation| violation.to_string())
     }
 
     /// The host of the last turn of the fenced singleton.
     fn runs_on(&self) -> Option<String> {
-        let turns = self.turns.lock();
-        let last = turns.iter().rev().find(|turn| turn.name == FENCED);
+        let instances = self.instances.lock();
+        let last = instances.iter().rev().find(|turn| turn.name == FENCED);
         last.map(|turn| turn.on.name.to_string())
     }
 
     /// Checks that exactly one turn of `name` took a step after `since`, and that it is still
     /// running.
     fn runs_once(&self, now: Duration, name: &str, since: Duration) -> Result<(), String> {
-        let turns = self.turns.lock();
-        let recent = turns.iter().filter(|turn| turn.name == name && turn.last > since);
+        let instances = self.instances.lock();
+        let recent = instances.iter().filter(|turn| turn.name == name && turn.last > since);
         match recent.collect::<Vec<_>>()[..] {
             [] => Err(format!("{name} does not run")),
             [turn] if turn.last + ms(100) < now => Err(format!("{turn:?} has stopped")),
@@ -212,42 +212,48 @@ impl Book {
     }
 
     fn tally(&self, world: &mut World) {
-        let turns = self.turns.lock();
-        let count = |name| turns.iter().filter(|turn| turn.name == name).count();
-        let overlap = turns.iter().enumerate().filter(|(at, turn)| {
-            let earlier = turns[..*at].iter().filter(|other| other.name == turn.name);
+        let instances = self.instances.lock();
+        let count = |name| instances.iter().filter(|turn| turn.name == name).count();
+        let overlap = instances.iter().enumerate().filter(|(at, turn)| {
+            let earlier = instances[..*at].iter().filter(|other| other.name == turn.name);
             turn.name == EVENTUAL && earlier.into_iter().any(|other| other.last > turn.first)
         });
         let (granted, accepted) = {
-            let story = self.story.lock();
-            let granted = story.iter().filter(|it| matches!(it, fencing::Event::Granted { .. }));
-            (granted.clone().count(), story.len() - granted.count())
+            let fencing_log = self.fencing_log.lock();
+            let granted =
+                fencing_log.iter().filter(|it| matches!(it, fencing::Event::Granted { .. }));
+            (granted.clone().count(), fencing_log.len() - granted.count())
         };
-        let number = |count: usize| u64::try_from(count).expect("few");
-        world.tally("fenced turns", number(count(FENCED)));
-        world.tally("eventual turns", number(count(EVENTUAL)));
-        world.tally("eventual turns beside another", number(overlap.count()));
+        let number = |count: usize| u64::try_from(count).expect("the count fits");
+        world.tally("fenced instances", number(count(FENCED)));
+        world.tally("eventual instances", number(count(EVENTUAL)));
+        world.tally("overlapping eventual instances", number(overlap.count()));
         world.tally("leases", number(granted));
         world.tally("writes accepted", number(accepted));
-        world.tally("offers that started nothing", *self.unstarted.lock());
+        world.tally("failed singleton starts", *self.failed_starts.lock());
     }
 }
 
 /// Makes `node` a candidate for running the singleton `name`.
-async fn offer(node: Node, name: &'static str, turns: Turns, unstarted: Arc<Mutex<u64>>) {
+async fn run_candidate(
+    node: Node,
+    name: &'static str,
+    instances: Instances,
+    failed_starts: Arc<Mutex<u64>>,
+) {
     let (on, clock, client) =
         (node.id().clone(), Arc::clone(node.clock()), Arc::new(Client::of(&node)));
-    let mut singleton = node.singleton(name).expect("a plain name");
+    let mut singleton = node.singleton(name).expect("the name is valid");
     if name == FENCED {
         singleton = singleton.fenced(Fencing { leases: Arc::clone(&client) as _, ttl: TTL });
     }
     let run = singleton.run(move |turn| {
-        let (on, turns, clock, client) =
-            (on.clone(), Arc::clone(&turns), Arc::clone(&clock), Arc::clone(&client));
-        work(name, on, turn, turns, clock, client)
+        let (on, instances, clock, client) =
+            (on.clone(), Arc::clone(&instances), Arc::clone(&clock), Arc::clone(&client));
+        work(name, on, turn, instances, clock, client)
     });
     if let Err(RunError::Start(_)) = run.await {
-        *unstarted.lock() += 1;
+        *failed_starts.lock() += 1;
     }
 }
 
@@ -257,47 +263,45 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
     world.start(HOST)?;
     names.push(HOST.to_owned());
     world.until(members(&names), secs(20))?;
-    let mut book = Book::new(&mut rng);
+    let mut model = Model::new(&mut rng);
     let mut chaos = Chaos::new(world);
     chaos.keep_disk(HOST);
-    let joins_at = rng.below(usize::try_from(steps.max(1)).expect("few steps"));
+    let late = LateJoin::draw(&mut rng, steps);
     for step in 0..steps {
-        book.enlist(world)?;
+        model.set_up_new_nodes(world)?;
         if rng.chance(0.2) {
-            chaos.strike(world)?;
+            chaos.inject(world)?;
         }
         if rng.chance(0.05) {
-            strike_service(world, &mut rng);
+            disrupt_service(world, &mut rng);
         }
         if rng.chance(0.05)
-            && let Some(host) = book.runs_on()
+            && let Some(host) = model.runs_on()
         {
-            strike_holder(world, &host, &mut rng);
+            disrupt_holder(world, &host, &mut rng);
         }
         if rng.chance(0.03) {
-            book.departures.depart(world, &mut rng);
+            model.departures.depart(world, &mut rng);
         }
-        if usize::try_from(step) == Ok(joins_at) {
-            world.start("late")?;
-            names.push("late".to_owned());
-            chaos.add_host("late");
+        if let Some(host) = late.start_if_due(world, step, &mut names)? {
+            chaos.add_host(host);
         }
-        book.departures.let_go(world, false);
-        book.enlist(world)?;
+        model.departures.kill_departed(world, false);
+        model.set_up_new_nodes(world)?;
         world.run_for(pause(&mut rng))?;
-        book.check().map_err(|what| world.failure(what))?;
+        model.check().map_err(|what| world.failure(what))?;
     }
-    book.departures.let_go(world, true);
+    model.departures.kill_departed(world, true);
     chaos.end(world)?;
-    restart_dead(world, &names)?;
-    book.enlist(world)?;
-    book.is_calm.store(true, Ordering::Relaxed);
+    restart_stopped_hosts(world, &names)?;
+    model.set_up_new_nodes(world)?;
+    model.is_healed.store(true, Ordering::Relaxed);
     world.until(members(&names), secs(60))?;
-    settle(world, book)
+    settle(world, model)
 }
 
 /// Isolates, pauses or kills the lease service.
-fn strike_service(world: &mut World, rng: &mut Rng) {
+fn disrupt_service(world: &mut World, rng: &mut Rng) {
     if !world.is_running(HOST) {
         return;
     }
@@ -313,7 +317,7 @@ fn strike_service(world: &mut World, rng: &mut Rng) {
 
 /// Injects a fault on the fenced singleton's host: a pause longer than the lease, isolation, or a
 /// one-way partition from the lease service.
-fn strike_holder(world: &mut World, host: &str, rng: &mut Rng) {
+fn disrupt_holder(world: &mut World, host: &str, rng: &mut Rng) {
     if !world.is_running(host) {
         return;
     }
@@ -330,43 +334,43 @@ fn strike_holder(world: &mut World, host: &str, rng: &mut Rng) {
 
 /// Checks that each singleton has exactly one instance, and that the fenced singleton moves when
 /// its node is drained.
-fn settle(world: &mut World, book: Book) -> Result<(), Failure> {
+fn settle(world: &mut World, model: Model) -> Result<(), Failure> {
     let healed = world.now();
-    let book = Arc::new(Mutex::new(book));
+    let model = Arc::new(Mutex::new(model));
     let runs = |name: &'static str| {
-        let book = Arc::clone(&book);
-        let looks = move |world: &World| {
-            book.lock().runs_once(world.now(), name, world.now().saturating_sub(ms(200)))
+        let model = Arc::clone(&model);
+        let check = move |world: &World| {
+            model.lock().runs_once(world.now(), name, world.now().saturating_sub(ms(200)))
         };
-        (format!("the {name} singleton to run once"), looks)
+        (format!("the {name} singleton to run once"), check)
     };
     world.until(runs(EVENTUAL), EVENTUAL_WITHIN)?;
     world.run_for((healed + EVENTUAL_WITHIN).saturating_sub(world.now()))?;
     world.until(runs(FENCED), (healed + FENCED_WITHIN).saturating_sub(world.now()))?;
     let since = world.now();
-    let host = book.lock().runs_on().expect("it runs");
+    let host = model.lock().runs_on().expect("the singleton is running");
     world.run_for(secs(2))?;
     for name in [FENCED, EVENTUAL] {
         // No second instance may have run since both singletons settled.
-        let runs = book.lock().runs_once(world.now(), name, since);
+        let runs = model.lock().runs_once(world.now(), name, since);
         runs.map_err(|what| world.failure(what))?;
     }
-    let before = book.lock().turns.lock().len();
-    book.lock().departures.leave(world, &host, true);
-    let (again, to) = (Arc::clone(&book), host.clone());
+    let before = model.lock().instances.lock().len();
+    model.lock().departures.leave(world, &host, Some(secs(2)));
+    let (again, to) = (Arc::clone(&model), host.clone());
     let moved = move |_: &World| {
-        let book = again.lock();
-        let turns = book.turns.lock();
-        let next = turns[before..].iter().find(|turn| turn.name == FENCED);
+        let model = again.lock();
+        let instances = model.instances.lock();
+        let next = instances[before..].iter().find(|turn| turn.name == FENCED);
         next.filter(|turn| turn.on.name.as_str() != to)
             .map(drop)
-            .ok_or_else(|| format!("{to} had it"))
+            .ok_or_else(|| format!("it has not moved from {to}"))
     };
     // A drain releases the lease, so the next holder need not wait for it to expire.
     world.until(("the fenced singleton to run elsewhere after a drain", moved), secs(10))?;
-    let mut book = Arc::into_inner(book).expect("nothing waits any more").into_inner();
-    book.departures.let_go(world, true);
-    book.check().map_err(|what| world.failure(what))?;
-    book.tally(world);
+    let mut model = Arc::into_inner(model).expect("all conditions have been dropped").into_inner();
+    model.departures.kill_departed(world, true);
+    model.check().map_err(|what| world.failure(what))?;
+    model.tally(world);
     Ok(())
 }

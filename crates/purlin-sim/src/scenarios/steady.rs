@@ -1,16 +1,12 @@
 //! A fault-free scenario that measures the simulator's speed.
 
-use super::{Scenario, start_all};
-use crate::{
-    Failure, World,
-    condition::{converged, members},
-    ms, secs,
-};
+use super::{Scenario, setup::form_cluster};
+use crate::{Failure, World, condition::converged, ms, secs};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "steady",
-    about: "five nodes with traffic on every service and no fault, a second of it per step: how many \
-            virtual seconds a real one is worth",
+    about: "five nodes with one second of traffic per step and no faults; measures the \
+            simulator's speed",
     steps: 20,
     one_in: 5,
     run,
@@ -18,14 +14,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
-    let names = start_all(world, 5)?;
-    world.until(members(&names), secs(20))?;
-    super::services::listen(world, &names)?;
+    let names = form_cluster(world, 5)?;
+    super::services::serve_echo(world, &names)?;
     for name in &names {
         world.spawn(name, async move |node| {
             let subscribed = node.pubsub().subscribe("steady");
-            let mut news = subscribed.expect("a plain topic is a pattern");
-            while news.recv().await.is_some() {}
+            let mut subscription = subscribed.expect("the topic is a valid pattern");
+            while subscription.recv().await.is_some() {}
         });
     }
     let mut rng = world.rng();
@@ -34,7 +29,7 @@ fn run(world: &mut World, steps: u32) -> Result<(), Failure> {
         for tenth in 0..10 {
             let name = &names[rng.below(5)];
             world.at(name, |node| node.pubsub().publish("steady", "news").is_ok());
-            super::services::call_somebody(world, name, &names[tenth % 5]);
+            super::services::spawn_echo_call(world, name, &names[tenth % 5]);
             for _ in 0..10 {
                 let name = &names[rng.below(5)];
                 let key = format!("key-{}", rng.below(1_000));

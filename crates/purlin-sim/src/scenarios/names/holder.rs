@@ -66,7 +66,7 @@ pub(super) struct Registration {
     pub(super) is_ending: bool,
     /// The reason for the removal, as reported by the owner node.
     pub(super) ended: Option<Why>,
-    pub(super) merged: Option<Merged>,
+    pub(super) merged: Option<MergeRecord>,
 }
 
 impl Registration {
@@ -75,58 +75,58 @@ impl Registration {
     }
 
     /// Whether this registration lost a conflict and the scenario did not also stop its process.
-    pub(super) fn is_beaten(&self) -> bool {
+    pub(super) fn lost_conflict(&self) -> bool {
         self.ended == Some(Why::Conflict) && !self.is_ending
     }
 }
 
 /// The outcome of merging a conflict loser's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Merged {
-    pub(super) how: How,
+pub(super) struct MergeRecord {
+    pub(super) outcome: MergeOutcome,
     /// The merge started after all faults were healed.
-    pub(super) in_calm: bool,
+    pub(super) after_heal: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum How {
-    UnderWay,
+pub(super) enum MergeOutcome {
+    InProgress,
     /// The holder of the name accepted the state.
-    Brought,
+    Delivered,
     /// The loser exited before its state was read.
-    TooLate,
+    LoserExited,
     /// The name had no other holder for one second, starting at this time.
-    ToNobody(Duration),
+    NoHolder(Duration),
     /// The merge was cancelled after this duration, normally by the merge timeout.
-    CutShort(Duration),
+    Cancelled(Duration),
 }
 
 /// Records merge outcomes. Uses a weak reference, because the node owns the conflict hook and the
 /// hook must not keep the node alive.
 #[derive(Clone)]
-pub(super) struct Notes {
-    made: Weak<Mutex<Vec<Registration>>>,
-    is_calm: Arc<AtomicBool>,
+pub(super) struct MergeRecorder {
+    registrations: Weak<Mutex<Vec<Registration>>>,
+    is_healed: Arc<AtomicBool>,
     clock: Arc<dyn Clock>,
 }
 
-impl Notes {
+impl MergeRecorder {
     pub(super) fn new(
-        made: &Arc<Mutex<Vec<Registration>>>,
-        is_calm: &Arc<AtomicBool>,
+        registrations: &Arc<Mutex<Vec<Registration>>>,
+        is_healed: &Arc<AtomicBool>,
         clock: &Arc<dyn Clock>,
     ) -> Self {
-        let (made, is_calm) = (Arc::downgrade(made), Arc::clone(is_calm));
-        Self { made, is_calm, clock: Arc::clone(clock) }
+        let (registrations, is_healed) = (Arc::downgrade(registrations), Arc::clone(is_healed));
+        Self { registrations, is_healed, clock: Arc::clone(clock) }
     }
 
     fn now(&self) -> Duration {
         self.clock.now().since_start()
     }
 
-    fn note(&self, at: &RowKey, merged: Merged) {
-        if let Some(made) = self.made.upgrade()
-            && let Some(it) = made.lock().iter_mut().find(|it| it.at == *at)
+    fn record(&self, at: &RowKey, merged: MergeRecord) {
+        if let Some(registrations) = self.registrations.upgrade()
+            && let Some(it) = registrations.lock().iter_mut().find(|it| it.at == *at)
         {
             it.merged = Some(merged);
         }
@@ -134,40 +134,43 @@ impl Notes {
 }
 
 /// A merge in progress. Dropping it before it finishes records a cancellation.
-struct Merging {
-    notes: Notes,
+struct MergeGuard {
+    recorder: MergeRecorder,
     at: RowKey,
     began: Duration,
-    in_calm: bool,
-    how: Option<How>,
+    after_heal: bool,
+    outcome: Option<MergeOutcome>,
 }
 
-impl Merging {
-    fn begin(notes: Notes, at: RowKey) -> Self {
-        let in_calm = notes.is_calm.load(Ordering::Relaxed);
-        notes.note(&at, Merged { how: How::UnderWay, in_calm });
-        Self { began: notes.now(), notes, at, in_calm, how: None }
+impl MergeGuard {
+    fn begin(recorder: MergeRecorder, at: RowKey) -> Self {
+        let after_heal = recorder.is_healed.load(Ordering::Relaxed);
+        recorder.record(&at, MergeRecord { outcome: MergeOutcome::InProgress, after_heal });
+        Self { began: recorder.now(), recorder, at, after_heal, outcome: None }
     }
 }
 
-impl Drop for Merging {
+impl Drop for MergeGuard {
     fn drop(&mut self) {
-        let how =
-            self.how.unwrap_or_else(|| How::CutShort(self.notes.now().saturating_sub(self.began)));
-        self.notes.note(&self.at, Merged { how, in_calm: self.in_calm });
+        let outcome = self.outcome.unwrap_or_else(|| {
+            MergeOutcome::Cancelled(self.recorder.now().saturating_sub(self.began))
+        });
+        self.recorder.record(&self.at, MergeRecord { outcome, after_heal: self.after_heal });
     }
 }
 
 /// Sends the loser's state to the current holder of the name. Retries if that holder also loses the
 /// name.
-pub(super) async fn merge(lost: Lost, notes: Notes) {
-    let mut merging = Merging::begin(notes, lost.mine.at.clone());
-    merging.how = Some(bring(lost, &merging).await);
+pub(super) async fn merge(lost: Lost, recorder: MergeRecorder) {
+    let mut merging = MergeGuard::begin(recorder, lost.mine.at.clone());
+    merging.outcome = Some(send_to_winner(lost, &merging).await);
 }
 
-async fn bring(lost: Lost, merging: &Merging) -> How {
-    let loser = lost.process.downcast::<Holder>().expect("nothing else has names here");
-    let Ok(numbers) = HolderHandle::from(loser).seal().await else { return How::TooLate };
+async fn send_to_winner(lost: Lost, merging: &MergeGuard) -> MergeOutcome {
+    let loser = lost.process.downcast::<Holder>().expect("only holders are registered");
+    let Ok(numbers) = HolderHandle::from(loser).seal().await else {
+        return MergeOutcome::LoserExited;
+    };
     let mut missing_since = None;
     loop {
         match lost.registry.address::<Holder>(&lost.mine.key) {
@@ -175,14 +178,14 @@ async fn bring(lost: Lost, merging: &Merging) -> How {
                 missing_since = None;
                 let winner = HolderHandle::from(winner).within(secs(1));
                 if let Ok(true) = winner.absorb(numbers.clone()).await {
-                    return How::Brought;
+                    return MergeOutcome::Delivered;
                 }
             }
             _ => {
-                let now = merging.notes.now();
+                let now = merging.recorder.now();
                 let since = *missing_since.get_or_insert(now);
                 if now - since > secs(1) {
-                    return How::ToNobody(since);
+                    return MergeOutcome::NoHolder(since);
                 }
             }
         }

@@ -13,19 +13,19 @@ use purlin::{
 };
 use purlin_check::linearizability::Act;
 
-use super::book::{Accepted, Grant, How, Shared, Taken, Value};
+use super::history::{Accepted, Grant, How, SharedObservations, Taken, Value};
 use crate::{ms, secs};
 
 /// How long a call waits for an answer.
-pub(super) const WITHIN: Duration = secs(4);
+pub(super) const REQUEST_TIMEOUT: Duration = secs(4);
 /// The group that every cluster with voters has.
 pub(super) const MAIN: &str = "main";
 /// How often a lock holder checks that it still holds the lock.
-const LOOK_EVERY: Duration = ms(20);
+const CHECK_INTERVAL: Duration = ms(20);
 
 /// The group under test, and how each node joins it.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct GroupSpec {
     pub(super) group: &'static str,
     /// The initial voters.
     pub(super) founders: BTreeSet<NodeName>,
@@ -33,32 +33,32 @@ pub(super) struct Place {
     pub(super) joiners: BTreeSet<NodeName>,
 }
 
-impl Place {
+impl GroupSpec {
     /// Returns a client for the group, or `None` if a disk error keeps this incarnation from taking
     /// part.
     pub(super) async fn coordinator(&self, node: &Node) -> Option<Coordinator> {
         if self.group == MAIN {
-            return Some(node.coordinator()?.within(WITHIN));
+            return Some(node.coordinator()?.within(REQUEST_TIMEOUT));
         }
         let raft = node.raft()?;
         let group = match self.joiners.contains(&node.id().name) {
             true => raft.join(self.group, &self.founders).await,
             false => raft.group(self.group, &self.founders).await,
         };
-        Some(Coordinator::new(group.ok()?).within(WITHIN))
+        Some(Coordinator::new(group.ok()?).within(REQUEST_TIMEOUT))
     }
 }
 
 /// A client that performs one operation.
 pub(super) struct Client {
     pub(super) node: Node,
-    pub(super) place: Place,
-    pub(super) book: Shared,
+    pub(super) spec: GroupSpec,
+    pub(super) observations: SharedObservations,
 }
 
 /// An operation on one key.
 #[derive(Debug, Clone)]
-pub(super) enum Ask {
+pub(super) enum Request {
     Put(Value),
     Delete,
     /// Compare-and-set, with the expected value and the new value.
@@ -71,7 +71,7 @@ pub(super) enum Ask {
     GetPair,
 }
 
-impl Ask {
+impl Request {
     pub(super) fn act(&self) -> Act<Value> {
         match *self {
             Self::Put(value) | Self::PutPair(value) => Act::Write(Some(value)),
@@ -107,27 +107,27 @@ impl Client {
     }
 
     /// Performs the operation and records its outcome under `number`.
-    pub(super) async fn ask(self, number: usize, key: &str, ask: Ask) {
-        let how = match self.place.coordinator(&self.node).await {
-            Some(on) => self.answer(&on, key, ask).await,
+    pub(super) async fn request(self, number: usize, key: &str, request: Request) {
+        let how = match self.spec.coordinator(&self.node).await {
+            Some(coordinator) => self.execute(&coordinator, key, request).await,
             None => How::NotDone,
         };
         let at = self.now();
-        self.book.lock().end(number, at, how);
+        self.observations.lock().end(number, at, how);
     }
 
-    async fn answer(&self, on: &Coordinator, key: &str, ask: Ask) -> How {
-        let (kv, act) = (on.kv(), ask.act());
-        match ask {
-            Ask::Put(new) => match kv.put(key, bytes(new)).await {
+    async fn execute(&self, coordinator: &Coordinator, key: &str, request: Request) -> How {
+        let (kv, act) = (coordinator.kv(), request.act());
+        match request {
+            Request::Put(new) => match kv.put(key, bytes(new)).await {
                 Ok(written) => How::Done(act, Some(written.revision)),
                 Err(error) => not_done(&error),
             },
-            Ask::Delete => match kv.delete(key, None).await {
+            Request::Delete => match kv.delete(key, None).await {
                 Ok((_, revision)) => How::Done(act, Some(revision)),
                 Err(error) => not_done(&error),
             },
-            Ask::Cas(None, new) => {
+            Request::Cas(None, new) => {
                 let is = |done| Act::CompareAndSet { expected: None, new: Some(new), done };
                 match kv.put_if(key, bytes(new), 0).await {
                     Ok(written) => How::Done(is(true), Some(written.revision)),
@@ -135,7 +135,7 @@ impl Client {
                     Err(error) => not_done(&error),
                 }
             }
-            Ask::Cas(Some(old), new) => {
+            Request::Cas(Some(old), new) => {
                 let is = Relation::Equal;
                 let condition = Condition::Value { key: key.to_owned(), is, than: bytes(old) };
                 let then = vec![put(key, new)];
@@ -148,15 +148,15 @@ impl Client {
                     Err(error) => not_done(&error),
                 }
             }
-            Ask::Get => match kv.get(key).await {
+            Request::Get => match kv.get(key).await {
                 Ok(got) => {
                     let seen = got.entry.map(|entry| value(&entry.value));
                     How::Done(Act::Read(seen), Some(got.revision))
                 }
                 Err(error) => not_done(&error),
             },
-            Ask::Leased => {
-                let read = on.group().leased(|machine| {
+            Request::Leased => {
+                let read = coordinator.group().leased(|machine| {
                     let seen = machine.get(key).map(|entry| value(&entry.value));
                     (seen, machine.revision())
                 });
@@ -165,14 +165,14 @@ impl Client {
                     Err(_) => How::NotDone,
                 }
             }
-            Ask::PutPair(new) => {
+            Request::PutPair(new) => {
                 let then = halves(key).iter().map(|half| put(half, new)).collect();
                 match kv.txn(Txn { then, ..Txn::default() }).await {
                     Ok((_, _, revision)) => How::Done(act, Some(revision)),
                     Err(error) => not_done(&error),
                 }
             }
-            Ask::GetPair => {
+            Request::GetPair => {
                 let then = halves(key).into_iter().map(|key| Operation::Get { key }).collect();
                 match kv.txn(Txn { then, ..Txn::default() }).await {
                     Ok((_, outcomes, revision)) => {
@@ -195,45 +195,52 @@ impl Client {
         if seen[0] != seen[1] {
             let torn =
                 format!("a transaction read {seen:?} where both are always written together");
-            self.book.lock().torn.get_or_insert(torn);
+            self.observations.lock().torn.get_or_insert(torn);
         }
         seen[0]
     }
 
     /// Takes the next sequence number.
     pub(super) async fn number(self) {
-        let Some(on) = self.place.coordinator(&self.node).await else { return };
+        let Some(coordinator) = self.spec.coordinator(&self.node).await else { return };
         let asked = self.now();
         // If the reply is lost, any allocated number is lost too.
-        let Ok(number) = on.sequence("numbers").next().await else { return };
+        let Ok(number) = coordinator.sequence("numbers").next().await else { return };
         let heard = self.now();
-        self.book.lock().taken.push(Taken { number, asked, heard });
+        self.observations.lock().taken.push(Taken { number, asked, heard });
     }
 
     /// Acquires a lock, writes under it until `work` has elapsed or the lock is lost, and releases
     /// it.
     pub(super) async fn hold(self, lock: &str, ttl: Duration, wait: Duration, work: Duration) {
-        let Some(on) = self.place.coordinator(&self.node).await else { return };
+        let Some(coordinator) = self.spec.coordinator(&self.node).await else { return };
         let asked = self.now();
         let owner = self.node.id().name.to_string();
         let options =
             LockOptions { ttl, wait: Some(wait), owner: owner.clone(), ..LockOptions::default() };
-        let Ok(guard) = on.locks().lock(lock, options).await else { return };
+        let Ok(guard) = coordinator.locks().lock(lock, options).await else { return };
         if !guard.is_held() {
             // The lease expired before the grant arrived.
             return;
         }
         let number = {
-            let (mut book, now) = (self.book.lock(), self.now());
+            let (mut observations, now) = (self.observations.lock(), self.now());
             let (lock, token) = (lock.to_owned(), guard.token());
-            book.grants.push(Grant { lock, host: owner, token, asked, from: now, last: now });
-            book.grants.len() - 1
+            observations.grants.push(Grant {
+                lock,
+                host: owner,
+                token,
+                asked,
+                from: now,
+                last: now,
+            });
+            observations.grants.len() - 1
         };
         let ends = self.now() + work;
         while guard.is_held() && self.now() < ends {
-            self.book.lock().grants[number].last = self.now();
+            self.observations.lock().grants[number].last = self.now();
             self.write(&guard, lock).await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
         // Write once more. If the lock was lost, the group must refuse this write.
         self.write(&guard, lock).await;
@@ -244,7 +251,11 @@ impl Client {
         let key = format!("fenced/{lock}");
         if let Ok(written) = guard.fenced_write(&key, guard.token().to_string()).await {
             let (token, revision) = (guard.token(), written.revision);
-            self.book.lock().accepted.push(Accepted { lock: lock.to_owned(), token, revision });
+            self.observations.lock().accepted.push(Accepted {
+                lock: lock.to_owned(),
+                token,
+                revision,
+            });
         }
     }
 }

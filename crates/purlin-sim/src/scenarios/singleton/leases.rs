@@ -35,26 +35,26 @@ pub(super) const TTL: Duration = secs(4);
 const DIR: &str = "/leases";
 const TABLE: &str = "/leases/table";
 /// How long a client waits for an answer.
-const ANSWER_WITHIN: Duration = ms(1_500);
+const REPLY_TIMEOUT: Duration = ms(1_500);
 
-type Holding = (String, NodeId, u64);
+type LeaseKey = (String, NodeId, u64);
 
-const ACQUIRE: Method<(String, NodeId, u64), Answer> = Method::new("sim.lease.acquire");
-const RENEW: Method<(Holding, u64), Answer> = Method::new("sim.lease.renew");
-const RELEASE: Method<Holding, Answer> = Method::new("sim.lease.release");
+const ACQUIRE: Method<(String, NodeId, u64), LeaseReply> = Method::new("sim.lease.acquire");
+const RENEW: Method<(LeaseKey, u64), LeaseReply> = Method::new("sim.lease.renew");
+const RELEASE: Method<LeaseKey, LeaseReply> = Method::new("sim.lease.release");
 const HOLDER: Method<String, Option<NodeId>> = Method::new("sim.lease.holder");
-const WRITE: Method<(String, u64), Answer> = Method::new("sim.lease.write");
+const WRITE: Method<(String, u64), LeaseReply> = Method::new("sim.lease.write");
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-enum Answer {
+enum LeaseReply {
     Done(u64),
     Held(NodeId),
-    Over,
+    Expired,
     Failed,
 }
 
 /// Token grants and accepted writes, in the order in which the service processed them.
-pub(super) type Story = Arc<Mutex<Vec<Event<String>>>>;
+pub(super) type FencingLog = Arc<Mutex<Vec<Event<String>>>>;
 
 /// The current leases with their expiry on the service's clock, and the highest accepted token per
 /// resource.
@@ -106,9 +106,9 @@ pub(super) struct Service {
     clock: Arc<dyn Clock>,
     /// How fast its clock runs, in percent.
     rate: u32,
-    story: Story,
+    fencing_log: FencingLog,
     /// Whether all faults have been healed. The service then replies without delay.
-    is_calm: Arc<AtomicBool>,
+    is_healed: Arc<AtomicBool>,
     rng: Mutex<Rng>,
 }
 
@@ -119,53 +119,60 @@ impl Service {
         node: &Node,
         disk: Arc<dyn Disk>,
         rate: u32,
-        (story, is_calm): (Story, Arc<AtomicBool>),
+        (fencing_log, is_healed): (FencingLog, Arc<AtomicBool>),
         rng: Rng,
     ) -> Result<(), String> {
-        let kept = disk::read(&*disk, Path::new(TABLE)).map_err(|error| error.to_string())?;
-        if kept.is_none() {
+        let stored = disk::read(&*disk, Path::new(TABLE)).map_err(|error| error.to_string())?;
+        if stored.is_none() {
             disk.create_dir(Path::new(DIR)).map_err(|error| error.to_string())?;
         }
         let clock = Arc::clone(node.clock());
         let until = clock.now().since_start() * rate / 100 + TTL;
-        let table =
-            kept.map_or_else(|| Some(Table::default()), |kept| Table::from_bytes(&kept, until));
+        let table = stored
+            .map_or_else(|| Some(Table::default()), |stored| Table::from_bytes(&stored, until));
         let table = Mutex::new(table.ok_or("the table of leases cannot be read")?);
-        let service =
-            Arc::new(Self { table, disk, clock, rate, story, is_calm, rng: Mutex::new(rng) });
+        let service = Arc::new(Self {
+            table,
+            disk,
+            clock,
+            rate,
+            fencing_log,
+            is_healed,
+            rng: Mutex::new(rng),
+        });
         service.serve(node).map_err(|error| error.to_string())
     }
 
     fn serve(self: &Arc<Self>, node: &Node) -> Result<(), purlin::net::rpc::ServeError> {
         let (rpc, here) = (node.rpc(), || Arc::clone(self));
-        let it = here();
+        let service = here();
         rpc.serve(ACQUIRE, move |_context, (name, holder, ttl)| {
-            let it = Arc::clone(&it);
-            async move { Ok(it.late(|it| it.acquire(name, holder, ms(ttl))).await) }
+            let service = Arc::clone(&service);
+            async move { Ok(service.delayed(|service| service.acquire(name, holder, ms(ttl))).await) }
         })?;
-        let it = here();
-        rpc.serve(RENEW, move |_context, (holding, ttl)| {
-            let it = Arc::clone(&it);
-            async move { Ok(it.late(|it| it.renew(&holding, ms(ttl))).await) }
+        let service = here();
+        rpc.serve(RENEW, move |_context, (lease_key, ttl)| {
+            let service = Arc::clone(&service);
+            async move { Ok(service.delayed(|service| service.renew(&lease_key, ms(ttl))).await) }
         })?;
-        let it = here();
-        rpc.serve(RELEASE, move |_context, holding| {
-            let it = Arc::clone(&it);
-            async move { Ok(it.late(|it| it.release(&holding)).await) }
+        let service = here();
+        rpc.serve(RELEASE, move |_context, lease_key| {
+            let service = Arc::clone(&service);
+            async move { Ok(service.delayed(|service| service.release(&lease_key)).await) }
         })?;
-        let it = here();
+        let service = here();
         rpc.serve(HOLDER, move |_context, name| {
-            let it = Arc::clone(&it);
+            let service = Arc::clone(&service);
             async move {
-                let table = it.table.lock();
-                let held = table.held.get(&name).filter(|(.., until)| *until > it.now());
+                let table = service.table.lock();
+                let held = table.held.get(&name).filter(|(.., until)| *until > service.now());
                 Ok(held.map(|(holder, ..)| holder.clone()))
             }
         })?;
-        let it = here();
+        let service = here();
         rpc.serve(WRITE, move |_context, (name, token)| {
-            let it = Arc::clone(&it);
-            async move { Ok(it.late(|it| it.write(name, token)).await) }
+            let service = Arc::clone(&service);
+            async move { Ok(service.delayed(|service| service.write(name, token)).await) }
         })
     }
 
@@ -175,8 +182,8 @@ impl Service {
     }
 
     /// Runs `act`, sometimes with a random delay before or after it.
-    async fn late(&self, act: impl FnOnce(&Self) -> Answer) -> Answer {
-        let may_be_late = !self.is_calm.load(Ordering::Relaxed);
+    async fn delayed(&self, act: impl FnOnce(&Self) -> LeaseReply) -> LeaseReply {
+        let may_be_late = !self.is_healed.load(Ordering::Relaxed);
         let pause = |rng: &mut Rng| {
             let is_late = rng.chance(0.05) && may_be_late;
             if is_late { rng.jitter(secs(3)) } else { ms(0) }
@@ -186,77 +193,77 @@ impl Service {
             (pause(&mut rng), pause(&mut rng))
         };
         tokio::time::sleep(before).await;
-        let answer = act(self);
+        let reply = act(self);
         tokio::time::sleep(after).await;
-        answer
+        reply
     }
 
     /// Persists the table and returns whether that succeeded. A failed write may still be visible
     /// after a restart.
-    fn keep(&self, table: &Table) -> bool {
+    fn persist(&self, table: &Table) -> bool {
         disk::replace(&*self.disk, Path::new(TABLE), &table.to_bytes()).is_ok()
     }
 
-    fn acquire(&self, name: String, holder: NodeId, ttl: Duration) -> Answer {
+    fn acquire(&self, name: String, holder: NodeId, ttl: Duration) -> LeaseReply {
         let (now, mut table) = (self.now(), self.table.lock());
         let until = now + ttl.min(TTL);
         match table.held.get_mut(&name) {
             Some((by, token, end)) if *by == holder && *end > now => {
                 *end = until;
-                return Answer::Done(*token);
+                return LeaseReply::Done(*token);
             }
-            Some((by, _, end)) if *end > now => return Answer::Held(by.clone()),
+            Some((by, _, end)) if *end > now => return LeaseReply::Held(by.clone()),
             _ => {}
         }
         table.token += 1;
         let token = table.token;
         table.held.insert(name.clone(), (holder, token, until));
-        if !self.keep(&table) {
+        if !self.persist(&table) {
             table.held.remove(&name);
-            return Answer::Failed;
+            return LeaseReply::Failed;
         }
-        self.story.lock().push(Event::Granted { resource: name, token });
-        Answer::Done(token)
+        self.fencing_log.lock().push(Event::Granted { resource: name, token });
+        LeaseReply::Done(token)
     }
 
-    fn renew(&self, (name, holder, token): &Holding, ttl: Duration) -> Answer {
+    fn renew(&self, (name, holder, token): &LeaseKey, ttl: Duration) -> LeaseReply {
         let (now, mut table) = (self.now(), self.table.lock());
         match table.held.get_mut(name) {
             Some((by, held, end)) if by == holder && held == token && *end > now => {
                 *end = now + ttl.min(TTL);
-                Answer::Done(*token)
+                LeaseReply::Done(*token)
             }
-            _ => Answer::Over,
+            _ => LeaseReply::Expired,
         }
     }
 
-    fn release(&self, (name, holder, token): &Holding) -> Answer {
+    fn release(&self, (name, holder, token): &LeaseKey) -> LeaseReply {
         let mut table = self.table.lock();
         if table.held.get(name).is_some_and(|(by, held, _)| by == holder && held == token) {
             table.held.remove(name);
             // If persisting fails, the lease may reappear after a restart and then expires.
-            self.keep(&table);
+            self.persist(&table);
         }
-        Answer::Done(*token)
+        LeaseReply::Done(*token)
     }
 
     /// Models the protected resource: accepts a write unless it has already accepted a higher
     /// token.
-    fn write(&self, name: String, token: u64) -> Answer {
+    fn write(&self, name: String, token: u64) -> LeaseReply {
         let mut table = self.table.lock();
         let newest = table.accepted.get(&name).copied().unwrap_or_default();
         if token < newest {
-            return Answer::Over;
+            return LeaseReply::Expired;
         }
         if token > newest {
             table.accepted.insert(name.clone(), token);
-            if !self.keep(&table) {
+            if !self.persist(&table) {
                 table.accepted.insert(name, newest);
-                return Answer::Failed;
+                return LeaseReply::Failed;
             }
         }
-        self.story.lock().push(Event::Accepted { resource: name, token });
-        Answer::Done(token)
+        self.fencing_log.lock().push(Event::Accepted { resource: name, token });
+        LeaseReply::Done(token)
     }
 }
 
@@ -269,38 +276,40 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn of(node: &Node) -> Self {
-        let host = NodeName::parse(HOST).expect("it is a node's name");
+        let host = NodeName::parse(HOST).expect("the name is valid");
         Self { rpc: node.rpc().clone(), host }
     }
 
-    async fn ask<Q: Serialize>(
+    async fn request<Q: Serialize>(
         &self,
-        method: Method<Q, Answer>,
+        method: Method<Q, LeaseReply>,
         of: &str,
         request: &Q,
     ) -> Result<u64, LeaseError> {
-        let answer = self.rpc.call(&self.host, method, request, ANSWER_WITHIN).await;
-        match answer.map_err(|error| LeaseError::Unreachable(error.to_string()))? {
-            Answer::Done(token) => Ok(token),
-            Answer::Held(by) => Err(LeaseError::Held { name: of.to_owned(), by }),
-            Answer::Over => Err(LeaseError::Over(of.to_owned())),
-            Answer::Failed => Err(LeaseError::Unreachable("its disk fails".to_owned())),
+        let reply = self.rpc.call(&self.host, method, request, REPLY_TIMEOUT).await;
+        match reply.map_err(|error| LeaseError::Unreachable(error.to_string()))? {
+            LeaseReply::Done(token) => Ok(token),
+            LeaseReply::Held(by) => Err(LeaseError::Held { name: of.to_owned(), by }),
+            LeaseReply::Expired => Err(LeaseError::Over(of.to_owned())),
+            LeaseReply::Failed => Err(LeaseError::Unreachable(
+                "the lease service cannot write to its disk".to_owned(),
+            )),
         }
     }
 
     /// Writes to the resource that the lease `name` protects.
     pub(super) async fn write(&self, name: &str, token: u64) {
         // Ignore refusals and timeouts: the service records every accepted write.
-        drop(self.ask(WRITE, name, &(name.to_owned(), token)).await);
+        drop(self.request(WRITE, name, &(name.to_owned(), token)).await);
     }
 }
 
-fn holding(lease: &Lease) -> Holding {
+fn lease_key(lease: &Lease) -> LeaseKey {
     (lease.name.to_string(), lease.holder.clone(), lease.token)
 }
 
 fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).expect("seconds")
+    u64::try_from(time.as_millis()).expect("the duration fits")
 }
 
 impl Leases for Client {
@@ -312,25 +321,27 @@ impl Leases for Client {
     ) -> Leased<'a, Lease> {
         Box::pin(async move {
             let request = (name.to_owned(), holder.clone(), millis(ttl));
-            let token = self.ask(ACQUIRE, name, &request).await?;
+            let token = self.request(ACQUIRE, name, &request).await?;
             Ok(Lease { name: name.into(), holder: holder.clone(), token })
         })
     }
 
     fn renew<'a>(&'a self, lease: &'a Lease, ttl: Duration) -> Leased<'a, ()> {
         Box::pin(async move {
-            let request = (holding(lease), millis(ttl));
-            self.ask(RENEW, &lease.name, &request).await.map(drop)
+            let request = (lease_key(lease), millis(ttl));
+            self.request(RENEW, &lease.name, &request).await.map(drop)
         })
     }
 
     fn release<'a>(&'a self, lease: &'a Lease) -> Leased<'a, ()> {
-        Box::pin(async move { self.ask(RELEASE, &lease.name, &holding(lease)).await.map(drop) })
+        Box::pin(
+            async move { self.request(RELEASE, &lease.name, &lease_key(lease)).await.map(drop) },
+        )
     }
 
     fn holder<'a>(&'a self, name: &'a str) -> Leased<'a, Option<NodeId>> {
         Box::pin(async move {
-            let asked = self.rpc.call(&self.host, HOLDER, &name.to_owned(), ANSWER_WITHIN).await;
+            let asked = self.rpc.call(&self.host, HOLDER, &name.to_owned(), REPLY_TIMEOUT).await;
             asked.map_err(|error| LeaseError::Unreachable(error.to_string()))
         })
     }

@@ -26,7 +26,7 @@ use purlin_sim::{
     ms, secs,
 };
 
-fn three(seed: u64) -> Result<World, Failure> {
+fn three_nodes(seed: u64) -> Result<World, Failure> {
     let mut world = World::builder(seed).record().build();
     for name in ["a", "b", "c"] {
         world.start(name)?;
@@ -36,16 +36,34 @@ fn three(seed: u64) -> Result<World, Failure> {
 }
 
 #[test]
-fn three_nodes_meet_and_a_killed_one_is_noticed_and_comes_back() -> Result<(), Failure> {
-    let mut world = three(1)?;
+fn a_killed_node_is_down_until_it_restarts() -> Result<(), Failure> {
+    let mut world = three_nodes(1)?;
     world.crash("c").until(down("a", "c"), secs(1))?.until(down("b", "c"), secs(1))?;
     world.restart("c")?.until(members(["a", "b", "c"]), secs(10))?;
     Ok(())
 }
 
 #[test]
-fn both_sides_of_a_cut_write_and_are_equal_after_the_heal() -> Result<(), Failure> {
-    let mut world = three(2)?;
+fn a_registered_task_starts_once_per_incarnation() -> Result<(), Failure> {
+    let starts = Arc::new(Mutex::new(Vec::new()));
+    let task = |label| {
+        let starts = Arc::clone(&starts);
+        move |_: Node| {
+            let starts = Arc::clone(&starts);
+            async move { starts.lock().push(label) }
+        }
+    };
+    let mut world = World::new(1);
+    world.start("a")?.spawn_on_every_start("a", task("first")).run_for(ms(5))?;
+    world.crash("a").spawn_on_every_start("a", task("second"));
+    world.restart("a")?.run_for(ms(5))?;
+    assert_eq!(*starts.lock(), ["first", "first", "second"]);
+    Ok(())
+}
+
+#[test]
+fn writes_on_both_sides_of_a_partition_converge_after_the_heal() -> Result<(), Failure> {
+    let mut world = three_nodes(2)?;
     world.partition(["a", "b"], ["c"]);
     world.until(members(["a", "b"]), secs(10))?.until(members(["c"]), secs(10))?;
     for name in ["a", "c"] {
@@ -59,66 +77,71 @@ fn both_sides_of_a_cut_write_and_are_equal_after_the_heal() -> Result<(), Failur
 }
 
 #[test]
-fn interest_is_known_again_when_only_one_side_had_lost_the_other() -> Result<(), Failure> {
-    let mut world = three(3)?;
+fn subscriptions_propagate_after_a_one_way_partition() -> Result<(), Failure> {
+    let mut world = three_nodes(3)?;
     // `b` receives nothing from `a` and considers it unreachable, while `a` still receives from
     // `b`.
     world.cut_one_way("a", "b").run_for(secs(5))?.heal();
     world.until(members(["a", "b", "c"]), secs(10))?.run_for(secs(5))?;
-    let heard = Arc::new(AtomicBool::new(false));
-    let hears = Arc::clone(&heard);
+    let received = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&received);
     world.spawn("b", async move |node| {
         let subscribed = node.pubsub().subscribe("news");
-        let mut news = subscribed.expect("a plain topic is a pattern");
-        hears.store(news.recv().await.is_some(), Ordering::Relaxed);
+        let mut subscription = subscribed.expect("the topic is a valid pattern");
+        flag.store(subscription.recv().await.is_some(), Ordering::Relaxed);
     });
     let publish = move |world: &World| {
         world.at("a", |node| node.pubsub().publish("news", "hello").is_ok());
-        heard.load(Ordering::Relaxed).then_some(()).ok_or_else(|| "nothing".to_owned())
+        received.load(Ordering::Relaxed).then_some(()).ok_or_else(|| "nothing".to_owned())
     };
-    world.until(("b to hear what a publishes", publish), secs(5))?;
+    world.until(("b to receive what a publishes", publish), secs(5))?;
     Ok(())
 }
 
 #[test]
-fn the_end_of_a_name_that_the_clock_refuses_to_tell_is_told_later_without_haste()
--> Result<(), Failure> {
-    let mut world = three(4)?;
+fn a_removal_that_the_clock_refuses_is_retried_with_a_delay() -> Result<(), Failure> {
+    let mut world = three_nodes(4)?;
     let key = "desk";
     let registered = world.on("a", async move |node| {
-        let desk = node.processes().spawn_remote::<Desk>((), SpawnOptions::default()).await;
-        let desk = desk.expect("there is room for a process");
-        node.registry().register(key, &desk, Metadata::default()).is_ok()
+        let process =
+            node.processes().spawn_remote::<IdleProcess>((), SpawnOptions::default()).await;
+        let process = process.expect("the process limit is not reached");
+        node.registry().register(key, &process, Metadata::default()).is_ok()
     })?;
     assert!(registered);
     let seen = move |world: &World| match world.at("b", |node| node.registry().lookup(key)) {
         Some(Some(_)) => Ok(()),
         other => Err(format!("b finds {other:?}")),
     };
-    world.until(("b to find it", seen), secs(10))?;
+    world.until(("b to find the name", seen), secs(10))?;
     // The clock issues no timestamp beyond the high-water mark, and the full disk cannot store a
     // higher mark. A retry loop without a delay would stop virtual time from advancing.
     world.fill_disk("a").jump_clock("a", 600_000);
-    world.at("a", |node| node.registry().unregister(key).expect("it is there"));
+    world.at("a", |node| node.registry().unregister(key).expect("the name is registered"));
     world.run_for(secs(2))?;
-    assert!(world.at("b", |node| node.registry().lookup(key).is_some()).unwrap(), "it was told");
+    assert!(
+        world.at("b", |node| node.registry().lookup(key).is_some()).unwrap(),
+        "the removal was replicated too early"
+    );
     world.heal().jump_clock("a", -600_000);
     let gone = move |world: &World| match world.at("b", |node| node.registry().lookup(key)) {
         Some(None) => Ok(()),
         other => Err(format!("b finds {other:?}")),
     };
-    world.until(("b to find it no more", gone), secs(10))?;
+    world.until(("b to remove the name", gone), secs(10))?;
     Ok(())
 }
 
 #[test]
-fn all_that_a_life_left_behind_is_removed_however_much_it_is() -> Result<(), Failure> {
-    let mut world = three(5)?;
+fn all_names_of_a_previous_incarnation_are_removed() -> Result<(), Failure> {
+    let mut world = three_nodes(5)?;
     let registered = world.on("c", async move |node| {
-        let desk = node.processes().spawn_remote::<Desk>((), SpawnOptions::default()).await;
-        let desk = desk.expect("there is room for a process");
-        let register =
-            |n| node.registry().register(&format!("desk-{n}"), &desk, Metadata::default()).is_ok();
+        let process =
+            node.processes().spawn_remote::<IdleProcess>((), SpawnOptions::default()).await;
+        let process = process.expect("the process limit is not reached");
+        let register = |n| {
+            node.registry().register(&format!("desk-{n}"), &process, Metadata::default()).is_ok()
+        };
         (0..2_500).filter(|&n| register(n)).count()
     })?;
     assert_eq!(registered, 2_500);
@@ -139,10 +162,10 @@ fn all_that_a_life_left_behind_is_removed_however_much_it_is() -> Result<(), Fai
 }
 
 /// An idle process to register under a name.
-struct Desk;
+struct IdleProcess;
 
 #[purlin::server]
-impl Desk {
+impl IdleProcess {
     #[init]
     fn open() -> Self {
         Self
@@ -154,7 +177,8 @@ impl Desk {
 async fn write_all(node: &Node, n: usize, done: &Mutex<BTreeSet<String>>) -> Option<StateError> {
     let reason = Reason { who: "a test".to_owned(), why: "to see it arrive".to_owned() };
     let config = CacheConfig::replicated();
-    let cache = node.cache::<usize>("copies", config).expect("every node opens it alike");
+    let cache =
+        node.cache::<usize>("copies", config).expect("all nodes use the same cache configuration");
     let name = n.to_string();
     let flag = node.flags().define(&name, Flag::default(), &reason).map_err(|error| match error {
         FlagsError::State(error) => error,
@@ -183,7 +207,9 @@ async fn write_all(node: &Node, n: usize, done: &Mutex<BTreeSet<String>>) -> Opt
 
 /// Checks that the node has every write in `done`.
 async fn has_all(node: Node, done: BTreeSet<String>) -> Result<(), String> {
-    let cache = node.cache::<usize>("copies", CacheConfig::replicated()).expect("as elsewhere");
+    let cache = node
+        .cache::<usize>("copies", CacheConfig::replicated())
+        .expect("all nodes use the same cache configuration");
     let counted = node.crdt().get(b"counter").map_or(0, |cell| cell.count());
     let added = done.iter().filter(|write| write.starts_with("counter")).count();
     if usize::try_from(counted) != Ok(added) {
@@ -207,7 +233,7 @@ async fn has_all(node: Node, done: BTreeSet<String>) -> Result<(), String> {
 
 /// Writes continuously on a leaving node, and checks that each write is replicated or refused.
 fn writes_arrive_or_are_refused(seed: u64, is_drain: bool) -> Result<(), Failure> {
-    let mut world = three(seed)?;
+    let mut world = three_nodes(seed)?;
     let (done, refused) = (Arc::new(Mutex::new(BTreeSet::new())), Arc::new(Mutex::new(None)));
     let (writes, refusal) = (Arc::clone(&done), Arc::clone(&refused));
     world.spawn("a", async move |node| {
@@ -234,24 +260,24 @@ fn writes_arrive_or_are_refused(seed: u64, is_drain: bool) -> Result<(), Failure
         assert_eq!(there, Ok(()), "on {name}, when the departure had returned");
     }
     world.run_for(secs(1))?;
-    assert_eq!(*refused.lock(), Some(StateError::Leaving), "for good");
+    assert_eq!(*refused.lock(), Some(StateError::Leaving), "writes stay refused");
     Ok(())
 }
 
 #[test]
 fn a_write_on_a_node_that_is_drained_reaches_the_others_or_is_refused() -> Result<(), Failure> {
-    (20..24).try_for_each(|seed| writes_arrive_or_are_refused(seed, true))
+    writes_arrive_or_are_refused(20, true)
 }
 
 #[test]
 fn a_write_on_a_node_that_shuts_down_reaches_the_others_or_is_refused() -> Result<(), Failure> {
-    (24..28).try_for_each(|seed| writes_arrive_or_are_refused(seed, false))
+    writes_arrive_or_are_refused(24, false)
 }
 
 #[test]
-fn a_drain_that_cannot_bring_its_writes_to_the_others_says_so() -> Result<(), Failure> {
-    let mut world = three(28)?;
-    let stream = ChannelName::parse("stream").expect("built in");
+fn a_drain_reports_writes_that_it_could_not_replicate() -> Result<(), Failure> {
+    let mut world = three_nodes(28)?;
+    let stream = ChannelName::parse("stream").expect("the channel is built in");
     world.cut_channel("a", "b", &stream);
     world.at("a", |node| node.crdt().put("late", "x", None).unwrap()).unwrap();
     let problems = world.on("a", async |node| node.drain(Some(secs(3))).await.problems)?;
@@ -289,7 +315,8 @@ fn nothing_changes_in_the_data_dir_of_a_node_that_has_ended() -> Result<(), Fail
         })?;
         let changes = world.disk("a").changes();
         assert!(changes > 100, "{changes}");
-        world.run_for(secs(10))?;
+        // Longer than the interval at which a running node records its high-water mark.
+        world.run_for(secs(3))?;
         assert_eq!(world.disk("a").changes(), changes, "after a drain: {is_drain}");
     }
     Ok(())

@@ -1,5 +1,4 @@
 //! Tests the simulated network, clocks and disks on hosts without nodes.
-#![expect(clippy::unwrap_used, reason = "a simulation that cannot go on should fail loudly")]
 
 use std::{
     future::poll_fn,
@@ -34,10 +33,6 @@ async fn read(socket: &Socket) -> io::Result<String> {
     Ok(String::from_utf8(buffer[..size].to_vec()).unwrap())
 }
 
-fn here(world: &World, name: &str) -> SocketAddr {
-    world.addr(name)
-}
-
 async fn listen(env: &Environment, addr: SocketAddr) -> Listening {
     env.network.listen(addr).await.unwrap()
 }
@@ -47,8 +42,8 @@ fn now(env: &Environment) -> Duration {
 }
 
 /// Records every datagram that arrives on `name`.
-fn hear_datagrams(world: &mut World, name: &str) -> Log {
-    let (log, addr) = (Log::default(), here(world, name));
+fn record_datagrams(world: &mut World, name: &str) -> Log {
+    let (log, addr) = (Log::default(), world.addr(name));
     let into = Arc::clone(&log);
     world.spawn_bare(name, async move |env| {
         let port = listen(&env, addr).await;
@@ -64,8 +59,8 @@ fn hear_datagrams(world: &mut World, name: &str) -> Log {
 }
 
 /// Records all stream data that arrives on `name`, and how each stream ends.
-fn hear_streams(world: &mut World, name: &str) -> Log {
-    let (log, addr) = (Log::default(), here(world, name));
+fn record_streams(world: &mut World, name: &str) -> Log {
+    let (log, addr) = (Log::default(), world.addr(name));
     let into = Arc::clone(&log);
     world.spawn_bare(name, async move |env| {
         let mut port = listen(&env, addr).await;
@@ -74,14 +69,14 @@ fn hear_streams(world: &mut World, name: &str) -> Log {
             let (env, into, socket) = (Arc::clone(&env), Arc::clone(&into), socket(stream));
             tokio::spawn(async move {
                 loop {
-                    let heard = match read(&socket).await {
+                    let received = match read(&socket).await {
                         Ok(text) if text.is_empty() => "(end)".to_owned(),
                         Ok(text) => text,
                         Err(error) => format!("({:?})", error.kind()),
                     };
-                    let is_over = heard.starts_with('(');
-                    into.lock().push((now(&env), heard));
-                    if is_over {
+                    let has_ended = received.starts_with('(');
+                    into.lock().push((now(&env), received));
+                    if has_ended {
                         return;
                     }
                 }
@@ -95,7 +90,7 @@ fn texts(log: &Log) -> Vec<String> {
     log.lock().iter().map(|(_, text)| text.clone()).collect()
 }
 
-fn two(seed: u64) -> World {
+fn two_hosts(seed: u64) -> World {
     let mut world = World::builder(seed).latency(ms(2), ms(5)).build();
     world.start_bare("a").start_bare("b");
     world
@@ -103,7 +98,7 @@ fn two(seed: u64) -> World {
 
 /// Sends `count` numbered datagrams from `a` to `b`, one each millisecond.
 fn send_datagrams(world: &mut World, count: usize) -> Result<(), Failure> {
-    let (from, to) = (here(world, "a"), here(world, "b"));
+    let (from, to) = (world.addr("a"), world.addr("b"));
     world.on_bare("a", async move |env| {
         let port = listen(&env, from).await;
         for n in 0..count {
@@ -114,9 +109,9 @@ fn send_datagrams(world: &mut World, count: usize) -> Result<(), Failure> {
 }
 
 #[test]
-fn a_datagram_takes_as_long_as_the_network_says() -> Result<(), Failure> {
-    let mut world = two(1);
-    let log = hear_datagrams(&mut world, "b");
+fn a_datagram_arrives_within_the_configured_latency() -> Result<(), Failure> {
+    let mut world = two_hosts(1);
+    let log = record_datagrams(&mut world, "b");
     world.run_for(ms(2))?;
     let sent_at = world.now();
     send_datagrams(&mut world, 1)?;
@@ -127,9 +122,9 @@ fn a_datagram_takes_as_long_as_the_network_says() -> Result<(), Failure> {
 }
 
 #[test]
-fn datagrams_are_lost_doubled_and_overtaken_when_the_network_says_so() -> Result<(), Failure> {
-    let mut world = two(2);
-    let log = hear_datagrams(&mut world, "b");
+fn datagrams_suffer_the_configured_faults() -> Result<(), Failure> {
+    let mut world = two_hosts(2);
+    let log = record_datagrams(&mut world, "b");
     world.run_for(ms(2))?;
     send_datagrams(&mut world, 400)?;
     world.run_for(ms(50))?;
@@ -139,19 +134,19 @@ fn datagrams_are_lost_doubled_and_overtaken_when_the_network_says_so() -> Result
     world.loss(0.25).duplicate(0.25).delay(ms(10), ms(50));
     send_datagrams(&mut world, 400)?;
     world.run_for(ms(200))?;
-    let heard: Vec<usize> = texts(&log).iter().map(|text| text.parse().unwrap()).collect();
-    let mut distinct = heard.clone();
+    let received: Vec<usize> = texts(&log).iter().map(|text| text.parse().unwrap()).collect();
+    let mut distinct = received.clone();
     distinct.sort_unstable();
     distinct.dedup();
     assert!((250..350).contains(&distinct.len()), "{} of 400 arrived", distinct.len());
-    assert!(heard.len() > distinct.len() + 40, "too few doubled: {}", heard.len());
-    assert!(!heard.is_sorted(), "none was overtaken");
+    assert!(received.len() > distinct.len() + 40, "too few duplicates: {}", received.len());
+    assert!(!received.is_sorted(), "no datagram was reordered");
     Ok(())
 }
 
 /// Opens a stream from `a` to `b`, writes one of `words` every 10 ms, then closes it.
-fn say(world: &mut World, words: &'static [&'static str]) {
-    let to = here(world, "b");
+fn send_words(world: &mut World, words: &'static [&'static str]) {
+    let to = world.addr("b");
     world.spawn_bare("a", async move |env| {
         let Ok(stream) = env.network.connect(to).await else { return };
         let socket = socket(stream);
@@ -165,25 +160,25 @@ fn say(world: &mut World, words: &'static [&'static str]) {
 }
 
 #[test]
-fn a_stream_is_in_order_and_complete_however_bad_the_network_is() -> Result<(), Failure> {
-    let mut world = two(3);
-    let log = hear_streams(&mut world, "b");
+fn a_stream_delivers_all_bytes_in_order_despite_loss() -> Result<(), Failure> {
+    let mut world = two_hosts(3);
+    let log = record_streams(&mut world, "b");
     world.loss(0.4).delay(ms(5), ms(40));
-    say(&mut world, &["one ", "two ", "three ", "four ", "five ", "six "]);
+    send_words(&mut world, &["one ", "two ", "three ", "four ", "five ", "six "]);
     world.run_for(secs(60))?;
-    let heard = texts(&log);
-    assert_eq!(heard.last().unwrap(), "(end)");
-    assert_eq!(heard[..heard.len() - 1].concat(), "one two three four five six ");
+    let received = texts(&log);
+    assert_eq!(received.last().unwrap(), "(end)");
+    assert_eq!(received[..received.len() - 1].concat(), "one two three four five six ");
     let stalls = world.with_trace(|trace| trace.text().matches("stalled").count());
     assert!(stalls > 0, "nothing was lost: the test shows nothing");
     Ok(())
 }
 
 #[test]
-fn what_a_cut_held_up_arrives_after_the_heal() -> Result<(), Failure> {
-    let mut world = two(4);
-    let log = hear_streams(&mut world, "b");
-    say(&mut world, &["one ", "two ", "three ", "four "]);
+fn stream_data_blocked_by_a_partition_arrives_after_the_heal() -> Result<(), Failure> {
+    let mut world = two_hosts(4);
+    let log = record_streams(&mut world, "b");
+    send_words(&mut world, &["one ", "two ", "three ", "four "]);
     world.run_for(ms(18))?;
     world.partition(["a"], ["b"]).run_for(secs(5))?;
     let during = texts(&log).concat();
@@ -194,10 +189,10 @@ fn what_a_cut_held_up_arrives_after_the_heal() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_cut_that_lasts_breaks_a_stream_at_the_side_that_sends() -> Result<(), Failure> {
-    let mut world = two(5);
-    let log = hear_streams(&mut world, "b");
-    let to = here(&world, "b");
+fn a_long_partition_times_out_the_sending_end() -> Result<(), Failure> {
+    let mut world = two_hosts(5);
+    let log = record_streams(&mut world, "b");
+    let to = world.addr("b");
     world.run_for(ms(4))?;
     let socket =
         world.on_bare("a", async move |env| socket(env.network.connect(to).await.unwrap()))?;
@@ -212,35 +207,34 @@ fn a_cut_that_lasts_breaks_a_stream_at_the_side_that_sends() -> Result<(), Failu
     })?;
     assert_eq!(error.0, ErrorKind::TimedOut);
     assert!(error.1 >= secs(15), "{:?}", error.1);
-    assert_eq!(texts(&log), Vec::<String>::new(), "the other side knows of nothing");
+    assert_eq!(texts(&log), Vec::<String>::new(), "the receiver sees no event");
     Ok(())
 }
 
 #[test]
-fn a_cut_of_the_way_back_alone_breaks_the_sender_too() -> Result<(), Failure> {
-    let mut world = two(6);
-    let log = hear_streams(&mut world, "b");
-    let to = here(&world, "b");
+fn blocked_acknowledgements_time_out_the_sending_end() -> Result<(), Failure> {
+    let mut world = two_hosts(6);
+    let log = record_streams(&mut world, "b");
+    let to = world.addr("b");
     world.run_for(ms(4))?;
     let socket =
         world.on_bare("a", async move |env| socket(env.network.connect(to).await.unwrap()))?;
     world.cut_one_way("b", "a");
     let error = world.on_bare("a", async move |_env| {
-        socket.try_write(b"heard, but who knows").unwrap();
+        socket.try_write(b"unacknowledged").unwrap();
         read(&socket).await.unwrap_err().kind()
     })?;
     assert_eq!(error, ErrorKind::TimedOut);
-    assert_eq!(texts(&log)[0], "heard, but who knows");
+    assert_eq!(texts(&log)[0], "unacknowledged");
     Ok(())
 }
 
 #[test]
-fn a_killed_process_resets_or_ends_its_streams_and_a_lost_machine_says_nothing()
--> Result<(), Failure> {
+fn streams_are_closed_by_a_crash_but_not_by_a_power_loss() -> Result<(), Failure> {
     for power in [false, true] {
-        let mut world = two(7);
-        let log = hear_streams(&mut world, "b");
-        let to = here(&world, "b");
+        let mut world = two_hosts(7);
+        let log = record_streams(&mut world, "b");
+        let to = world.addr("b");
         world.run_for(ms(4))?;
         world.spawn_bare("a", async move |env| {
             let socket = socket(env.network.connect(to).await.unwrap());
@@ -262,10 +256,9 @@ fn a_killed_process_resets_or_ends_its_streams_and_a_lost_machine_says_nothing()
 }
 
 #[test]
-fn dialling_is_refused_by_a_machine_without_listener_and_unanswered_without_a_machine()
--> Result<(), Failure> {
-    let mut world = two(8);
-    let to = here(&world, "b");
+fn only_a_powered_host_refuses_a_connection() -> Result<(), Failure> {
+    let mut world = two_hosts(8);
+    let to = world.addr("b");
     let dial = move |world: &mut World| {
         world.on_bare("a", async move |env| {
             let dialled = tokio::time::timeout(secs(5), env.network.connect(to)).await;
@@ -279,9 +272,9 @@ fn dialling_is_refused_by_a_machine_without_listener_and_unanswered_without_a_ma
 }
 
 #[test]
-fn a_slow_reader_makes_the_writer_wait_and_loses_nothing() -> Result<(), Failure> {
-    let mut world = two(9);
-    let (addr, received) = (here(&world, "b"), Arc::new(Mutex::new(0_usize)));
+fn a_slow_reader_applies_backpressure_without_loss() -> Result<(), Failure> {
+    let mut world = two_hosts(9);
+    let (addr, received) = (world.addr("b"), Arc::new(Mutex::new(0_usize)));
     let into = Arc::clone(&received);
     world.spawn_bare("b", async move |env| {
         let mut port = listen(&env, addr).await;
@@ -321,9 +314,9 @@ fn a_slow_reader_makes_the_writer_wait_and_loses_nothing() -> Result<(), Failure
 }
 
 #[test]
-fn a_paused_host_misses_its_timers_and_gets_its_messages_afterwards() -> Result<(), Failure> {
-    let mut world = two(10);
-    let log = hear_datagrams(&mut world, "b");
+fn a_paused_host_handles_no_event_until_it_resumes() -> Result<(), Failure> {
+    let mut world = two_hosts(10);
+    let log = record_datagrams(&mut world, "b");
     let ticks: Arc<Mutex<Vec<Duration>>> = Arc::default();
     let into = Arc::clone(&ticks);
     world.spawn_bare("b", async move |env| {
@@ -346,8 +339,8 @@ fn a_paused_host_misses_its_timers_and_gets_its_messages_afterwards() -> Result<
 }
 
 #[test]
-fn a_slow_host_runs_now_and_then() -> Result<(), Failure> {
-    let mut world = two(11);
+fn a_slow_host_runs_once_per_interval() -> Result<(), Failure> {
+    let mut world = two_hosts(11);
     let ticks: Arc<Mutex<usize>> = Arc::default();
     let into = Arc::clone(&ticks);
     world.spawn_bare("b", async move |_env| {
@@ -362,8 +355,8 @@ fn a_slow_host_runs_now_and_then() -> Result<(), Failure> {
 }
 
 #[test]
-fn a_wall_clock_is_as_wrong_as_it_is_told_and_the_other_clock_is_right() -> Result<(), Failure> {
-    let mut world = two(12);
+fn skew_affects_only_the_wall_clock() -> Result<(), Failure> {
+    let mut world = two_hosts(12);
     world.skew("a", secs(3)).jump_clock("b", -60_000).run_for(secs(1))?;
     let read = |world: &mut World, name: &str| {
         world.on_bare(name, async |env| (env.clock.now(), env.clock.wall().as_millis()))
@@ -375,9 +368,8 @@ fn a_wall_clock_is_as_wrong_as_it_is_told_and_the_other_clock_is_right() -> Resu
 }
 
 #[test]
-fn a_disk_outlives_the_process_keeps_what_was_flushed_and_may_lose_the_rest() -> Result<(), Failure>
-{
-    let mut world = two(13);
+fn a_disk_loses_only_what_its_fault_allows() -> Result<(), Failure> {
+    let mut world = two_hosts(13);
     let (dir, path) = (Path::new("/data"), Path::new("/data/file"));
     world.on_bare("a", async move |env| {
         env.disk.create_dir(dir).unwrap();
@@ -403,18 +395,23 @@ fn a_disk_outlives_the_process_keeps_what_was_flushed_and_may_lose_the_rest() ->
 }
 
 #[test]
-fn an_invariant_that_breaks_and_a_wait_that_is_too_long_say_what_was_seen() {
-    let mut world = two(14);
+fn a_wait_that_times_out_reports_the_observed_state() {
+    let mut world = two_hosts(14);
     let failure = world.until(("pigs to fly", |_: &World| Err("they walk".to_owned())), ms(50));
     let failure = failure.unwrap_err();
     assert_eq!(failure.what(), "waited 50ms for pigs to fly: they walk");
     assert!(failure.to_string().contains("replay: World::new(14)"), "{failure}");
+}
+
+#[test]
+fn a_violated_invariant_reports_the_observed_state() {
+    let mut world = two_hosts(14);
     world.always("it is early", |world| match world.now() {
         now if now < ms(100) => Ok(()),
         now => Err(format!("it is {now:?}")),
     });
     let failure = world.run_for(secs(1)).unwrap_err();
-    assert_eq!(failure.what(), "it must always hold that it is early: it is 100ms");
+    assert_eq!(failure.what(), "invariant violated: it is early: it is 100ms");
 }
 
 #[test]
@@ -431,6 +428,6 @@ fn a_panic_in_a_task_is_a_failure_unless_it_is_expected() {
 
 #[test]
 #[should_panic(expected = "no host is called \"z\"; there are [\"a\", \"b\"]")]
-fn a_scenario_that_names_a_host_that_is_none_is_told_so() {
-    two(16).isolate("a").cut_one_way("a", "z");
+fn an_unknown_host_name_panics_with_the_known_names() {
+    two_hosts(16).isolate("a").cut_one_way("a", "z");
 }

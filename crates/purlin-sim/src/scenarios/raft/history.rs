@@ -17,37 +17,37 @@ pub(super) type How = coordination::How<Value>;
 
 /// The client history, plus observations specific to this simulation.
 #[derive(Debug, Default)]
-pub(super) struct Book {
-    heard: History<String, Value>,
+pub(super) struct Observations {
+    history: History<String, Value>,
     /// Describes the first torn read: two keys that are always written together had different
     /// values.
     pub(super) torn: Option<String>,
     /// Number of successful membership changes.
     pub(super) changes: u64,
     /// The error of the last failed membership change.
-    pub(super) unchanged: Option<String>,
+    pub(super) change_error: Option<String>,
     /// Number of successful leadership transfers.
     pub(super) transfers: u64,
     last_value: Value,
 }
 
-pub(super) type Shared = Arc<Mutex<Book>>;
+pub(super) type SharedObservations = Arc<Mutex<Observations>>;
 
-impl Deref for Book {
+impl Deref for Observations {
     type Target = History<String, Value>;
 
     fn deref(&self) -> &Self::Target {
-        &self.heard
+        &self.history
     }
 }
 
-impl DerefMut for Book {
+impl DerefMut for Observations {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.heard
+        &mut self.history
     }
 }
 
-impl Book {
+impl Observations {
     pub(super) fn value(&mut self) -> Value {
         self.last_value += 1;
         self.last_value
@@ -55,7 +55,7 @@ impl Book {
 
     /// Returns the value generated `ago` values before the latest.
     pub(super) fn recent(&self, ago: usize) -> Option<Value> {
-        let ago = Value::try_from(ago).expect("not long ago");
+        let ago = Value::try_from(ago).expect("the distance fits into a value");
         self.last_value.checked_sub(ago).filter(|value| *value > 0)
     }
 
@@ -64,7 +64,7 @@ impl Book {
     pub(super) fn check(&self) -> Result<Option<String>, String> {
         match &self.torn {
             Some(torn) => Err(torn.clone()),
-            None => self.heard.check(),
+            None => self.history.check(),
         }
     }
 }

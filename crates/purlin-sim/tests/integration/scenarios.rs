@@ -1,20 +1,20 @@
 //! Checks that the scenarios pass and are reproducible.
 
-use purlin_sim::scenarios::{self, Play};
+use purlin_sim::scenarios::{self, RunOptions};
 
 #[test]
-fn every_scenario_holds_and_plays_the_same_again() {
-    // The largest scenarios run only in `cargo xtask sim`.
+fn every_scenario_is_reproducible() {
+    // The largest scenarios run only in `cargo xtask sim`, which also runs the others in full.
     for scenario in scenarios::ALL.iter().filter(|scenario| scenario.one_in == 1) {
-        let play = Play { seed: 1, steps: scenario.steps };
-        let first = scenario.play(play).unwrap_or_else(|failure| panic!("{failure}"));
-        let again = scenario.play(play).unwrap_or_else(|failure| panic!("{failure}"));
+        let options = RunOptions { seed: 1, steps: scenario.steps.div_ceil(10) };
+        let first = scenario.run(options).unwrap_or_else(|failure| panic!("{failure}"));
+        let again = scenario.run(options).unwrap_or_else(|failure| panic!("{failure}"));
         assert_eq!(first, again, "{} is not repeatable", scenario.name);
     }
 }
 
 #[test]
-fn a_scenario_is_found_by_its_name_and_no_two_share_one() {
+fn each_name_identifies_one_scenario() {
     for (at, scenario) in scenarios::ALL.iter().enumerate() {
         let found = scenarios::find(scenario.name);
         assert_eq!(found.map(|found| found.about), Some(scenario.about));

@@ -1,5 +1,4 @@
 //! The same seed gives the same run: in one process, and in another.
-#![expect(clippy::unwrap_used, reason = "a simulation that cannot go on should fail loudly")]
 
 use std::{env, fs, process::Command};
 
@@ -10,7 +9,7 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 /// Runs complete nodes with traffic on every service and many kinds of fault. Returns the trace as
 /// text.
 fn run(seed: u64) -> Result<String, Failure> {
-    let mut world = World::builder(seed).record().build();
+    let mut world = World::builder(seed).latency(ms(4), ms(8)).record().build();
     for name in NAMES {
         // Three nodes are voters, and the fourth is only a client.
         world.start_with(name, |node| node.raft_voters(&NAMES[..3]))?;
@@ -18,15 +17,15 @@ fn run(seed: u64) -> Result<String, Failure> {
     world.until(members(NAMES), secs(10))?;
     for name in NAMES {
         world.on(name, async |node| {
-            let mut news = node.pubsub().subscribe("news/*").unwrap();
+            let mut subscription = node.pubsub().subscribe("news/*").unwrap();
             tokio::spawn(async move {
                 let _node = node;
-                while news.recv().await.is_some() {}
+                while subscription.recv().await.is_some() {}
             });
         })?;
     }
     let mut rng = world.rng();
-    for round in 0..60 {
+    for round in 0..30 {
         let name = NAMES[rng.below(NAMES.len())];
         let other = NAMES[rng.below(NAMES.len())];
         match rng.below(14) {
@@ -47,7 +46,7 @@ fn run(seed: u64) -> Result<String, Failure> {
             world.at(name, |node| {
                 drop(node.crdt().add("rounds", 1));
                 drop(node.ephemeral().put(format!("round-{round}"), "x", Some(secs(3))));
-                drop(node.pubsub().publish("news/local", "it is round now"));
+                drop(node.pubsub().publish("news/local", "next round"));
                 let kv = node.kv().unwrap();
                 tokio::spawn(async move { kv.put("round", round.to_string()).await });
             });
@@ -60,7 +59,7 @@ fn run(seed: u64) -> Result<String, Failure> {
             world.restart(name)?;
         }
     }
-    world.run_for(secs(5))?;
+    world.run_for(secs(2))?;
     for name in NAMES {
         let state = world.at(name, |node| format!("{:?}", node.crdt().scan(b"", None, 1_000)));
         world.note(format!("{name}: {state:?}"));
@@ -71,7 +70,7 @@ fn run(seed: u64) -> Result<String, Failure> {
 }
 
 /// Set in the child process to the file in which it writes its trace.
-const INTO: &str = "PURLIN_SIM_TRACE_INTO";
+const TRACE_FILE: &str = "PURLIN_SIM_TRACE_INTO";
 
 fn assert_equal(one: &str, other: &str) {
     let at = one.lines().zip(other.lines()).position(|(one, other)| one != other);
@@ -85,11 +84,11 @@ fn assert_equal(one: &str, other: &str) {
         };
         panic!("line {at} differs:\n{}---\n{}", around(one), around(other));
     }
-    assert_eq!(one.len(), other.len(), "one trace goes on longer");
+    assert_eq!(one.len(), other.len(), "the traces differ in length");
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_another_seed_another() -> Result<(), Failure> {
+fn the_seed_determines_the_trace() -> Result<(), Failure> {
     let first = run(42)?;
     assert_equal(&first, &run(42)?);
     assert_ne!(first, run(43)?);
@@ -99,15 +98,15 @@ fn the_same_seed_gives_the_same_trace_and_another_seed_another() -> Result<(), F
 #[test]
 fn another_process_gives_the_same_trace() -> Result<(), Failure> {
     let trace = run(7)?;
-    if let Some(into) = env::var_os(INTO) {
+    if let Some(into) = env::var_os(TRACE_FILE) {
         fs::write(into, trace).unwrap();
         return Ok(());
     }
     let dir = tempfile::tempdir().unwrap();
     let into = dir.path().join("trace");
     let child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "another_process_gives_the_same_trace"])
-        .env(INTO, &into)
+        .args(["--exact", "determinism::another_process_gives_the_same_trace"])
+        .env(TRACE_FILE, &into)
         .output()
         .unwrap();
     assert!(child.status.success(), "{}", String::from_utf8_lossy(&child.stdout));

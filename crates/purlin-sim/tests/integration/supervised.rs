@@ -14,10 +14,10 @@ use purlin::{
 };
 use purlin_sim::{Failure, World, condition::members, ms, secs};
 
-struct Room;
+struct Worker;
 
-#[purlin::server(kind = "test.Room")]
-impl Room {
+#[purlin::server(kind = "test.Worker")]
+impl Worker {
     #[init]
     fn open() -> Self {
         Self
@@ -30,11 +30,11 @@ impl Room {
 /// How often a child of each id was started.
 type Starts = Arc<Mutex<BTreeMap<String, u32>>>;
 
-struct Rooms(Starts);
+struct WorkerKind(Starts);
 
-impl Kind for Rooms {
+impl Kind for WorkerKind {
     const NAME: &'static str = "room";
-    type Server = Room;
+    type Server = Worker;
     type Args = ();
     type State = ();
 
@@ -44,42 +44,44 @@ impl Kind for Rooms {
     }
 }
 
-fn rooms(node: &Node) -> Supervisor {
-    node.supervisor("rooms").expect("one supervisor of a plain name")
+fn supervisor_of(node: &Node) -> Supervisor {
+    node.supervisor("rooms").expect("the supervisor name is valid")
 }
 
 /// Starts three nodes that register the child kind at every start. `a` is the planner.
-fn three(seed: u64, starts: &Starts) -> Result<World, Failure> {
+fn three_nodes(seed: u64, starts: &Starts) -> Result<World, Failure> {
     let mut world = World::builder(seed).record().build();
     for name in ["a", "b", "c"] {
         let starts = Arc::clone(starts);
         world.start_running(name, move |node| {
             let starts = Arc::clone(&starts);
-            async move { rooms(&node).register_kind(Rooms(starts)).expect("a new kind") }
+            async move { supervisor_of(&node).register_kind(WorkerKind(starts)).expect("a new kind") }
         })?;
     }
     world.until(members(["a", "b", "c"]), secs(10))?;
     // Pause rebalancing, so that a child moves only when its node fails or leaves.
-    world.at("a", |node| rooms(node).pause().expect("its disk is well"));
+    world.at("a", |node| supervisor_of(node).pause().expect("the disk accepts writes"));
     world.run_for(secs(1))?;
     Ok(world)
 }
 
 fn start(world: &mut World, id: &'static str) -> Result<(), Failure> {
     world.on("a", async move |node| {
-        let started = rooms(&node).start_child::<Rooms>(id, &(), ChildOptions::default()).await;
-        started.map(drop).expect("nothing is wrong yet");
+        let started =
+            supervisor_of(&node).start_child::<WorkerKind>(id, &(), ChildOptions::default()).await;
+        started.map(drop).expect("no fault is injected yet");
     })
 }
 
 /// Returns the pid of the child `id` according to `host`.
 fn at(world: &World, host: &str, id: &str) -> Option<Pid> {
-    world.at(host, |node| rooms(node).which(id)?.pid()).flatten()
+    world.at(host, |node| supervisor_of(node).which(id)?.pid()).flatten()
 }
 
 /// Ids of children that run on `host`, as `a` sees it.
 fn on(world: &World, host: &str) -> Vec<String> {
-    let children = world.at("a", |node| rooms(node).children("", None, 100)).expect("a runs");
+    let children =
+        world.at("a", |node| supervisor_of(node).children("", None, 100)).expect("a runs");
     let of = children.into_iter().filter(|child| {
         child.node().is_some_and(|node| node.name.as_str() == host) && child.pid().is_some()
     });
@@ -104,11 +106,10 @@ fn run_on_the_others(ids: Vec<String>) -> impl Fn(&World) -> Result<(), String> 
 }
 
 #[test]
-fn a_node_that_is_back_does_not_start_from_old_records_what_runs_elsewhere() -> Result<(), Failure>
-{
+fn a_restarted_node_starts_no_child_from_stale_records() -> Result<(), Failure> {
     for seed in 1..=5 {
         let starts = Starts::default();
-        let mut world = three(seed, &starts)?;
+        let mut world = three_nodes(seed, &starts)?;
         for id in IDS {
             start(&mut world, id)?;
         }
@@ -128,9 +129,9 @@ fn a_node_that_is_back_does_not_start_from_old_records_what_runs_elsewhere() -> 
 }
 
 #[test]
-fn a_place_that_a_full_disk_refused_is_written_once_there_is_room() -> Result<(), Failure> {
+fn a_refused_placement_is_written_when_disk_space_is_freed() -> Result<(), Failure> {
     let starts = Starts::default();
-    let mut world = three(3, &starts)?;
+    let mut world = three_nodes(3, &starts)?;
     for id in IDS {
         start(&mut world, id)?;
     }
@@ -139,8 +140,8 @@ fn a_place_that_a_full_disk_refused_is_written_once_there_is_room() -> Result<()
     // `a` is the planner. With a full disk, it cannot write once its clock reaches the high-water
     // mark.
     world.fill_disk("a").run_for(secs(20))?;
-    let is_refused = world.at("a", |node| rooms(node).pause().is_err());
-    assert_eq!(is_refused, Some(true), "there was still room");
+    let is_refused = world.at("a", |node| supervisor_of(node).pause().is_err());
+    assert_eq!(is_refused, Some(true), "the disk still accepts writes");
     world.crash("c").run_for(secs(5))?.heal();
     let elsewhere = run_on_the_others(moved);
     world.until(("its children to run on the others", elsewhere), secs(10))?;
@@ -181,30 +182,30 @@ impl Kind for Orders {
     }
 }
 
-fn offer_orders(world: &mut World, name: &str) {
-    world.spawn(name, async |node| {
+fn register_orders(world: &mut World, name: &str) {
+    world.spawn_on_every_start(name, async |node| {
         let orders = Orders(node.kv().expect("there are voters"));
-        rooms(&node).register_kind(orders).expect("a new kind");
+        supervisor_of(&node).register_kind(orders).expect("a new kind");
     });
 }
 
 fn ping_order(world: &mut World, id: &'static str) -> Result<Result<(), CallError>, Failure> {
     world.on("a", async move |node| {
-        OrderHandle::from(rooms(&node).actor::<Orders>(id).address()).ping().await
+        OrderHandle::from(supervisor_of(&node).actor::<Orders>(id).address()).ping().await
     })
 }
 
 #[test]
-fn actors_whose_init_needs_a_majority_come_back_with_it() -> Result<(), Failure> {
+fn actors_whose_init_needs_a_majority_restart_when_it_returns() -> Result<(), Failure> {
     let mut world = World::builder(1).tolerate_panics().build();
     for name in VOTERS {
         world.start_with(name, |builder| builder.raft_voters(VOTERS))?;
-        offer_orders(&mut world, name);
+        register_orders(&mut world, name);
     }
     world.until(members(VOTERS), secs(10))?;
     let all = ["fails1", "fails2", "fails3", "fails4", "panics1", "panics2", "panics3", "panics4"];
     for id in all {
-        ping_order(&mut world, id)?.expect("all is well");
+        ping_order(&mut world, id)?.expect("the actor starts");
     }
     let is_lost = |id: &&str| at(&world, "a", id).is_some_and(|pid| pid.node.name.as_str() != "a");
     let lost: Vec<&str> = all.into_iter().filter(is_lost).collect();
@@ -220,7 +221,6 @@ fn actors_whose_init_needs_a_majority_come_back_with_it() -> Result<(), Failure>
     }
     for name in ["b", "c"] {
         world.restart(name)?;
-        offer_orders(&mut world, name);
     }
     let run = move |world: &World| {
         let waits = lost.iter().find(|id| at(world, "a", id).is_none());
@@ -253,7 +253,7 @@ impl Drop for Running {
 fn a_singleton_that_is_stopped_right_after_it_was_run_ends_on_all_nodes() -> Result<(), Failure> {
     let running = Arc::new(Mutex::new(0));
     for seed in 1..=20 {
-        let mut world = three(seed, &Starts::default())?;
+        let mut world = three_nodes(seed, &Starts::default())?;
         for host in VOTERS {
             let running = Arc::clone(&running);
             world.on(host, async move |node| {
@@ -264,7 +264,11 @@ fn a_singleton_that_is_stopped_right_after_it_was_run_ends_on_all_nodes() -> Res
                         std::future::pending::<Result<(), String>>().await
                     }
                 };
-                node.singleton("job").expect("a plain name").run(work).await.expect("it is well");
+                node.singleton("job")
+                    .expect("the name is valid")
+                    .run(work)
+                    .await
+                    .expect("the singleton starts");
             })?;
         }
         world.run_for(ms(seed % 7))?;
@@ -275,16 +279,16 @@ fn a_singleton_that_is_stopped_right_after_it_was_run_ends_on_all_nodes() -> Res
         assert_eq!(*running.lock(), 0, "seed {seed}: it runs again");
         for host in VOTERS {
             let known = world.at(host, |node| node.singleton("job").unwrap().which());
-            assert_eq!(known, Some(None), "seed {seed}: {host} knows it");
+            assert_eq!(known, Some(None), "seed {seed}: {host} still lists the singleton");
         }
     }
     Ok(())
 }
 
 #[test]
-fn calls_through_a_node_that_drains_are_routed_on_or_refused_at_once() -> Result<(), Failure> {
+fn calls_through_a_draining_node_do_not_hang() -> Result<(), Failure> {
     for seed in 1..=5 {
-        let mut world = three(seed, &Starts::default())?;
+        let mut world = three_nodes(seed, &Starts::default())?;
         for id in IDS {
             start(&mut world, id)?;
         }
@@ -293,12 +297,12 @@ fn calls_through_a_node_that_drains_are_routed_on_or_refused_at_once() -> Result
         let mut refused = 0;
         for n in 0.. {
             let (id, asked_at) = (IDS[n % IDS.len()], world.now());
-            let answer = world.on("a", async move |node| {
-                RoomHandle::from(rooms(&node).child::<Room>(id).address()).ping().await
+            let reply = world.on("a", async move |node| {
+                WorkerHandle::from(supervisor_of(&node).child::<Worker>(id).address()).ping().await
             })?;
             let took = world.now() - asked_at;
-            assert!(took < secs(1), "seed {seed}: {id} answers {answer:?} after {took:?}");
-            refused += u32::from(answer == Err(CallError::Draining));
+            assert!(took < secs(1), "seed {seed}: {id} answers {reply:?} after {took:?}");
+            refused += u32::from(reply == Err(CallError::Draining));
             if refused > 10 || world.now() > began + secs(10) {
                 break;
             }

@@ -1,0 +1,10 @@
+//! Tests the simulator, and complete nodes inside it.
+
+#![expect(clippy::unwrap_used, reason = "a failed set-up fails the test")]
+
+mod determinism;
+mod network;
+mod nodes;
+mod raft;
+mod scenarios;
+mod supervised;
